@@ -24,7 +24,7 @@ __all__ = ["__version__", *_public]
 
 def __getattr__(name: str) -> object:
     if name not in _public:
-        instead = _importlib.import_module("agentflow._util.other_names").OF_PACKAGE.get(name)
+        instead = _importlib.import_module("agentflow._util.suggestions").OF_PACKAGE.get(name)
         advice = f"; use {instead}" if instead else ""
         raise AttributeError(f"module 'agentflow' has no attribute {name!r}{advice}")
     value = globals()[name] = _load(name)

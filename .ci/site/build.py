@@ -125,7 +125,7 @@ def _directive(name: str) -> str:
     """Return the mkdocstrings directive for an object, with the members that tab completion offers."""
     found = pkgutil.resolve_name(f"agentflow.{name}")
     bases = getattr(found, "__mro__", ())
-    hidden = sorted({each for base in bases for each in vars(base).get("_aside", ())})
+    hidden = sorted({each for base in bases for each in vars(base).get("_hidden", ())})
     options = {"heading": name.rpartition(".")[2], "filters": ["!^_", *(f"!^{each}$" for each in hidden)]}
     return f"::: {found.__module__}.{found.__qualname__}\n    options: {json.dumps(options)}"
 

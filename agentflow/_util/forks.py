@@ -4,7 +4,7 @@
 its threads. In the child, waiting for a loop, pool or connection never ends, and closing one may close
 the parent's.
 
-An object that owns threads therefore checks its `Birthplace` before it uses them. A lock that another
+An object that owns threads therefore checks its `ForkGuard` before it uses them. A lock that another
 thread may hold during a fork is registered with `free_in_children`, and a list of objects to close at
 exit is cleared with `in_children`.
 """
@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 from agentflow.errors import Refused
 
-__all__ = ["Birthplace", "free_in_children", "in_children"]
+__all__ = ["ForkGuard", "free_in_children", "in_children"]
 
 _L = TypeVar("_L")
 
@@ -36,28 +36,28 @@ _now = _Process()
 _locks: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
 
-class Birthplace:
+class ForkGuard:
     """Remembers the process that created an object, to reject its use in a forked child.
 
     Parameters
     ----------
     subject : str
         The object, as the subject of the error message.
-    way_out : str
+    advice : str
         What to do in the child instead.
 
     Examples
     --------
-    >>> Birthplace("the pool", "make one there").is_here
+    >>> ForkGuard("the pool", "make one there").is_here
     True
     """
 
-    __slots__ = ("_process", "_subject", "_way_out")
+    __slots__ = ("_advice", "_process", "_subject")
 
-    def __init__(self, subject: str, way_out: str) -> None:
+    def __init__(self, subject: str, advice: str) -> None:
         self._process = _now
         self._subject = subject
-        self._way_out = way_out
+        self._advice = advice
 
     @property
     def is_here(self) -> bool:
@@ -80,7 +80,7 @@ class Birthplace:
         if self._process is not _now:
             raise Refused(
                 f"{self._subject} belongs to process {self.pid}; this is process {_now.pid}, which was forked from it "
-                f"without its threads; {self._way_out}",
+                f"without its threads; {self._advice}",
                 pid=self.pid,
             )
 

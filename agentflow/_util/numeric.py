@@ -25,7 +25,7 @@ def number(value: Any) -> int | float | None:
     >>> number(np.float32(0.5)), number(np.int8(3)), number(True), number("3")
     (0.5, 3, None, None)
     """
-    found = own(value)
+    found = to_builtin(value)
     return found if isinstance(found, int | float) and not isinstance(found, bool) else None
 
 
@@ -81,7 +81,7 @@ def is_blank(value: Any) -> bool:
     return found is not None and found != found
 
 
-def own(value: Any) -> Any:
+def to_builtin(value: Any) -> Any:
     """Convert another library's number or boolean to the built-in type. Return any other value unchanged."""
     if type(value) in _OWN:
         return value

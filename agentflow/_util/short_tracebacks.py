@@ -13,8 +13,8 @@ from types import FunctionType
 from typing import Any, Final, ParamSpec, TypeVar
 
 from agentflow._util.late_annotations import signature_of
-from agentflow._util.tracebacks import up_to_user, without_ours
 from agentflow.errors import AgentflowError, InvariantViolated
+from agentflow.errors.tracebacks import up_to_user, without_ours
 
 __all__ = ["ends_at_caller", "errors_end_at_caller"]
 

@@ -83,13 +83,13 @@ class Viewable:
 
     __slots__ = ()
 
-    _aside: ClassVar[frozenset[str]] = frozenset()
+    _hidden: ClassVar[frozenset[str]] = frozenset()
     """Attributes for use within the package, which `dir` and tab completion omit."""
 
     def __dir__(self) -> list[str]:
-        aside = {name for each in type(self).__mro__ for name in vars(each).get("_aside", ())}
+        hidden = {name for each in type(self).__mro__ for name in vars(each).get("_hidden", ())}
         is_private = re.compile(r"_(?!_)").match
-        return [name for name in super().__dir__() if name not in aside and not is_private(name)]
+        return [name for name in super().__dir__() if name not in hidden and not is_private(name)]
 
     def _repr_mimebundle_(self, include: Any = None, exclude: Any = None) -> Mapping[str, Any]:
         """Return the text and HTML representations."""

@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, overload
 
 from agentflow._util.cells import current_cell
-from agentflow._util.other_names import Advising, by_other_name
+from agentflow._util.suggestions import SuggestsNames, suggestion_table
 from agentflow._util.validate import integer
 from agentflow._util.views import Viewable
 from agentflow.agents.activities import Activities
@@ -52,7 +52,7 @@ _H = TypeVar("_H", bound=Handler)
 CLOSE_TIMEOUT_SECS: Final = 1.0
 """How long `close` waits for queued messages to be sent, and then for a running handler."""
 
-OF_AGENT: Final = by_other_name(
+OF_AGENT: Final = suggestion_table(
     {
         "close()": "leave shutdown stop",
         "frames.mail()": "conversation conversations messages transcript",
@@ -68,7 +68,7 @@ OF_AGENT: Final = by_other_name(
 """The names that other libraries use for an agent's methods, for hints in an `AttributeError`."""
 
 
-class AgentCommunication(Viewable, Advising):
+class AgentCommunication(Viewable, SuggestsNames):
     """An agent: a node with a mailbox, and handlers for the messages that arrive.
 
     The agent runs until `close()` is called or its `with` or `async with` block ends. Every method may be called from
@@ -101,8 +101,8 @@ class AgentCommunication(Viewable, Advising):
     42
     """
 
-    _aside = frozenset({"awaits", "has", "leave_behind"})
-    _other_names = OF_AGENT
+    _hidden = frozenset({"awaits", "has", "leave_behind"})
+    _suggestions = OF_AGENT
 
     def __init__(
         self,

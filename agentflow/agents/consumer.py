@@ -180,7 +180,7 @@ class Consumer:
         self._task: asyncio.Task[None] | None = None
         self._batch: _Batch | None = None
         self._parallel = parallel
-        self._aside: dict[int, _Batch] = {}
+        self._hidden: dict[int, _Batch] = {}
         self._last_aside = 0
         self._threads: list[HandlerThread] = []
         self._idle: list[HandlerThread] = []
@@ -202,7 +202,7 @@ class Consumer:
         self._bus.loop.call_soon(self._control, wish)
 
     def _control(self, wish: Wish) -> None:
-        for batch in (self._batch, *self._aside.values()):
+        for batch in (self._batch, *self._hidden.values()):
             if batch is None or batch.at == len(batch.messages):
                 continue
             message = batch.messages[batch.at]
@@ -221,7 +221,7 @@ class Consumer:
         self._stopped = True
         if self._task is not None:
             self._task.cancel()
-        for batch in self._aside.values():
+        for batch in self._hidden.values():
             batch.task.cancel()
         for thread in self._threads:
             thread.close()
@@ -258,7 +258,7 @@ class Consumer:
                 batch.at += 1
             done = Done(batch.life, tuple(batch.ids), tuple(batch.outcomes), aside=batch.aside)
             if batch.aside:
-                del self._aside[batch.aside]
+                del self._hidden[batch.aside]
                 self._report(done)
                 if self._batch is not None and self._batch.is_slow:
                     self._report_slow(self._batch)
@@ -279,10 +279,10 @@ class Consumer:
 
     def _report_slow(self, batch: _Batch) -> None:
         """Report that a handler has suspended, and set its batch aside if another handler may start."""
-        if len(self._aside) + 1 < self._parallel:
+        if len(self._hidden) + 1 < self._parallel:
             self._last_aside += 1
             batch.aside = self._last_aside
-            self._aside[batch.aside] = batch
+            self._hidden[batch.aside] = batch
             self._batch = self._task = None
         self._report(Done(batch.life, tuple(batch.ids), tuple(batch.outcomes), busy=True, aside=batch.aside))
         batch.ids, batch.outcomes = [], []

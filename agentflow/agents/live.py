@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from agentflow._util.forks import Birthplace, free_in_children, in_children
+from agentflow._util.forks import ForkGuard, free_in_children, in_children
 from agentflow.agents.bus import Bus, BusMember
 from agentflow.agents.call import Call, would_block
 from agentflow.runtime.host import Host
@@ -57,11 +57,11 @@ class LiveBus(Bus):
     @property
     def is_inherited(self) -> bool:
         """Whether this process is a forked child of the one that runs the agents."""
-        return not self._driver.birthplace.is_here
+        return not self._driver.fork_guard.is_here
 
     def check_process(self) -> None:
         """Raise in a forked child, where nothing would be sent."""
-        self._driver.birthplace.check()
+        self._driver.fork_guard.check()
 
     def call(self, fn: Callable[..., _T], *args: Any) -> _T:
         """Run `fn` between two turns of the host, and return its result."""
@@ -95,7 +95,7 @@ class _KernelBus(LiveBus):
 
         driver = RealtimeDriver(
             Host(trace=Trace(TRACE_LIMIT), network=Network()),
-            birthplace=Birthplace(
+            fork_guard=ForkGuard(
                 "the agent", "create new agents in this process with AgentCommunication(name)"
             ),
         )

@@ -143,7 +143,7 @@ class Interpretation:
 
 
 def _failure_or_false(answer: Any) -> Failure | None:
-    return Failure.NEGATIVE if numeric.own(answer) is False else failure_of(answer)
+    return Failure.NEGATIVE if numeric.to_builtin(answer) is False else failure_of(answer)
 
 
 def _cas_outcome(operation: Operation) -> Any:
@@ -159,7 +159,7 @@ def _cas_outcome(operation: Operation) -> Any:
         failure = failure_of(answer)
     if failure is not None:
         return False if failure in (Failure.NEGATIVE, Failure.MISMATCH) else failure
-    if isinstance(answer, bool) or numeric.own(answer) in (0, 1):
+    if isinstance(answer, bool) or numeric.to_builtin(answer) in (0, 1):
         return answer
     if is_success(answer):
         return True
@@ -172,7 +172,7 @@ def _cas_outcome(operation: Operation) -> Any:
 
 def _is_model_answer(result: Any, failure: Failure, answer: Any) -> bool:
     """Return whether a result that looks like an error is one that the model can return, given a sample `answer`."""
-    if numeric.own(result) is False or (type(answer) is type(result) and answer == result):
+    if numeric.to_builtin(result) is False or (type(answer) is type(result) and answer == result):
         return True
     # A model that reports errors may word them by state, as in "error: only 5 left".
     is_of_network = failure is Failure.INDEFINITE or issubclass(error_class(result) or Exception, Refused)

@@ -19,10 +19,10 @@ from typing import Any, Final, overload
 import msgspec
 
 from agentflow._util import numeric
-from agentflow._util.tracebacks import without_ours
 from agentflow.check.property_results import Ambiguous, asserts_a_tuple, interpret, is_asserting
 from agentflow.check.state import State
 from agentflow.errors import InvalidConfig
+from agentflow.errors.tracebacks import without_ours
 
 __all__ = [
     "Property",

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.other_names import Advising, by_other_name
+from agentflow._util.suggestions import SuggestsNames, suggestion_table
 from agentflow.ids import NodeId
 
 __all__ = ["Asked", "InFlight", "State", "is_about_down_node"]
@@ -40,7 +40,7 @@ class Asked(msgspec.Struct, frozen=True):
     ended: int = -1
 
 
-class State(Mapping[NodeId, Any], Advising):
+class State(Mapping[NodeId, Any], SuggestsNames):
     """A mapping from names to the nodes that are up, together with the requests, decisions and messages in transit.
 
     Attributes
@@ -69,7 +69,7 @@ class State(Mapping[NodeId, Any], Advising):
 
     __slots__ = ("_messages", "_nodes", "asked", "decided", "down", "now")
 
-    _other_names = by_other_name({"decided": "decisions", "now": "time", "values() or items()": "nodes"})
+    _suggestions = suggestion_table({"decided": "decisions", "now": "time", "values() or items()": "nodes"})
 
     def __init__(
         self,
@@ -95,8 +95,8 @@ class State(Mapping[NodeId, Any], Advising):
             self._messages = self._messages()
         return self._messages
 
-    def _meant(self, name: str) -> str:
-        return f"state[{name!r}]" if name in self._nodes else super()._meant(name)
+    def _suggestion_for(self, name: str) -> str:
+        return f"state[{name!r}]" if name in self._nodes else super()._suggestion_for(name)
 
     def __getitem__(self, node_id: NodeId) -> Any:
         try:

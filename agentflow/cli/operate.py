@@ -122,10 +122,11 @@ def run_watch(
     open_browser: bool,
 ) -> int:
     """Serve the dashboard until SIGINT or SIGTERM."""
+    from agentflow.web.page import serve  # slow to import, and the other commands do not need it
 
     def show(cluster: Cluster) -> int:
-        page = cluster.serve(
-            listen, control=control, token=os.environ.get(TOKEN) or None, public_host=public_host
+        page = serve(
+            cluster, listen, control=control, token=os.environ.get(TOKEN) or None, public_host=public_host
         )
         may = "Browsers can control it" if control else "The page is read-only"
         screen = TextConsole(highlight=False, soft_wrap=True, markup=False)

@@ -34,5 +34,5 @@ The other modules:
 - `membership`, `handles`, `keyvalue`: nodes and autoscaling, their handles, and the key-value client.
 - `checking`: `Cluster.check`, and the diagram of a violation.
 - `raftnode`, `queue`: a Raft node and a priority queue that are used without a cluster.
-- `names_elsewhere`: suggestions for method names that other libraries use.
+- `suggestions`: suggestions for method names that other libraries use.
 """

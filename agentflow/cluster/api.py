@@ -10,7 +10,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from agentflow._util.other_names import Advising
+from agentflow._util.suggestions import SuggestsNames
 from agentflow._util.views import Watchable
 from agentflow.check import History
 from agentflow.check.node_history import history_of_trace
@@ -18,10 +18,10 @@ from agentflow.cluster.commands import Commands
 from agentflow.cluster.handles import MasterHandle, Nodes, Request, WorkerHandle, await_reply, send_request
 from agentflow.cluster.keyvalue import KeyValueClient
 from agentflow.cluster.membership import Membership
-from agentflow.cluster.names_elsewhere import OF_CLUSTER
 from agentflow.cluster.run import Cancelled, Run, draw, progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.submit import check_unambiguous, flow_of, map_flow
+from agentflow.cluster.suggestions import OF_CLUSTER
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.context import plain_copy
@@ -65,12 +65,12 @@ MEMBERSHIP_SECS: Final = 10.0
 """The default timeout for adding or removing a master."""
 
 
-class ClusterAPI(Watchable, Advising):
+class ClusterAPI(Watchable, SuggestsNames):
     """The methods of every cluster, in real or virtual time. Each checks its arguments and calls a collaborator."""
 
-    _other_names = OF_CLUSTER
+    _suggestions = OF_CLUSTER
 
-    _aside = frozenset(
+    _hidden = frozenset(
         "began called cancel clock counts_of discard error_of explain forget has_pace heartbeat_ages is_moving "  # noqa: SIM905
         "lock_rows masters_up moves_time names_of own_nodes perform_here plane read records retry run_frames stored "
         "value_of wait why_gone why_left why_no_retry".split()

@@ -23,7 +23,7 @@ from concurrent.futures import Executor, Future
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeVar
 
-from agentflow._util.forks import Birthplace, free_in_children, in_children
+from agentflow._util.forks import ForkGuard, free_in_children, in_children
 from agentflow.cluster.results import ResultReader
 from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_manager import RunManager
@@ -219,7 +219,7 @@ class ClusterExecutor(Executor):
         node = GivenOptions(options).node("call", ())
         self._group = node.group
         self._settings = {OPTIONS[option]: getattr(node, OPTIONS[option]) for option in options}
-        self._birthplace = Birthplace("an executor", "call as_executor() of a cluster that was opened there")
+        self._fork_guard = ForkGuard("an executor", "call as_executor() of a cluster that was opened there")
         self._condition = free_in_children(threading.Condition())
         self._waiting: deque[_Call] = deque()
         self._admitted: list[tuple[_Call, WindowEntry]] = []
@@ -262,7 +262,7 @@ class ClusterExecutor(Executor):
     def _submit(
         self, caller: _Caller, fn: Callable[..., T], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Future[T]:
-        self._birthplace.check()
+        self._fork_guard.check()
         if _exiting.is_set() and not threading.current_thread().is_alive():  # the main thread, in `atexit`
             raise RuntimeError("cannot schedule new futures after interpreter shutdown")
         future: Future[T] = Future()

@@ -10,14 +10,13 @@ import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from agentflow._util.forks import in_children
 from agentflow._util.late_annotations import signature_of
 from agentflow._util.paths import path_of
 from agentflow._util.short_tracebacks import errors_end_at_caller
 from agentflow._util.text import plural
-from agentflow._util.tracebacks import level_of_caller
 from agentflow._util.views import ended
 from agentflow.check import Verdict
 from agentflow.check.decisions import DECISIONS, checked_decisions
@@ -36,16 +35,15 @@ from agentflow.deploy.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
 from agentflow.deploy.realtime_backend import LeftRunning, RealtimeBackend
 from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS
 from agentflow.errors import InvalidConfig, Refused, Unpicklable
+from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import NodeId
 from agentflow.transport.network import Network
 
 if TYPE_CHECKING:
     from agentflow.cluster.as_executor import ClusterExecutor
     from agentflow.cluster.schedule import Schedule
-    from agentflow.monitoring.cluster_metrics import MetricsServer
     from agentflow.remote.backend import RemoteBackend
     from agentflow.remote.home import Home
-    from agentflow.web.page import Page
 
 __all__ = ["Cluster", "LeftRunning", "connect", "observe_home", "open_clusters", "reach"]
 
@@ -53,6 +51,17 @@ __all__ = ["Cluster", "LeftRunning", "connect", "observe_home", "open_clusters",
 # measured loads neither Tornado nor the Prometheus client.
 PAGE_MODULE: Final = "agentflow.web.page"
 METRICS_MODULE: Final = "agentflow.monitoring.cluster_metrics"
+
+
+class HttpServer(Protocol):
+    """A web server that a cluster has started."""
+
+    @property
+    def url(self) -> str:
+        """The address to open or scrape."""
+
+    def close(self) -> None:
+        """Stop the server. The cluster keeps running."""
 
 
 @errors_end_at_caller()
@@ -391,7 +400,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         control: bool = False,
         token: str | None = None,
         public_host: str | None = None,
-    ) -> Page:
+    ) -> HttpServer:
         """Serve the live views as a web page. The address is the result's `url`.
 
         Parameters
@@ -408,7 +417,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
 
         Returns
         -------
-        Page
+        HttpServer
             It is served until its `close()` is called or the cluster is closed. Calling `serve` again with the same
             arguments returns the same page.
 
@@ -425,7 +434,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         http://127.0.0.1:.../?token=...
         """
         self._backend.check_open()
-        page: Page = importlib.import_module(PAGE_MODULE).serve(
+        page: HttpServer = importlib.import_module(PAGE_MODULE).serve(
             self, listen, control=control, token=token, public_host=public_host
         )
         return page
@@ -446,7 +455,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         text: str = importlib.import_module(METRICS_MODULE).metrics_of(self._backend)
         return text
 
-    def serve_metrics(self, listen: str | int = 9464) -> MetricsServer:
+    def serve_metrics(self, listen: str | int = 9464) -> HttpServer:
         """Serve the metrics for Prometheus at `/metrics`.
 
         Parameters
@@ -456,7 +465,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
 
         Returns
         -------
-        MetricsServer
+        HttpServer
             Its `url` is the address to scrape. It runs until its `close()` is called or the cluster is closed. Calling
             `serve_metrics` again with the same address returns the same server.
 
@@ -473,7 +482,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         <metrics at http://127.0.0.1:.../metrics>
         """
         self._backend.check_open()
-        server: MetricsServer = importlib.import_module(METRICS_MODULE).serve(self._backend, listen)
+        server: HttpServer = importlib.import_module(METRICS_MODULE).serve(self._backend, listen)
         return server
 
     # --- Closing --------------------------------------------------------------------------------------------
@@ -543,7 +552,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         if backend.closed:
             return f"<Cluster{name} closed, {runs}>"
         if backend.is_forked:
-            return f"<Cluster{name} of process {backend.driver.birthplace.pid}, not of this one>"
+            return f"<Cluster{name} of process {backend.driver.fork_guard.pid}, not of this one>"
         parts = []
         if deployment.custom.factories or not deployment.master_ids:
             parts.append(plural(len(deployment.custom.factories), "node of your own", "nodes of your own"))

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final
 
-from agentflow._util.forks import Birthplace
+from agentflow._util.forks import ForkGuard
 from agentflow._util.text import plural
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.raft import RaftConfig
@@ -129,11 +129,11 @@ class LocalBackend(RealtimeBackend):
             cluster_locks,
             notify=lambda worker, wait: self.ask(worker, wait, ignore_reply),
         )
-        birthplace = Birthplace(display_name(name), "create a new cluster there with af.Cluster(...)")
+        fork_guard = ForkGuard(display_name(name), "create a new cluster there with af.Cluster(...)")
         super().__init__(
             name=name,
             began=time.time(),
-            driver=RealtimeDriver(host, seed=seed, birthplace=birthplace),
+            driver=RealtimeDriver(host, seed=seed, fork_guard=fork_guard),
             calls=calls,
             locks=cluster_locks,
             client=CLIENT,

@@ -18,13 +18,13 @@ from agentflow._util.cells import current_cell
 from agentflow._util.forks import in_children
 from agentflow._util.late_annotations import signature_of
 from agentflow._util.numeric import whole
-from agentflow._util.other_names import unexpected
-from agentflow._util.tracebacks import without_ours
+from agentflow._util.suggestions import unexpected
 from agentflow.cluster.api import backend_of
-from agentflow.cluster.names_elsewhere import ARGUMENTS_OF_CLUSTER
 from agentflow.cluster.retention import KEPT_BYTES_ON_DISK
+from agentflow.cluster.suggestions import ARGUMENTS_OF_CLUSTER
 from agentflow.deploy.realtime_backend import RealtimeBackend
 from agentflow.errors import AgentflowError, Refused
+from agentflow.errors.tracebacks import without_ours
 
 __all__ = ["OnePerCell"]
 

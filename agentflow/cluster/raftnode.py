@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any, ClassVar
 
-from agentflow._util.forks import Birthplace, free_in_children, in_children
+from agentflow._util.forks import ForkGuard, free_in_children, in_children
 from agentflow._util.views import Viewable
 from agentflow.core.machine import (
     Woken,
@@ -86,7 +86,7 @@ class _SharedHost:
     def __init__(self, network: Network) -> None:
         self.host = Host(trace=Trace(100_000), network=network)
         self.driver = RealtimeDriver(
-            self.host, birthplace=Birthplace("the node", "create and start new nodes there")
+            self.host, fork_guard=ForkGuard("the node", "create and start new nodes there")
         )
         self.users = 0
 
@@ -211,7 +211,7 @@ class RaftNode(Viewable):
     async def stop(self) -> None:
         """Stop the node and keep its disk. Stopping twice does nothing."""
         shared, self._shared = self._shared, None
-        if shared is not None and shared.driver.birthplace.is_here:
+        if shared is not None and shared.driver.fork_guard.is_here:
             shared.driver.call(shared.host.remove, self.id)
             await asyncio.to_thread(shared.release, self.network)
 
@@ -330,7 +330,7 @@ class RaftNode(Viewable):
     def __repr__(self) -> str:
         if self._shared is None:
             return f"<RaftNode {self.id} stopped>"
-        if not self._shared.driver.birthplace.is_here:
+        if not self._shared.driver.fork_guard.is_here:
             return f"<RaftNode {self.id} of this process's parent>"
         try:
             status, failure = self._read(lambda member: (member.raft.status(), member.raft.failure))

@@ -10,14 +10,13 @@ from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterat
 from pathlib import Path
 from typing import Any, Literal, Protocol, Self
 
-from agentflow._util.other_names import Advising
 from agentflow._util.short_tracebacks import errors_end_at_caller
+from agentflow._util.suggestions import SuggestsNames
 from agentflow._util.text import plural
-from agentflow._util.tracebacks import without_ours
 from agentflow._util.views import Watchable, find
-from agentflow.cluster.names_elsewhere import OF_RUN
 from agentflow.cluster.results import COMPLETED, ResultReader, ResultSource, wait_for
 from agentflow.cluster.run_progress import RunProgress
+from agentflow.cluster.suggestions import OF_RUN
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.origin import Origin
 from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow
@@ -33,6 +32,7 @@ from agentflow.errors import (
     TaskFailed,
     UpstreamFailed,
 )
+from agentflow.errors.tracebacks import without_ours
 from agentflow.execution.call_runner import Missing
 from agentflow.execution.compile import task_id_of
 from agentflow.execution.slot_lending import is_in_task, lending, order_here
@@ -83,7 +83,7 @@ class _Manager(ResultSource, Protocol):
 
 
 @errors_end_at_caller()
-class Run(HasOutput, Watchable, Advising):
+class Run(HasOutput, Watchable, SuggestsNames):
     """One execution of a workflow, as returned by `Cluster.submit` and `Cluster.map`.
 
     A task has *settled* once it has completed, failed, been skipped or been cancelled. A run is done when all its tasks
@@ -100,9 +100,9 @@ class Run(HasOutput, Watchable, Advising):
     <Run run-1 'map abs': 3 completed>
     """
 
-    _other_names = OF_RUN
+    _suggestions = OF_RUN
 
-    _aside = frozenset({"marks", "values_made"})
+    _hidden = frozenset({"marks", "values_made"})
 
     def __init__(
         self,

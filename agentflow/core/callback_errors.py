@@ -12,7 +12,7 @@ import traceback
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeAlias
 
-from agentflow._util.other_names import by_other_name
+from agentflow._util.suggestions import suggestion_table
 from agentflow.core.context import Context
 
 __all__ = ["ErrorReport", "report_error"]
@@ -98,7 +98,7 @@ def _definition_frame(call: Callable[..., Any]) -> traceback.FrameSummary | None
 
 # --- suggestions for missing attributes ---------------------------------------------------------------------
 
-_CTX_SYNONYMS: Final = by_other_name(
+_CTX_SYNONYMS: Final = suggestion_table(
     {
         "ctx.id": "node_id me my_id name own_id pid self",
         "ctx.peers": "others neighbors neighbours",

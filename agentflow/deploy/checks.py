@@ -12,13 +12,13 @@ import msgspec
 
 from agentflow._util import validate
 from agentflow._util.numeric import number, whole
-from agentflow._util.tracebacks import level_of_caller
 from agentflow.core.control.commands import Batch, ClientOp, LoggedCommand, RegisterWorker, check_writable
 from agentflow.core.nodes.messages import sendable
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.errors import InvalidConfig
+from agentflow.errors.tracebacks import level_of_caller
 from agentflow.executors.choose import ENGINES
 from agentflow.executors.spawning import core_count
 from agentflow.transport.network import Network

@@ -106,13 +106,13 @@ class RealtimeBackend(Backend):
     @property
     def is_forked(self) -> bool:
         """Whether this is a forked child of the process that opened the cluster. The loop does not run there."""
-        return not self.driver.birthplace.is_here
+        return not self.driver.fork_guard.is_here
 
     def check_open(self) -> None:  # noqa: D102
         if self.closed:
             advice = f"{self.reopening} opens it again" if self.reopening else "make a new one"
             raise Closed(f"{self.called} is closed; {advice}")
-        self.driver.birthplace.check()
+        self.driver.fork_guard.check()
 
     def new_key(self) -> str:  # noqa: D102
         return f"{self._client}/{next(self._submissions)}"
@@ -149,7 +149,7 @@ class RealtimeBackend(Backend):
 
     def wait(self, signal: Waitable | None, done: Callable[[], bool], timeout: float | None) -> bool:  # noqa: D102
         if not done():
-            self.driver.birthplace.check()
+            self.driver.fork_guard.check()
             self._check_off_loop()
         return wait_until(signal, done, timeout)
 

@@ -18,7 +18,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 
-from agentflow._util.forks import Birthplace
+from agentflow._util.forks import ForkGuard
 from agentflow.core.control.batching import LARGE_BYTES
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow
@@ -144,7 +144,7 @@ class BatchRun(Generic[_End]):
             self._perform,
             self._finish,
         )
-        birthplace = Birthplace("", "")
+        fork_guard = ForkGuard("", "")
         while True:
             with lock:
                 if not waiting:
@@ -157,7 +157,7 @@ class BatchRun(Generic[_End]):
                 if self._held or order.last:
                     order, given = self._prepare(order)
             outcome = perform(order, given)
-            if not birthplace.is_here:
+            if not fork_guard.is_here:
                 end_child(outcome)
             self._report_chars += len(outcome.stdout) + (0 if outcome.error is None else ERROR_CHARS)
             if order.attempt in self._consumed_later and self._hold(order, outcome):

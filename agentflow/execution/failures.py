@@ -9,10 +9,10 @@ from types import TracebackType
 from typing import Any, Final
 
 from agentflow import errors
-from agentflow._util.tracebacks import Place, places_of, text_of, traceback_of, users
 from agentflow.core.control.commands import ErrorReport
 from agentflow.core.nodes.messages import sendable
 from agentflow.errors import AgentflowError
+from agentflow.errors.tracebacks import Place, places_of, text_of, traceback_of, users
 from agentflow.executors.exceptions import message_of, pack_exception, unpack_exception
 
 __all__ = ["Raised", "error_from_report", "report_of", "shorten", "without_frames"]

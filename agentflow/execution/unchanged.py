@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterator, Mapping
 from types import FunctionType
 from typing import Final, TypedDict
 
-from agentflow._util.tracebacks import level_of_caller
 from agentflow.core.scheduling import Call, MapHandle, TaskDependencyGraph, TaskHandle, Workflow
 from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.core.scheduling.task_options import name_of
+from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.code_reading import reading_of
 from agentflow.execution.fingerprint import Fingerprinter, Mark
 from agentflow.ids import TaskId

@@ -18,8 +18,8 @@ from contextlib import suppress
 from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.tracebacks import Place, places_of, traceback_of
 from agentflow.errors import RemoteError
+from agentflow.errors.tracebacks import Place, places_of, traceback_of
 from agentflow.executors.pickling import dumps, is_picklable, unpack
 
 MAX_CHAINED = 50

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from typing import NoReturn
 
-from agentflow._util.forks import Birthplace
+from agentflow._util.forks import ForkGuard
 from agentflow.errors import Closed, InvalidConfig
 from agentflow.executors import captured_output
 from agentflow.executors.base import Call, CallOutcome, Clock, Done, perform
@@ -94,7 +94,7 @@ class ThreadRunner:
         self._lock = threading.Lock()
         self._is_closed = False
         self._drops_outcomes = False
-        self._birthplace = Birthplace("the pool of threads", "make one there")
+        self._fork_guard = ForkGuard("the pool of threads", "make one there")
 
     def __repr__(self) -> str:
         running = sum(slot.key is not None for slot in self._active)
@@ -190,7 +190,7 @@ class ThreadRunner:
             slot.key, slot.is_working = None, False
 
     def _finish(self, key: int, done: Done, outcome: CallOutcome) -> None:
-        if not self._birthplace.is_here:
+        if not self._fork_guard.is_here:
             end_child(outcome)
         if self._drops_outcomes:
             return

@@ -20,7 +20,7 @@ from multiprocessing.connection import Connection, wait
 from typing import Any, Final
 
 from agentflow._util import janitor
-from agentflow._util.forks import Birthplace
+from agentflow._util.forks import ForkGuard
 from agentflow.executors.log_records import deliver, settings
 from agentflow.executors.nested_processes import globals_in_main, set_start_method
 from agentflow.executors.pickling import dumps, unpack_call
@@ -198,14 +198,14 @@ def _serve(connection: Connection, start_method: str | None, mark: int) -> None:
     unblock_sigint()
     if sys.platform != "win32":
         os.set_inheritable(connection.fileno(), False)
-    _Program.connection, birthplace = connection, Birthplace("", "")
+    _Program.connection, fork_guard = connection, ForkGuard("", "")
     try:
         _send(READY, b"")
         while True:
             if not connection.poll(IDLE_SECS):
                 for callback in _Program.idle_callbacks:
                     callback()
-            _run_call(birthplace, *pickle.loads(connection.recv_bytes()))
+            _run_call(fork_guard, *pickle.loads(connection.recv_bytes()))
     except (EOFError, ConnectionError):
         # The program has ended. Threads and processes that tasks left behind must not keep this one alive.
         janitor.kill_marked({mark})
@@ -213,7 +213,7 @@ def _serve(connection: Connection, start_method: str | None, mark: int) -> None:
 
 
 def _run_call(
-    birthplace: Birthplace, data: bytes, capture: int, program: bytes, setup: Callable[[], None] | None
+    fork_guard: ForkGuard, data: bytes, capture: int, program: bytes, setup: Callable[[], None] | None
 ) -> None:
     """Unpack a call, run it, and send its outcome."""
 
@@ -228,6 +228,6 @@ def _run_call(
     outcome, _ = run_captured(
         work, capture, program, thread=name, owns_process=True, send=lambda record: _send(RECORD, record)
     )
-    if not birthplace.is_here:
+    if not fork_guard.is_here:
         end_child(outcome)
     _send(OUTCOME, pickle.dumps(pack_outcome(outcome)))

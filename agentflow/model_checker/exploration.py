@@ -45,7 +45,7 @@ class Exploration(Viewable):
         The attributes and calls in the user's code that prevent a proof.
     """
 
-    _aside = frozenset({"blame"})
+    _hidden = frozenset({"blame"})
 
     def __init__(self, space: Space, seed: int, call: ExploreCall) -> None:
         self._space, self.seed, self._call = space, seed, call

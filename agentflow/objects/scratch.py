@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from agentflow._util import janitor
-from agentflow._util.forks import Birthplace, free_in_children
+from agentflow._util.forks import ForkGuard, free_in_children
 
 __all__ = ["Scratch", "temporary_root"]
 
@@ -64,7 +64,7 @@ class Scratch:
                 root = temporary_root()
                 _remove_stale(root)
                 folder = tempfile.mkdtemp(prefix=PREFIX, dir=root)
-                self._remove = weakref.finalize(self, _remove, folder, _lock(folder), Birthplace("", ""))
+                self._remove = weakref.finalize(self, _remove, folder, _lock(folder), ForkGuard("", ""))
                 janitor.register(folder)
                 self._folder = folder
         return os.path.join(self._folder, str(next(self._numbers)))
@@ -112,8 +112,8 @@ def _lock(folder: str) -> int | None:
     return descriptor
 
 
-def _remove(folder: str, lock: int | None, birthplace: Birthplace) -> None:
-    if birthplace.is_here:  # a forked child leaves the folder to its parent
+def _remove(folder: str, lock: int | None, fork_guard: ForkGuard) -> None:
+    if fork_guard.is_here:  # a forked child leaves the folder to its parent
         shutil.rmtree(folder, ignore_errors=True)
         janitor.unregister(folder)
     if lock is not None:

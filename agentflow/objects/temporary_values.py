@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
-from agentflow._util.forks import Birthplace
+from agentflow._util.forks import ForkGuard
 from agentflow.objects.copying import LARGE_ARRAY_BYTES
 from agentflow.objects.lending import Result, StoredValue, keep
 from agentflow.objects.shared_memory import Pages
@@ -53,7 +53,7 @@ class TemporaryValue:
         self.size = size
         self.pinned = pinned
         self._contents: Any = None
-        weakref.finalize(self, _delete, path, Birthplace("", "")).atexit = False
+        weakref.finalize(self, _delete, path, ForkGuard("", "")).atexit = False
 
     def read(self) -> Any:
         """Return a private copy of the value. Raises the same errors as `read_value`."""
@@ -147,7 +147,7 @@ def _find_pinned(index: int) -> Any:
     return _pinned.get()[index]
 
 
-def _delete(path: str, birthplace: Birthplace) -> None:
-    if birthplace.is_here:  # a forked child leaves the file to its parent
+def _delete(path: str, fork_guard: ForkGuard) -> None:
+    if fork_guard.is_here:  # a forked child leaves the file to its parent
         with contextlib.suppress(FileNotFoundError):  # it was deleted with its folder
             os.unlink(path)

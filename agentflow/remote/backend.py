@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
-from agentflow._util.forks import Birthplace
+from agentflow._util.forks import ForkGuard
 from agentflow._util.versions import versions_here
 from agentflow.core.control.commands import ClientCommand
 from agentflow.core.nodes.master import MasterConfig
@@ -174,7 +174,7 @@ class RemoteBackend(RealtimeBackend):
         self.loops = LoopThread.acquire()
         in_a_child = f"open it there with {reopening}" if reopening else "connect there with af.connect(...)"
         driver = NetworkedDriver(
-            self.host, began=began, loops=self.loops, birthplace=Birthplace(display_name(name), in_a_child)
+            self.host, began=began, loops=self.loops, fork_guard=ForkGuard(display_name(name), in_a_child)
         )
         super().__init__(name=name, began=began, driver=driver, calls=calls, locks=locks, client=self.process)
 
@@ -257,7 +257,7 @@ class RemoteBackend(RealtimeBackend):
     def read(self, fn: Callable[[], _T]) -> _T:
         """Refresh the mirrors, then call `fn` on the loop."""
         if not self.closed and not self.loops.is_on_loop:
-            self.driver.birthplace.check()
+            self.driver.fork_guard.check()
             self.run(self._refresh_all())
         return self.driver.call(fn)
 

@@ -12,14 +12,14 @@ from collections.abc import Collection, Iterator
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.other_names import by_other_name
+from agentflow._util.suggestions import suggestion_table
 from agentflow._util.user_code import is_library, is_ours
 from agentflow.core.callbacks import ARGUMENTS, signature
 from agentflow.runtime.node_code import Reachable, codes_of, methods_of, variables_of, waits_in
 
 __all__ = ["NO_INPUT", "ClassWarning", "never_called", "no_waiting", "wait_warning", "waits_of"]
 
-_ALIASES: Final = by_other_name(
+_ALIASES: Final = suggestion_table(
     {
         "on_start": "start init initialize initialise begin boot setup startup started create",
         "on_recover": "recover recovery recovered restart restarted reboot restore resume",

@@ -23,7 +23,7 @@ from heapq import heappop, heappush
 from typing import Any, Protocol, TypeVar
 
 from agentflow._util import validate
-from agentflow._util.forks import Birthplace, free_in_children
+from agentflow._util.forks import ForkGuard, free_in_children
 from agentflow.core.machine import Event
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
@@ -100,10 +100,10 @@ class RealtimeDriver:
         budget_ms: float = 12.0,
         seed: int | str | None = None,
         loops: Loops | None = None,
-        birthplace: Birthplace | None = None,
+        fork_guard: ForkGuard | None = None,
     ) -> None:
         self.host = host
-        self.birthplace = birthplace or Birthplace("this driver", "create another one there")
+        self.fork_guard = fork_guard or ForkGuard("this driver", "create another one there")
         self.rng = random.Random(None if seed is None else f"{seed}/network")
         self._speed = _checked_speed(speed)
         self._stall = stall_ms / 1000
@@ -165,7 +165,7 @@ class RealtimeDriver:
 
         The callback runs on the loop, or here if it fails immediately.
         """
-        self.birthplace.check()
+        self.fork_guard.check()
         with self._lock:
             token = self.host.token()
         return self.host.ask(node_id, request, callback, token)
@@ -175,7 +175,7 @@ class RealtimeDriver:
         with self._lock:
             if self._closed or self._loops.is_on_loop:
                 return fn(*args, **kwargs)
-            self.birthplace.check()
+            self.fork_guard.check()
             future: concurrent.futures.Future[T] = concurrent.futures.Future()
 
             def run() -> None:
@@ -222,7 +222,7 @@ class RealtimeDriver:
     def close(self) -> None:
         """Stop all nodes and release the threads. Closing again does nothing."""
         with self._lock:
-            if self._closed or not self.birthplace.is_here:
+            if self._closed or not self.fork_guard.is_here:
                 return  # in a forked child there is no loop to stop
             # A `call` that took the lock earlier is already queued on the loop, ahead of this one.
             if self._loops.is_on_loop:

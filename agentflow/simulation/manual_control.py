@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from agentflow._util import numeric
 from agentflow._util.rows import Column, Rows, Schema
-from agentflow._util.tracebacks import level_of_caller
 from agentflow.cluster.handles import Request
 from agentflow.cluster.keyvalue import checked_key, plain_value
 from agentflow.cluster.membership import Membership
@@ -24,6 +23,7 @@ from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet
 from agentflow.core.raft.messages import RaftMessageType as RaftType
 from agentflow.errors import InvalidConfig
+from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import NodeId
 from agentflow.simulation.backend import VirtualBackend
 from agentflow.simulation.world import World

@@ -13,10 +13,10 @@ from typing import Any
 
 import msgspec
 
-from agentflow._util.tracebacks import level_of_caller
 from agentflow.core.record import Record
 from agentflow.deploy.custom_nodes import NodeFactory, as_defined_now, check_factory
 from agentflow.errors import InvalidConfig, Refused
+from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import NodeId
 from agentflow.simulation.determinism import compare
 from agentflow.simulation.journal import Act

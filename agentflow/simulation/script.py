@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from agentflow._util.numeric import own
+from agentflow._util.numeric import to_builtin
 from agentflow.simulation.written_test import lambda_text
 from agentflow.transport.network import Network
 
@@ -132,7 +132,7 @@ def source_of(value: Any) -> str:
         return _call(type(value), {name: getattr(value, name) for name in names}, defaults)
     if isinstance(value, type) or (callable(value) and hasattr(value, "__qualname__")):
         return _named(value)
-    text = repr(own(value))
+    text = repr(to_builtin(value))
     if len(text) <= _SHORT and not text.startswith("<"):
         return text
     # A node's handle is equivalent to its name. Anything else becomes a placeholder for the user to fill in,

@@ -11,8 +11,8 @@ from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
 from agentflow._util import numeric, validate
-from agentflow._util.other_names import advising_arguments
 from agentflow._util.short_tracebacks import errors_end_at_caller
+from agentflow._util.suggestions import suggests_arguments
 from agentflow._util.text import plural
 from agentflow.agents.agent import AgentCommunication
 from agentflow.check import Operation, Property, Reproduction, State, Verdict
@@ -23,7 +23,7 @@ from agentflow.cluster.api import ClusterAPI
 from agentflow.cluster.checking import STEPS, ViolationView
 from agentflow.cluster.handles import Request
 from agentflow.cluster.keyvalue import KeyValueClient
-from agentflow.cluster.names_elsewhere import ARGUMENTS_OF_SIMULATION, OF_SIMULATION
+from agentflow.cluster.suggestions import ARGUMENTS_OF_SIMULATION, OF_SIMULATION
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.raft import RaftConfig
 from agentflow.core.record import Record
@@ -136,9 +136,9 @@ class Simulation(ClusterAPI):
     True
     """
 
-    _other_names = OF_SIMULATION
+    _suggestions = OF_SIMULATION
 
-    _aside = frozenset(
+    _hidden = frozenset(
         {"accuse", "hear", "judge_on", "origin", "origin_ends", "spoken", "turn", "wait_for", "observed"}
     )
 
@@ -152,7 +152,7 @@ class Simulation(ClusterAPI):
     """The position up to which `origin` reproduces the run; None while that line is still running."""
     story: tuple[Step, ...] = ()
 
-    @advising_arguments(ARGUMENTS_OF_SIMULATION)
+    @suggests_arguments(ARGUMENTS_OF_SIMULATION)
     def __init__(
         self,
         masters: int | None = None,

@@ -19,13 +19,13 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import msgspec
 
 from agentflow._util.garbage import gc_paused
-from agentflow._util.tracebacks import level_of_caller, text_of
 from agentflow._util.validate import integer
 from agentflow.check import Property, State, Verdict
 from agentflow.check.properties import checked_properties
 from agentflow.core.raft.events import LEADER
 from agentflow.core.record import without_messages
 from agentflow.errors import InvalidConfig, InvariantViolated
+from agentflow.errors.tracebacks import level_of_caller, text_of
 from agentflow.observe.tables.elections import candidacies
 from agentflow.runtime.callback_guard import CallbackGuard
 from agentflow.runtime.nemesis import landed

@@ -16,7 +16,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final, TypeAlias, TypeVar
 
 from agentflow._util import numeric, validate
-from agentflow._util.other_names import advising_arguments, by_other_name
+from agentflow._util.suggestions import suggestion_table, suggests_arguments
 from agentflow.errors import InvalidConfig
 from agentflow.transport.base import Plan
 
@@ -118,8 +118,10 @@ class Network:
     # Read for every message. Slots keep that fast, also in a copy.
     __slots__ = (*_FIELDS, "__weakref__", "_traffic")
 
-    @advising_arguments(
-        by_other_name({"latency_ms=(1, 10)": "latency delay delay_ms", "loss=": "drop loss_rate drop_rate"})
+    @suggests_arguments(
+        suggestion_table(
+            {"latency_ms=(1, 10)": "latency delay delay_ms", "loss=": "drop loss_rate drop_rate"}
+        )
     )
     def __init__(
         self,

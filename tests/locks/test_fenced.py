@@ -138,9 +138,9 @@ def test_a_connection_that_a_fenced_table_cannot_use_is_refused_with_the_right_c
     from sqlalchemy.ext.asyncio import create_async_engine
 
     not_opened = create_async_engine("postgresql+psycopg://nobody@nowhere/none").connect()
-    for wrong, way_out in ((not_opened, "await conn.run_sync"), (Session(), "session.connection")):
+    for wrong, advice in ((not_opened, "await conn.run_sync"), (Session(), "session.connection")):
         for call in (FencedTable().create, lambda conn: FencedTable().admit(conn, "orders", 1)):
-            with pytest.raises(InvalidConfig, match=way_out):
+            with pytest.raises(InvalidConfig, match=advice):
                 call(wrong)
 
 

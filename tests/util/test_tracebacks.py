@@ -5,7 +5,7 @@ import json
 import traceback
 import weakref
 
-from agentflow._util import tracebacks
+from agentflow.errors import tracebacks
 
 
 def caught(function, *args):

@@ -161,7 +161,7 @@ class AgentMachine:
         self._last_seqs = directory.last_seqs(agent_id)
         self._consumer_token = -1
         self._handed_over: deque[Item] = deque()
-        self._aside: dict[int, Item] = {}
+        self._hidden: dict[int, Item] = {}
 
     def handle(self, event: Event, now: float) -> None:
         """Process one event."""
@@ -212,7 +212,7 @@ class AgentMachine:
             len(self.requests),
             len(self.mailbox) + max(0, len(self._handed_over) - 1),
             dict(self.letters.counts),
-            len(self._aside) + bool(self._handed_over),
+            len(self._hidden) + bool(self._handed_over),
         )
 
     def awaits(self, agent_id: NodeId) -> bool:
@@ -239,7 +239,7 @@ class AgentMachine:
         assert self._consumer_token >= 0 or not self._handed_over, (
             "messages were handed over without a consumer"
         )
-        assert len(self._aside) < self.config.parallel, (
+        assert len(self._hidden) < self.config.parallel, (
             "more messages are being handled than `parallel` allows"
         )
         assert self.requests.deadline < math.inf or self.requests.all_paused, "a request has no deadline"
@@ -508,7 +508,7 @@ class AgentMachine:
 
     def _in_progress(self) -> tuple[Item, ...]:
         """Return the messages that were handed over and are not finished."""
-        return (*self._handed_over, *self._aside.values())
+        return (*self._handed_over, *self._hidden.values())
 
     def _unreachable(self, peer: NodeId, message: Any) -> None:
         if message.__class__ is Reset:
@@ -554,7 +554,7 @@ class AgentMachine:
             return  # from a handler of an earlier life
         if done.aside and not done.busy:
             (outcome,) = done.outcomes
-            self._finish(self._aside.pop(done.aside), outcome)
+            self._finish(self._hidden.pop(done.aside), outcome)
             return
         for outcome in done.outcomes:
             self._finish(self._handed_over.popleft(), outcome)
@@ -565,7 +565,7 @@ class AgentMachine:
             self.mailbox.put_back(list(self._handed_over))
             self._handed_over.clear()
         if done.aside:
-            self._aside[done.aside] = current
+            self._hidden[done.aside] = current
         else:
             self._handed_over.append(current)
 

@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar, overload
 
 import msgspec
 
-from agentflow._util.other_names import Advising
+from agentflow._util.suggestions import SuggestsNames
 from agentflow.core.scheduling.argument_search import (
     ATOMS,
     LONG,
@@ -26,7 +26,7 @@ from agentflow.core.scheduling.argument_search import (
     used_by,
 )
 from agentflow.core.scheduling.check_settings import brief
-from agentflow.core.scheduling.names_elsewhere import OF_HANDLE
+from agentflow.core.scheduling.suggestions import OF_HANDLE
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.errors import InvalidConfig
 from agentflow.ids import RunId, TaskId
@@ -124,7 +124,7 @@ def _put_in_order(earlier: Iterable[Any], later: Iterable[Any]) -> None:
             node.dependencies = tuple(dict.fromkeys((*node.dependencies, *before)))
 
 
-class TaskHandle(Ordered, Advising):
+class TaskHandle(Ordered, SuggestsNames):
     """A reference to a task of a workflow. Pass it as an argument to give another task its result.
 
     `Workflow.add`, `Workflow.task` and `workflow["id"]` return handles. `handle["key"]` refers to a part
@@ -145,7 +145,7 @@ class TaskHandle(Ordered, Advising):
 
     __slots__ = ("__weakref__", "flow", "id")
 
-    _other_names = OF_HANDLE
+    _suggestions = OF_HANDLE
 
     def __init__(self, flow: WorkflowLike, task: TaskId) -> None:
         self.flow = flow
@@ -222,7 +222,7 @@ class TaskHandle(Ordered, Advising):
         return f"<TaskHandle {self.id!r} of {self.flow.name!r}>"
 
 
-class MapHandle(Ordered, Advising):
+class MapHandle(Ordered, SuggestsNames):
     """A reference to a map, which has one task per item. As an argument, it becomes the list of their results.
 
     A map over existing items is `static`: it has a length and holds a `TaskHandle` for each item. A map
@@ -243,7 +243,7 @@ class MapHandle(Ordered, Advising):
 
     __slots__ = ("__weakref__", "_items", "flow", "id", "source")
 
-    _other_names = OF_HANDLE
+    _suggestions = OF_HANDLE
 
     def __init__(
         self, flow: WorkflowLike, task: TaskId, items: Sequence[TaskHandle], source: Handle | None = None

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgspec
 
-from agentflow._util.numeric import own, whole
+from agentflow._util.numeric import to_builtin, whole
 from agentflow.core.control.triggers import RULES
 from agentflow.core.policy import BASE_SCORE
 from agentflow.core.scheduling.check_settings import (
@@ -448,7 +448,7 @@ class TaskNode(msgspec.Struct):
 
 def _attribute(name: str, value: Any) -> Attribute:
     """Validate a required worker attribute: text, a number or a boolean."""
-    found = value if isinstance(value, str | bool) else own(value)
+    found = value if isinstance(value, str | bool) else to_builtin(value)
     if not isinstance(found, str | int | float):
         refuse(f"requires[{name!r}]", value, "must be text, a number or a boolean")
     return found

@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
-from agentflow._util.other_names import Advising
 from agentflow._util.short_tracebacks import errors_end_at_caller
+from agentflow._util.suggestions import SuggestsNames
 from agentflow._util.views import Viewable
 from agentflow.core.origin import Origin
 from agentflow.core.scheduling import networkx_graphviz, wfformat, workflow_dict
@@ -40,9 +40,9 @@ from agentflow.core.scheduling.handles import (
     replace_outputs,
 )
 from agentflow.core.scheduling.map_items import items_of
-from agentflow.core.scheduling.names_elsewhere import OF_WORKFLOW
 from agentflow.core.scheduling.read_tasks import nodes_of, specs_of
 from agentflow.core.scheduling.signatures import FunctionInfo, inspect_function
+from agentflow.core.scheduling.suggestions import OF_WORKFLOW
 from agentflow.core.scheduling.task_options import (
     OPTIONS,
     GivenOptions,
@@ -82,7 +82,7 @@ _FIXED = ATOMS | {TaskHandle, MapHandle}
 
 
 @errors_end_at_caller()
-class Workflow(Viewable, Advising):
+class Workflow(Viewable, SuggestsNames):
     """A named graph of tasks.
 
     Parameters
@@ -129,9 +129,9 @@ class Workflow(Viewable, Advising):
     {'load': (), 'sorted': ('load',), 'publish': ('sorted',)}
     """
 
-    _other_names = OF_WORKFLOW
+    _suggestions = OF_WORKFLOW
 
-    _aside = frozenset({"calls", "expansions", "is_used", "maps", "parts", "sources", "use"})
+    _hidden = frozenset({"calls", "expansions", "is_used", "maps", "parts", "sources", "use"})
 
     origin: Origin | None = None
     """The file and commit from which `Workflow.from_git` loaded the workflow."""

@@ -29,8 +29,8 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from agentflow._util.paths import path_of
 from agentflow._util.rows import ANY, COUNT, FLAG, INSTANT, NUMBER, SECONDS, TEXT, Column, Schema
-from agentflow._util.tracebacks import level_of_caller
 from agentflow.errors import InvalidConfig, MissingExtra
+from agentflow.errors.tracebacks import level_of_caller
 from agentflow.observe.tables import schemas
 from agentflow.observe.tables.cell_text import fitting, guarded, is_formula, printable, unescaped, unguarded
 from agentflow.user_files.grids import grid_of

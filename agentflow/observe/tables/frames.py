@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from agentflow._util.other_names import Advising, by_other_name
 from agentflow._util.rows import Rows, Schema, frame_of
+from agentflow._util.suggestions import SuggestsNames, suggestion_table
 from agentflow._util.views import find
 from agentflow.errors import InvalidConfig
 from agentflow.ids import RunId, TaskId
@@ -107,10 +107,10 @@ class Frames:
         return styler
 
 
-class ClusterFrames(Frames, Advising):
+class ClusterFrames(Frames, SuggestsNames):
     """A cluster's tables. Each method returns a new pandas DataFrame; `docs(table)` explains the columns."""
 
-    _other_names = by_other_name(
+    _suggestions = suggestion_table(
         {
             "events()": "crashes deliveries faults logs timers trace",
             "mail()": "agents conversation conversations talk",

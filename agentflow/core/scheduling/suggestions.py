@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from agentflow._util.other_names import by_other_name
+from agentflow._util.suggestions import suggestion_table
 
 __all__ = ["OF_HANDLE", "OF_OPTIONS", "OF_WORKFLOW"]
 
-OF_WORKFLOW: Final = by_other_name(
+OF_WORKFLOW: Final = suggestion_table(
     {
         "add(function, *arguments)": "add_node add_step call node step",
         "add(function, after=[handle]), or first >> second": (
@@ -30,7 +30,7 @@ OF_WORKFLOW: Final = by_other_name(
     }
 )
 
-OF_HANDLE: Final = by_other_name(
+OF_HANDLE: Final = suggestion_table(
     {
         "flow.add(function, after=[handle]), or first >> second": (
             "after before set_downstream set_upstream then"
@@ -43,7 +43,7 @@ OF_HANDLE: Final = by_other_name(
     }
 )
 
-OF_OPTIONS: Final = by_other_name(
+OF_OPTIONS: Final = suggestion_table(
     {
         "af.File(path) as an argument, or as the result": "input input_files inputs output output_files outputs",
         "after=[handle]": "depend wait_on",

@@ -10,29 +10,29 @@ import functools
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec
 
-__all__ = ["OF_PACKAGE", "Advising", "advising_arguments", "by_other_name", "unexpected"]
+__all__ = ["OF_PACKAGE", "SuggestsNames", "suggestion_table", "suggests_arguments", "unexpected"]
 
 _P = ParamSpec("_P")
 
 
-def by_other_name(meant: Mapping[str, str]) -> dict[str, str]:
+def suggestion_table(suggestions: Mapping[str, str]) -> dict[str, str]:
     """Invert a mapping from each suggestion to its space-separated foreign names.
 
     Examples
     --------
-    >>> by_other_name({"kill(node)": "crash stop_node"})
+    >>> suggestion_table({"kill(node)": "crash stop_node"})
     {'crash': 'kill(node)', 'stop_node': 'kill(node)'}
     """
-    return {name: here for here, names in meant.items() for name in names.split()}
+    return {name: suggestion for suggestion, names in suggestions.items() for name in names.split()}
 
 
-class Advising:
+class SuggestsNames:
     """Adds a suggestion to the `AttributeError` for a known foreign name.
 
     Examples
     --------
-    >>> class Box(Advising):
-    ...     _other_names = by_other_name({"add(thing)": "append push"})
+    >>> class Box(SuggestsNames):
+    ...     _suggestions = suggestion_table({"add(thing)": "append push"})
     >>> Box().push
     Traceback (most recent call last):
     ...
@@ -41,11 +41,11 @@ class Advising:
 
     __slots__ = ()
 
-    _other_names: ClassVar[Mapping[str, str]] = {}
+    _suggestions: ClassVar[Mapping[str, str]] = {}
 
-    def _meant(self, name: str) -> str:
+    def _suggestion_for(self, name: str) -> str:
         """Return the suggestion for a name, or an empty string."""
-        return self._other_names.get(name, "")
+        return self._suggestions.get(name, "")
 
     if not TYPE_CHECKING:  # a type checker would accept every attribute
 
@@ -54,25 +54,25 @@ class Advising:
             if name[:1] != "_" and hasattr(kind, name):
                 # The attribute exists, but its getter raised AttributeError. Report that error instead.
                 return object.__getattribute__(self, name)
-            said = f"{kind.__name__!r} object has no attribute {name!r}"
-            if name[:1] != "_" and (meant := self._meant(name)):
-                raise AttributeError(f"{said}; use {meant}")
-            raise AttributeError(said, name=name, obj=self)
+            message = f"{kind.__name__!r} object has no attribute {name!r}"
+            if name[:1] != "_" and (suggestions := self._suggestion_for(name)):
+                raise AttributeError(f"{message}; use {suggestions}")
+            raise AttributeError(message, name=name, obj=self)
 
 
-def unexpected(called: str, name: str, meant: Mapping[str, str]) -> TypeError:
+def unexpected(called: str, name: str, suggestions: Mapping[str, str]) -> TypeError:
     """Return the `TypeError` for an unknown keyword argument, with a suggestion if there is one."""
-    advice = f"; use {meant[name]}" if name in meant else ""
+    advice = f"; use {suggestions[name]}" if name in suggestions else ""
     return TypeError(f"{called}() got an unexpected keyword argument {name!r}{advice}")
 
 
-def advising_arguments(meant: Mapping[str, str]) -> Callable[[Callable[_P, None]], Callable[_P, None]]:
+def suggests_arguments(suggestions: Mapping[str, str]) -> Callable[[Callable[_P, None]], Callable[_P, None]]:
     """Decorate an `__init__` to suggest a replacement for a known foreign keyword argument.
 
     Examples
     --------
     >>> class Box:
-    ...     @advising_arguments(by_other_name({"size=": "length"}))
+    ...     @suggests_arguments(suggestion_table({"size=": "length"}))
     ...     def __init__(self, size: int) -> None: ...
     >>> Box(length=3)
     Traceback (most recent call last):
@@ -82,18 +82,18 @@ def advising_arguments(meant: Mapping[str, str]) -> Callable[[Callable[_P, None]
 
     def decorate(init: Callable[_P, None]) -> Callable[_P, None]:
         @functools.wraps(init)
-        def advising(*args: _P.args, **kwargs: _P.kwargs) -> None:
+        def checked(*args: _P.args, **kwargs: _P.kwargs) -> None:
             for name in kwargs:
-                if name in meant:
-                    raise unexpected(init.__qualname__.partition(".")[0], name, meant)
+                if name in suggestions:
+                    raise unexpected(init.__qualname__.partition(".")[0], name, suggestions)
             init(*args, **kwargs)
 
-        return advising
+        return checked
 
     return decorate
 
 
-OF_PACKAGE: Final = by_other_name(
+OF_PACKAGE: Final = suggestion_table(
     {
         "always": "invariant",
         "agents, as in cluster.agent('counter')": "actor Actor",

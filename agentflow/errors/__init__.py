@@ -27,7 +27,7 @@ import math
 from numbers import Real
 from typing import Any, Final
 
-from agentflow._util.tracebacks import for_ipython
+from agentflow.errors.tracebacks import for_ipython
 
 DISTRIBUTION: Final = "agentflow-cluster"
 """The name of this package on PyPI, where `agentflow` is another project."""
@@ -94,7 +94,7 @@ class AgentflowError(Exception):
         super().__init__(message)
         self.__dict__.update(facts)
 
-    _tells_cause = False
+    _shows_cause = False
     """Whether the error is shown with the notes and the chain of its cause."""
 
     def _render_traceback_(self) -> list[str]:
@@ -231,7 +231,7 @@ class TaskFailed(AgentflowError):
     attempt: int | None = None
     worker: str | None = None
     traceback: str = ""
-    _tells_cause = True
+    _shows_cause = True
 
 
 class TaskCancelled(AgentflowError):
@@ -245,7 +245,7 @@ class UpstreamFailed(AgentflowError):
 
     task: str | None = None
     root: str | None = None
-    _tells_cause = True
+    _shows_cause = True
 
 
 class TaskSkipped(UpstreamFailed):

@@ -197,7 +197,7 @@ def for_ipython(error: BaseException) -> list[str]:
 
 def _displayed_cause(error: BaseException) -> BaseException:
     """Return the exception whose notes and chain are displayed: for a failed task, the one that its function raised."""
-    while getattr(error, "_tells_cause", False) and error.__cause__ is not None:
+    while getattr(error, "_shows_cause", False) and error.__cause__ is not None:
         error = error.__cause__
     return error
 

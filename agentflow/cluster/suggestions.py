@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from agentflow._util.other_names import by_other_name
+from agentflow._util.suggestions import suggestion_table
 
 __all__ = [
     "ARGUMENTS_OF_CLUSTER",
@@ -18,7 +18,7 @@ __all__ = [
     "OF_SIMULATION",
 ]
 
-_OF_BOTH: Final = by_other_name(
+_OF_BOTH: Final = suggestion_table(
     {
         "add_worker()": "scale scale_up",
         "attach(run_id)": "AsyncResult get_future get_job get_run get_task",
@@ -57,7 +57,7 @@ _OF_BOTH: Final = by_other_name(
     }
 )
 
-OF_CLUSTER: Final = _OF_BOTH | by_other_name(
+OF_CLUSTER: Final = _OF_BOTH | suggestion_table(
     {
         "adapt(0, 8)": "adaptive autoscale",
         "as_executor()": "executor executor_pool get_executor pool",
@@ -67,7 +67,7 @@ OF_CLUSTER: Final = _OF_BOTH | by_other_name(
     }
 )
 
-OF_SIMULATION: Final = _OF_BOTH | by_other_name(
+OF_SIMULATION: Final = _OF_BOTH | suggestion_table(
     {
         "at(time, function)": "schedule call_at",
         "cut(source, destination)": "disconnect drop_link cut_link",
@@ -80,7 +80,7 @@ OF_SIMULATION: Final = _OF_BOTH | by_other_name(
     }
 )
 
-ARGUMENTS_OF_SIMULATION: Final = by_other_name(
+ARGUMENTS_OF_SIMULATION: Final = suggestion_table(
     {
         "masters=": "n_masters num_masters",
         "network=af.Network(latency_ms=(1, 10))": "latency latency_ms delay delay_ms",
@@ -91,7 +91,7 @@ ARGUMENTS_OF_SIMULATION: Final = by_other_name(
     }
 )
 
-ARGUMENTS_OF_CLUSTER: Final = ARGUMENTS_OF_SIMULATION | by_other_name(
+ARGUMENTS_OF_CLUSTER: Final = ARGUMENTS_OF_SIMULATION | suggestion_table(
     {
         'executor="processes"': "processes",
         "home=": "data_dir folder path storage",
@@ -100,7 +100,7 @@ ARGUMENTS_OF_CLUSTER: Final = ARGUMENTS_OF_SIMULATION | by_other_name(
     }
 )
 
-OF_RUN: Final = by_other_name(
+OF_RUN: Final = suggestion_table(
     {
         "as_completed(), or await the run": "add_done_callback imap iter_results on_done on_success stream then",
         "cancel()": "abort kill revoke stop terminate",

@@ -6,16 +6,16 @@ import re
 import pytest
 
 import agentflow as af
-from agentflow._util.other_names import OF_PACKAGE
+from agentflow._util.suggestions import OF_PACKAGE
 from agentflow.agents.agent import OF_AGENT
-from agentflow.cluster.names_elsewhere import (
+from agentflow.cluster.suggestions import (
     ARGUMENTS_OF_CLUSTER,
     ARGUMENTS_OF_SIMULATION,
     OF_CLUSTER,
     OF_RUN,
     OF_SIMULATION,
 )
-from agentflow.core.scheduling.names_elsewhere import OF_HANDLE, OF_OPTIONS, OF_WORKFLOW
+from agentflow.core.scheduling.suggestions import OF_HANDLE, OF_OPTIONS, OF_WORKFLOW
 from agentflow.core.scheduling.task_options import OPTIONS
 
 
