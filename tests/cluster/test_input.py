@@ -294,7 +294,7 @@ def test_a_partition_that_is_none_is_refused(sim):
         sim, af.InvalidConfig, "in two groups", lambda: sim.partition({"master-1"}, {"master-1", "master-2"})
     )
     refused(sim, af.InvalidConfig, "milliseconds", lambda: sim.slow("master-1", -5))
-    refused(sim, af.InvalidConfig, "probability", lambda: setattr(sim.network, "loss", 2))
+    refused(sim, af.InvalidConfig, "from 0 to 1", lambda: setattr(sim.network, "loss", 2))
 
 
 # --- asking for results ---------------------------------------------------------------------------------------
