@@ -26,7 +26,6 @@ from zoneinfo import ZoneInfo
 
 from agentflow._util.cells import current_cell
 from agentflow._util.numeric import seconds
-from agentflow._util.user_code import is_user_source
 from agentflow.cluster.run import Run
 from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.submit import flow_of
@@ -37,6 +36,7 @@ from agentflow.core.scheduling.cron import Cron
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import Closed, InvalidConfig, NoQuorum, NotLeader, Refused, Unknown
 from agentflow.errors.tracebacks import level_of_caller
+from agentflow.errors.user_code import is_user_source
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.code_reading import reading_of
 from agentflow.executors.own_modules import module_attribute

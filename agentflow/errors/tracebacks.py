@@ -14,7 +14,7 @@ from functools import lru_cache
 from types import CodeType, FrameType, FunctionType, TracebackType
 from typing import NamedTuple
 
-from agentflow._util.user_code import is_library, is_ours
+from agentflow.errors.user_code import is_library, is_ours
 
 
 class Place(NamedTuple):

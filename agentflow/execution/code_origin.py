@@ -13,7 +13,7 @@ import types
 from importlib import metadata
 from typing import Any, Final
 
-from agentflow._util.user_code import is_library
+from agentflow.errors.user_code import is_library
 from agentflow.execution.files import Stamp, stamp_of
 
 __all__ = ["installed_name", "is_installed_package", "is_local", "unloaded_edit", "version_of"]

@@ -19,10 +19,10 @@ from typing import Any, Final
 
 from agentflow._util.global_generators import module_of_generator
 from agentflow._util.global_names import global_names
-from agentflow._util.user_code import is_library
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors.tracebacks import level_of_caller
+from agentflow.errors.user_code import is_library
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.batches import InBatches
 from agentflow.execution.compile import CallTable

@@ -18,8 +18,8 @@ from typing import IO, Final, NamedTuple
 
 import msgspec
 
-from agentflow._util.user_code import is_installed
 from agentflow._util.versions import python_here
+from agentflow.errors.user_code import is_installed
 from agentflow.executors.own_modules import OwnModules, module_attribute
 from agentflow.objects.value_files import seek_pickle
 

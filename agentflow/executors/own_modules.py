@@ -13,7 +13,7 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final
 
-from agentflow._util.user_code import is_user_source
+from agentflow.errors.user_code import is_user_source
 
 __all__ = ["EditedModules", "OwnModules", "Reloads", "module_attribute"]
 

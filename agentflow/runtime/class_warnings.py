@@ -13,8 +13,8 @@ from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.suggestions import suggestion_table
-from agentflow._util.user_code import is_library, is_ours
 from agentflow.core.callbacks import ARGUMENTS, signature
+from agentflow.errors.user_code import is_library, is_ours
 from agentflow.runtime.node_code import Reachable, codes_of, methods_of, variables_of, waits_in
 
 __all__ = ["NO_INPUT", "ClassWarning", "never_called", "no_waiting", "wait_warning", "waits_of"]

@@ -15,7 +15,7 @@ from contextlib import suppress
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from agentflow._util.user_code import is_library, is_ours
+from agentflow.errors.user_code import is_library, is_ours
 
 __all__ = ["Reachable", "codes_of", "methods_of", "variables_of", "waits_in"]
 

@@ -21,8 +21,8 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 
 import agentflow
-from agentflow._util.user_code import is_installed, is_user_source
 from agentflow._util.versions import python_here
+from agentflow.errors.user_code import is_installed, is_user_source
 from agentflow.execution.run_code import RunCode, Source
 from agentflow.executors.own_modules import OwnModules, module_attribute
 

@@ -13,9 +13,9 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from agentflow._util.user_code import is_installed
 from agentflow._util.versions import python_here
 from agentflow.core.nodes.messages import Order
+from agentflow.errors.user_code import is_installed
 from agentflow.execution.launcher import Activity
 from agentflow.execution.process_batch import forget_shipped
 from agentflow.execution.run_code import RunCode, Source, code_in, unpack_code

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, TypeAlias
 
-from agentflow._util.user_code import is_library_module
+from agentflow.errors.user_code import is_library_module
 
 Match: TypeAlias = tuple[Any, Any]
 """An object that was found, and the object that contains it unless that is a list, tuple, set or dict."""

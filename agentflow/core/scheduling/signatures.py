@@ -17,11 +17,11 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.late_annotations import signature_of
-from agentflow._util.user_code import is_library_module
 from agentflow.core.scheduling.check_settings import SPELLINGS, nearest
 from agentflow.core.scheduling.suggestions import OF_OPTIONS
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
+from agentflow.errors.user_code import is_library_module
 
 _POSITIONAL: Final = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 _NAMED: Final = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
