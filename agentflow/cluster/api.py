@@ -312,7 +312,7 @@ class ClusterAPI(Watchable, SuggestsNames):
             CLIENT if task is None else task.worker,
             key,
             metadata,
-            calls=self._backend.calls,
+            backend=self._backend,
             max_duration=max_duration,
             on_lost=on_lost,
             holders=holders,

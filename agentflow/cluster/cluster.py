@@ -34,7 +34,7 @@ from agentflow.deploy.checks import checked_timeout, checked_type
 from agentflow.deploy.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
 from agentflow.deploy.realtime_backend import LeftRunning, RealtimeBackend
 from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS
-from agentflow.errors import InvalidConfig, Refused, Unpicklable
+from agentflow.errors import InvalidConfig, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import NodeId
 from agentflow.transport.network import Network
@@ -535,15 +535,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         self.close()
 
     def __reduce__(self) -> str:
-        if self._backend.deployment.holds_nodes:
-            fact, other_way = "made it, so a task in another one", ", or use executor='threads'"
-        else:
-            fact, other_way = "opened it, so a task", ""
-        raise Unpicklable(
-            f"a cluster stays in the process that {fact} cannot submit to it. Let the task return a Workflow, whose "
-            f"tasks then run in its place{other_way}",
-            culprit="a Cluster",
-        )
+        return self._backend.__reduce__()
 
     def __repr__(self) -> str:
         backend, deployment = self._backend, self._backend.deployment

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.master import Master
 from agentflow.deploy.backend import Backend, Callback
-from agentflow.errors import AgentflowError, Closed, Refused
+from agentflow.errors import AgentflowError, Closed, Refused, Unpicklable
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.locks import ClusterLocks
 from agentflow.execution.slot_lending import is_in_task
@@ -94,6 +94,19 @@ class RealtimeBackend(Backend):
         self._client = client
         self._submissions = itertools.count(1)
         self._final: _FinalState | None = None
+
+    def __reduce__(self) -> str:
+        # Clients, locks and handles refer to the backend. Refusing here gives them the same error as the cluster, and
+        # keeps `submit` from walking through the whole cluster when it hashes one of them.
+        if self.deployment.holds_nodes:
+            fact, other_way = "made it, so a task in another one", ", or use executor='threads'"
+        else:
+            fact, other_way = "opened it, so a task", ""
+        raise Unpicklable(
+            f"a cluster stays in the process that {fact} cannot submit to it. Let the task return a Workflow, whose "
+            f"tasks then run in its place{other_way}",
+            culprit="a Cluster",
+        )
 
     @property
     def calls(self) -> CallRunner:  # noqa: D102

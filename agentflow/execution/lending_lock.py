@@ -6,7 +6,7 @@ It has its own module because `BlockingLock` is slow to import, and most cluster
 from __future__ import annotations
 
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Protocol, Self
 
 from agentflow.execution.slot_lending import lending
 from agentflow.locks import BlockingLock
@@ -15,6 +15,13 @@ if TYPE_CHECKING:
     from agentflow.locks import AutoRenewLock, DistributedLock
 
 __all__ = ["LendingLock"]
+
+
+class _Backend(Protocol):
+    """The backend of the lock's cluster. Its `calls` identify the tasks that run on that cluster."""
+
+    @property
+    def calls(self) -> object: ...
 
 
 class LendingLock(BlockingLock):
@@ -29,12 +36,12 @@ class LendingLock(BlockingLock):
         lock: DistributedLock,
         key: str,
         *args: Any,
-        calls: object,
+        backend: _Backend,
         max_duration: Any = 0.0,
         **settings: Any,
     ) -> None:
         super().__init__(lock, key, *args, max_duration=max_duration, **settings)
-        self._calls = calls
+        self._backend = backend
         self._description = f"the lock {key!r}"
         self._waits = max_duration != 0.0
 
@@ -47,4 +54,4 @@ class LendingLock(BlockingLock):
             return await super().__aenter__()
 
     def _slot_lent(self) -> AbstractContextManager[None]:
-        return lending(self._calls, self._description) if self._waits else nullcontext()
+        return lending(self._backend.calls, self._description) if self._waits else nullcontext()

@@ -8,6 +8,7 @@ import threading
 import time
 import types
 
+import cloudpickle
 import pytest
 from polling import SOON
 
@@ -360,3 +361,17 @@ def test_a_shell_without_a_kernel_or_a_cell_id_is_no_notebook(cell):
     assert cell.run(small, cell_id=None) is not one
     cell.kernel = None
     assert cell.run(small) is not cell.run(small)
+
+
+@pytest.mark.real_time
+def test_the_parts_of_a_cluster_refuse_to_be_pickled_like_the_cluster():
+    with af.Cluster(masters=1, workers=1) as cluster:
+        parts = [
+            cluster.client("alice"),
+            cluster.lock("key"),
+            cluster.masters["master-1"],
+            cluster.workers["worker-1"],
+        ]
+        for part in (cluster, *parts):
+            with pytest.raises(af.Unpicklable, match="a cluster stays in the process that made it"):
+                cloudpickle.dumps(part)
