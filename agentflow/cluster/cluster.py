@@ -547,7 +547,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
             return f"<Cluster{name} of process {backend.driver.fork_guard.pid}, not of this one>"
         parts = []
         if deployment.custom.factories or not deployment.master_ids:
-            parts.append(plural(len(deployment.custom.factories), "node of your own", "nodes of your own"))
+            parts.append(plural(len(deployment.custom.factories), "custom node"))
         if deployment.master_ids:
             leader = self.leader
             parts += [
@@ -581,7 +581,7 @@ def connect(
     Parameters
     ----------
     masters : str or iterable of str
-        The masters' addresses: "m1.lab:6767,m2.lab:6767,m3.lab:6767". One that answers is enough.
+        The masters' addresses: "m1.lab:6767,m2.lab:6767,m3.lab:6767". One that replies is enough.
     tls : str or path
         The folder with your certificate, as created by `agentflow certs`.
     name : str, optional
@@ -609,7 +609,7 @@ def connect(
     InvalidConfig
         If an address or the certificate is invalid.
     NoResponders
-        If no master answers.
+        If no master replies.
     Refused
         If the peer is not a master of this cluster, or does not accept your certificate.
     TimedOut

@@ -48,7 +48,7 @@ class Membership:
         """Return the id of a custom node; for any other node, raise an error that ends with `consequence`."""
         node_id = self.node_id(node)
         if node_id not in self._backend.deployment.custom.factories:
-            raise Refused(f"{node_id} is not a node of your own class, {consequence}")
+            raise Refused(f"{node_id} is not a custom node, {consequence}")
         return node_id
 
     # --- Masters --------------------------------------------------------------------------------------------
@@ -258,7 +258,7 @@ class Membership:
         self._backend.change_network(lambda: self._backend.network.slow(node_id, ms, to=destination))
 
     def partition(self, groups: Iterable[Collection[Any]]) -> None:
-        """Cut the links between groups of nodes. A single node counts as a group."""
+        """Partition the network into groups of nodes. A single node counts as a group."""
         sides = [{self.node_id(node) for node in _as_group(group)} for group in groups]
         self._backend.change_network(lambda: self._backend.network.partition(*sides))
 

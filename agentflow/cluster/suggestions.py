@@ -71,7 +71,7 @@ OF_SIMULATION: Final = _OF_BOTH | suggestion_table(
     {
         "at(time, function)": "schedule call_at",
         "cut(source, destination)": "disconnect drop_link cut_link",
-        "frames.messages(), or pending() for those under way": "messages",
+        "frames.messages(), or pending() for those in flight": "messages",
         "run_for(seconds), or run_until(condition)": "run advance go simulate play tick",
         "skew(node, rate=1.01)": "drift clock_drift clock_skew set_clock",
         "state, which has all nodes by name": "nodes states",

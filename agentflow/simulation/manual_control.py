@@ -91,7 +91,7 @@ class ManualControl:
     def fix_draws(self, node: str, fractions: tuple[float, ...]) -> None:
         """Queue the next results of a custom node's `ctx.random`."""
         if node not in self._backend.world.nodes:
-            raise InvalidConfig(f"{node!r} is not a node of your own, so it has no ctx.random", field="node")
+            raise InvalidConfig(f"{node!r} is not a custom node, so it has no ctx.random", field="node")
         for each in fractions:
             if (number := numeric.number(each)) is None or not 0 <= number < 1:
                 raise InvalidConfig(f"a draw is a fraction from 0 up to 1, not {each!r}", field="fractions")

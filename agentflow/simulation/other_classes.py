@@ -152,7 +152,7 @@ class ActPlayer:
             for record in self._world.trace
             if record.kind == "send" and _route(record) == route
         ]
-        why = f"no such {original.type} from {original.source} to {original.destination} is under way"
+        why = f"no such {original.type} from {original.source} to {original.destination} is in flight"
         return ours[earlier] if earlier < len(ours) else -1, why
 
 

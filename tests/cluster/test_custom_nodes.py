@@ -54,7 +54,7 @@ def cluster(shared):
 
 
 def test_nodes_live_alone_and_know_each_other_from_the_start(cluster):
-    assert repr(cluster) == "<Cluster 2 nodes of your own>"
+    assert repr(cluster) == "<Cluster 2 custom nodes>"
     assert (cluster.node("a").knew, cluster.node("b").knew) == (("b",), ("a",))
     assert cluster.diagnose() == "All is well: 2 of 2 nodes are up."
 
@@ -64,7 +64,7 @@ def test_nodes_live_beside_masters_and_workers():
         cluster.add_node("b", Counter)
         assert cluster.ask("b", 2) == 2
         assert cluster.submit(pow, 2, 10).result(timeout=SOON) == 1024
-        whole = "<Cluster 2 nodes of your own, 1 master, 1 worker, leader master-1, 1 run>"
+        whole = "<Cluster 2 custom nodes, 1 master, 1 worker, leader master-1, 1 run>"
         assert repr(cluster) == whole
 
 
@@ -211,9 +211,9 @@ def test_what_cannot_be_is_refused_with_the_reason(cluster, ask, error, words):
 
 
 def test_masters_are_not_nodes_of_ones_own(live):
-    with pytest.raises(af.Refused, match="master-1 is not a node of your own class"):
+    with pytest.raises(af.Refused, match="master-1 is not a custom node"):
         live.tell("master-1", 1)
-    with pytest.raises(af.Refused, match="master-1 is not a node of your own class"):
+    with pytest.raises(af.Refused, match="master-1 is not a custom node"):
         live.node("master-1")
 
 

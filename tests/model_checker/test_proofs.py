@@ -320,9 +320,7 @@ def test_a_simulation_overrules_a_search_that_missed_a_state():
     assert found.sim.check().is_violated
 
 
-@pytest.mark.parametrize(
-    ("arguments", "said"), [(("z", 0.5), "not a node of your own"), (("a", 1), "a fraction")]
-)
+@pytest.mark.parametrize(("arguments", "said"), [(("z", 0.5), "not a custom node"), (("a", 1), "a fraction")])
 def test_draws_that_cannot_be_fixed_are_refused(arguments, said):
     with pytest.raises(af.InvalidConfig, match=said):
         af.Simulation(nodes={"a": Plain}).fix_draws(*arguments)

@@ -472,7 +472,7 @@ def test_a_script_stops_where_something_is_to_be_put_in(counter):
 def test_what_is_no_node_of_ones_own_is_told_nothing(elected):
     sim = elected(masters=3)
     for node in ("master-1", sim.client("c").id):
-        with pytest.raises(af.Refused, match="not a node of your own class"):
+        with pytest.raises(af.Refused, match="not a custom node"):
             sim.tell(node, {"type": "HELLO"})
     assert all(master.state == "up" for master in sim.masters.values())
 

@@ -77,7 +77,7 @@ def test_the_first_step_that_differs_is_what_the_classes_do_otherwise(sim):
 
 
 def test_what_no_longer_fits_is_left_out_and_said(sim):
-    with pytest.warns(UserWarning, match=r"left out: <t=2.* deliver.*no such ACK from a to b is under way"):
+    with pytest.warns(UserWarning, match=r"left out: <t=2.* deliver.*no such ACK from a to b is in flight"):
         again = sim.again(Adder=Mute)
     assert again.run_for(1).check()
 
