@@ -3,11 +3,11 @@
 The protocol is the pure state machine in `agentflow.core.agents`. This package connects it to user code. Start with
 `agent`: `AgentCommunication` has the public methods, and delegates to these collaborators:
 
-- `node`: `AgentNode`, the agent's place on the bus: its current state machine, and whether it is up, down or closed.
+- `node`: `AgentNode`, the agent's node on the bus: its current state machine, and whether it is up, down or closed.
 - `outbox`: `Outbox` validates outgoing messages and passes them to the state machine in order.
 - `requests`: `Requests` sends requests and retries refused ones. Callers wait on a `Call` (`call`) or read a `Stream`
   (`stream`).
-- `handlers`: `Handlers` maps message types and subjects to functions. `recorded` has a handler that replays answers.
+- `handlers`: `Handlers` maps message types and subjects to functions. `recorded` serves recorded replies.
 - `consumer`: `Consumer` runs the handlers, the synchronous ones in a `HandlerThread` (`thread`).
 - `activities`: `Activities` runs the background coroutines of `start`.
 

@@ -86,7 +86,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         Number of recent messages, sent and received, to keep for `get_history`.
     parallel : int
         Maximum number of messages handled concurrently. Handlers start in the order of their messages. With 1, a
-        handler starts when the previous one has finished, so an agent whose handler waits for an answer serves no
+        handler starts when the previous one has finished, so an agent whose handler waits for a reply serves no
         requests in the meantime.
     replace : bool
         Close an existing agent of the same name first.
@@ -147,12 +147,12 @@ class AgentCommunication(Viewable, SuggestsNames):
         """Send a message to the agent named by its `to` field.
 
         The message arrives at most once, and after earlier messages to the same agent. Awaiting the call waits until
-        the bus has accepted the message, not until it is handled; use `request` to get an answer.
+        the bus has accepted the message, not until it is handled; use `request` to get a reply.
 
         Parameters
         ----------
         message : AgentMessage
-            The message. With `requires_response`, the answer arrives as a separate message.
+            The message. With `requires_response`, the reply arrives as a separate message.
 
         Returns
         -------
@@ -271,7 +271,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         correlation_id: str | None = None,
         patient: bool = False,
     ) -> Call[Any]:
-        """Send a request to an agent; the return value of its handler is the answer.
+        """Send a request to an agent; the return value of its handler is the reply.
 
         A request made inside a handler joins the conversation of the message being handled, and inherits its deadline.
 
@@ -282,7 +282,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         content : plain data
             The content of the request.
         timeout_ms : float
-            Milliseconds to wait for the answer.
+            Milliseconds to wait for the reply.
         msg_type : MessageType or str
             The type of the request.
         ttl : float, optional
@@ -309,9 +309,9 @@ class AgentCommunication(Viewable, SuggestsNames):
         RemoteError
             The handler raised. Its exception is the cause if the agent is in this process; `report` has its traceback.
         PeerDown
-            The agent went down before it answered; it may have carried out the request.
+            The agent went down before it replied; it may have carried out the request.
         RequestTimeout
-            There was no answer in time; the agent may have carried out the request.
+            There was no reply in time; the agent may have carried out the request.
 
         Examples
         --------
@@ -341,7 +341,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         correlation_id: str | None = None,
         patient: bool = False,
     ) -> Stream:
-        """Send a request to an agent, and iterate over the parts of its answer as they arrive.
+        """Send a request to an agent, and iterate over the parts of its reply as they arrive.
 
         Each value that the handler yields is one part; a handler that returns a value sends one part. The handler
         runs at most 64 parts ahead of the reader. Leaving the loop early cancels the handler.
@@ -387,7 +387,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         msg_type: MessageType | str = MessageType.TASK_REQUEST,
         correlation_id: str | None = None,
     ) -> Call[dict[NodeId, Any]]:
-        """Send a request to several agents at once, and gather their answers.
+        """Send a request to several agents at once, and gather their replies.
 
         Parameters
         ----------
@@ -399,7 +399,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         Returns
         -------
         Call of dict
-            Each agent's answer, by name. If an agent did not answer, the value is the error that `request` would raise.
+            Each agent's reply, by name. If an agent did not reply, the value is the error that `request` would raise.
 
         Examples
         --------
@@ -455,8 +455,8 @@ class AgentCommunication(Viewable, SuggestsNames):
     def on(self, *topics: Any) -> Any:
         """Register a handler; use as a decorator.
 
-        The handler is called with an `AgentMessage`, and its return value answers a request. It may be a coroutine
-        function or a synchronous function; the latter runs in a thread of the agent. A handler that yields answers in
+        The handler is called with an `AgentMessage`, and its return value is the reply. It may be a coroutine
+        function or a synchronous function; the latter runs in a thread of the agent. A generator sends its reply in
         parts: `stream` iterates over them, and `request` returns them as a list.
 
         Parameters
@@ -497,10 +497,10 @@ class AgentCommunication(Viewable, SuggestsNames):
             self._bus.change(self._bus.directory.subscribe, self.id, patterns)
 
     def replay(self, mail: pd.DataFrame) -> None:
-        """Answer messages that have no other handler with the recorded answers of the agent of this name.
+        """Use this agent's recorded replies for the messages that have no other handler.
 
         Use this to rerun or change the other agents in a simulation without the model or service behind this one. The
-        same request gets the same answer or error, after the same delay. A request that was not recorded fails.
+        same request gets the same reply or error, after the same delay. A request that was not recorded fails.
 
         Parameters
         ----------

@@ -2,7 +2,7 @@
 
 Invariant: a call is settled once, and that wakes all its waiters, in any thread or event loop. The
 message is sent when the method is called, not when the call is awaited; a call that is never awaited
-loses only its answer.
+loses only its reply.
 
 In a simulation, waiting for a call advances virtual time, except inside a handler, where it only suspends
 the handler.
@@ -40,7 +40,7 @@ class CallContext(Protocol):
         ...
 
     def check_process(self) -> None:
-        """Raise in a forked child, where no answer can arrive."""
+        """Raise in a forked child, where no reply can arrive."""
         ...
 
     def wait(self, call: Call[Any], timeout: float | None) -> bool:

@@ -68,12 +68,12 @@ current: contextvars.ContextVar[Handling | None] = contextvars.ContextVar("agent
 
 
 class _Window:
-    """Flow control for a streamed answer: the number of parts that the handler may send in total.
+    """Flow control for a streamed reply: the number of parts that the handler may send in total.
 
     Parameters
     ----------
     parts : int
-        How many may be given at first.
+        The initial size of the window.
     """
 
     def __init__(self, parts: int) -> None:
@@ -114,7 +114,7 @@ class _Batch:
     aside : int
         The number under which the batch was set aside, or 0.
     window : _Window or None
-        The flow control of a streamed answer.
+        The flow control of a streamed reply.
     """
 
     __slots__ = (
@@ -147,7 +147,7 @@ class _Batch:
 
 
 class Consumer:
-    """Runs an agent's handlers for one life: from a start until the agent crashes or is closed.
+    """Runs an agent's handlers from a start until the agent crashes or is closed.
 
     Parameters
     ----------
@@ -158,7 +158,7 @@ class Consumer:
     handlers : Handlers
         Its handlers.
     report : callable
-        Called with `Done` when messages have been handled, and with each `Part` of a streamed answer.
+        Called with `Done` when messages have been handled, and with each `Part` of a streamed reply.
     parallel : int
         Maximum number of handlers that run at once.
     """
@@ -332,7 +332,7 @@ class Consumer:
     async def _stream_parts(
         self, batch: _Batch, message: AgentMessage, made: AsyncGenerator[Any] | Generator[Any]
     ) -> Outcome:
-        """Answer with the values of a generator: as parts for `stream`, or as one list for `request`."""
+        """Reply with the values of a generator: as parts for `stream`, or as one list for `request`."""
         whole: list[Any] = []
         number = 0
         window = batch.window = _Window(message.part)

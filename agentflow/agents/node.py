@@ -55,7 +55,7 @@ class AgentNode:
     Attributes
     ----------
     machine : HostedAgent or None
-        The state machine of the current or last life; None before the first start.
+        The state machine of the current or last incarnation; None before the first start.
     closed : bool
         Whether the agent was closed. Unlike a crash, this is final.
     """
@@ -75,11 +75,11 @@ class AgentNode:
         return self.machine is not None and not self.machine.crashed
 
     def start(self, on_crash: Callable[[], None]) -> HostedAgent:
-        """Create the state machine for a new life."""
+        """Create the state machine for a new incarnation."""
         directory = self.bus.directory
         life = directory.join(self.id)
         if self.machine is None:
-            # The life keeps message ids distinct from those of an earlier agent with the same name.
+            # The incarnation number keeps message ids distinct from those of an earlier agent with the same name.
             parts = (self.id, self.bus.process_tag, str(life) if life > 1 else "")
             self._id_prefix = ".".join(filter(None, parts)) + "/"
         self.machine = HostedAgent(self.id, directory, self.config, life, on_crash)

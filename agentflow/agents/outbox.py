@@ -29,7 +29,7 @@ from agentflow.ids import NodeId
 __all__ = ["Outbox", "milliseconds"]
 
 Query: TypeAlias = tuple[Any, Callable[[Any, bool], None]]
-"""A request to the agent's own state machine, and the callback for its answers."""
+"""A request to the agent's own state machine, and the callback for its replies."""
 
 _ACKNOWLEDGE_EVERY: Final = 256
 """Backpressure: one call in this many completes only when the state machine has taken its message."""
@@ -103,7 +103,7 @@ class Outbox:
         def on_answer(result: Any, final: bool) -> None:
             drained.settle(None)
 
-        # A post without targets sends nothing, but is answered in its turn.
+        # A post without targets sends nothing, but is acknowledged in order.
         empty = AgentMessage(MessageType.NOTIFICATION)
         self.send_now((Post(empty, empty.msg_type, None, "", ()), on_answer))
         return drained
@@ -117,7 +117,7 @@ class Outbox:
             self._bus.soon(self._flush)
 
     def send_now(self, item: OneWay | Query) -> None:
-        """Queue an item and, on the bus's loop, flush at once; for callers that wait for an answer."""
+        """Queue an item and, on the bus's loop, flush at once; for callers that wait for a reply."""
         if self._bus.here:
             self._queue.append(item)
             self._flush()

@@ -1,7 +1,7 @@
-"""A handler that replays an agent's recorded answers.
+"""A handler that serves an agent's recorded replies.
 
-The same request gets the same answer after the same delay. A request that was recorded several times gets
-its answers in order, and then the last one repeatedly.
+The same request gets the same reply after the same delay. A request that was recorded several times gets
+its replies in order, and then the last one repeatedly.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ __all__ = ["RecordedAnswers"]
 
 
 class _Answer(NamedTuple):
-    """A recorded answer and its delay."""
+    """A recorded reply and its delay."""
 
     content: Any
     seconds: float
@@ -33,12 +33,12 @@ class _Answer(NamedTuple):
 
 
 class RecordedAnswers:
-    """A handler that answers from a table of `frames.mail()`.
+    """A handler that takes its replies from the result of `frames.mail()`.
 
     Parameters
     ----------
     agent : str
-        The agent whose answers are replayed.
+        The agent whose replies are served.
     mail : DataFrame
         The table.
     """
@@ -64,7 +64,7 @@ class RecordedAnswers:
             raise InvalidConfig(f"the table has no answers from {agent!r}", field="mail")
 
     async def __call__(self, message: AgentMessage) -> Any:
-        """Return or raise the recorded answer to a message."""
+        """Return or raise the recorded reply to a message."""
         key = _key(message.msg_type, message.content)
         known = self._answers.get(key)
         if known is None and not message.requires_response:

@@ -1,4 +1,4 @@
-"""Sends an agent's requests, and turns the answers into results or errors.
+"""Sends an agent's requests, and turns the replies into results or errors.
 
 Invariant: a request is retried only after a refusal, which guarantees that no handler saw it, and never after its
 deadline. A caller that stops waiting cancels the handler, unless it stopped because of a timeout.
@@ -125,7 +125,7 @@ class Requests:
         return Request(post, timeout_ms / 1000, patient)
 
     def send(self, request: Request, cancel: Callable[[str], None]) -> Call[Any]:
-        """Send a request that is answered by a single reply."""
+        """Send a request that gets a single reply."""
         call: Call[Any] = Call(self._bus, forget=lambda: cancel(request.id))
 
         def on_reply(reply: AgentMessage | BaseException) -> None:
@@ -141,7 +141,7 @@ class Requests:
     def stream(
         self, request: Request, cancel: Callable[[str], None], read_on: Callable[[str, int], None]
     ) -> Stream:
-        """Send a request that is answered in parts."""
+        """Send a request whose reply is streamed in parts."""
         parts = PartBuffer(self._bus, lambda read: read_on(request.id, read), lambda: cancel(request.id))
         self._attempt(request, parts.put, lambda: parts.ended)
         return Stream(parts, request.id)
@@ -204,7 +204,7 @@ class Requests:
             self._retry(request)
 
     def _attempt(self, request: Request, on_reply: _OnReply, is_done: Callable[[], bool]) -> None:
-        """Send a request once, and schedule a retry if it is refused and patient."""
+        """Send a request once, and schedule a retry if it is refused and `patient` is set."""
         seconds = request.time_left(self._bus.now)
         error = self._node.unavailable() if seconds > 0 else request.last_refusal or _handler_expired()
         if error is not None:

@@ -1,4 +1,4 @@
-"""`Stream`: an answer that is read in parts while the handler is still producing it.
+"""`Stream`: a reply that is read in parts while the handler is still producing it.
 
 Invariant: parts are read in order, each once. The handler is never asked for more parts than fit into the window.
 """
@@ -22,7 +22,7 @@ _END: Final = object()
 
 
 class PartBuffer:
-    """The unread parts of an answer, and the readers that wait for the next one.
+    """The unread parts of a reply, and the readers that wait for the next one.
 
     Parameters
     ----------
@@ -31,7 +31,7 @@ class PartBuffer:
     read_on : callable
         Called with the number of parts read so far, whenever a reader has to wait.
     cancel : callable
-        Called if the buffer is closed before the answer is complete.
+        Called if the buffer is closed before the reply is complete.
     """
 
     def __init__(self, bus: Bus, read_on: Callable[[int], None], cancel: Callable[[], None]) -> None:
@@ -50,7 +50,7 @@ class PartBuffer:
         return self._ended
 
     def put(self, reply: AgentMessage | BaseException) -> None:
-        """Add the next message of the answer, or the error that ends it."""
+        """Add the next message of the reply, or the error that ends it."""
         with self._guard:
             if self._ended:
                 return  # the reader has closed the stream
@@ -95,9 +95,9 @@ class PartBuffer:
 
 
 class Stream:
-    """An iterator over the parts of an answer, for both `async for` and `for`. `id` is the request's id.
+    """An iterator over the parts of a reply, for both `async for` and `for`. `id` is the request's id.
 
-    Closing the stream, or dropping it before its end, cancels the handler that produces the answer.
+    Closing the stream, or dropping it before its end, cancels the handler that produces the reply.
     """
 
     def __init__(self, parts: PartBuffer, question: str) -> None:

@@ -5,6 +5,10 @@ failed, 2 if the command could not be carried out, 130 after an interrupt and 14
 closed. `lock run` exits with the status of its command.
 
 `commands` declares the commands and `exit_status` turns their errors into a status.
+
+Most commands are implemented in the module of the same name. `operate` has those that inspect a running cluster, and
+`backups` has backup, restore and recovery. `output` prints text and tables, `signals` waits for a signal to stop, and
+`guarded_command` runs the command of `lock run`.
 """
 
 from __future__ import annotations

@@ -484,7 +484,7 @@ def named_executor(text: str) -> Any:
     Parameters
     ----------
     text : str
-        "threads", "processes", or "module:name"; the module may lie in the current folder.
+        "threads", "processes", or "module:name"; the module may be in the current folder.
 
     Examples
     --------

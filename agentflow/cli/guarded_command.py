@@ -26,7 +26,7 @@ assert sys.platform != "win32"
 NOT_FOUND: Final = 127
 NOT_EXECUTABLE: Final = 126
 FATAL: Final = 128
-"""What a shell adds to the number of the signal that ended a command."""
+"""A shell reports a command that was killed by a signal as this plus the signal number."""
 
 
 class GuardedCommand:

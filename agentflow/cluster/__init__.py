@@ -1,4 +1,4 @@
-"""The objects that users hold: `Cluster` and `Run`.
+"""The main user-facing objects: `Cluster` and `Run`.
 
 `ClusterAPI` has the public methods that `Cluster` shares with `Simulation`. Each method checks its arguments and calls one
 of four collaborators:

@@ -645,7 +645,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         self._membership.slow(node, ms, to)
 
     def partition(self, *groups: Collection[Any]) -> None:
-        """Cut the network between groups of nodes. A node that is in no group keeps all its links.
+        """Partition the network into groups of nodes. A node that is in no group keeps all its links.
 
         Examples
         --------

@@ -57,7 +57,7 @@ ROUND_TRIPS: Final = 12
 """A slot gets work for `AHEAD_SECS`, or for this many round trips to the masters if that is longer."""
 
 AVERAGED: Final = 32
-"""The estimated duration of a call is a moving average over about this many."""
+"""The estimated duration of a call is a moving average over about this many calls."""
 
 OVERHEAD_SECS: Final = 5e-5
 """The overhead of a call, apart from its function."""
@@ -521,7 +521,7 @@ class ClusterExecutor(Executor):
             each.future.set_exception(error)
 
     def _fail_waiting(self, cause: Exception) -> None:
-        """Fail all waiting calls at once, instead of letting each wait for masters that do not answer."""
+        """Fail all waiting calls at once, instead of letting each wait for masters that do not reply."""
         error = NoQuorum("the call was not started, because no majority of masters answers; submit it again")
         error.__cause__ = cause
         with self._condition:

@@ -42,7 +42,7 @@ class Commands:
         *,
         updates: UpdateBuffer | None = None,
     ) -> Any:
-        """Send a command and return its result, or raise the error that it was answered with.
+        """Send a command and return its result, or raise the error in the reply.
 
         With `updates`, the command is a `SubmitRun`, and the client follows the new run without a further request.
         """

@@ -1,4 +1,4 @@
-"""The handles that users hold for nodes and for requests to custom nodes."""
+"""User-facing handles for nodes and for requests to custom nodes."""
 
 from __future__ import annotations
 

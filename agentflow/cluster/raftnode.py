@@ -240,7 +240,7 @@ class RaftNode(Viewable):
         self._running().host.post(self.id, Woken())
 
     async def handle_vote_request(self, request: VoteRequest) -> VoteResponse:
-        """Answer a candidate: at most one vote per term, and only for a log at least as up to date."""
+        """Reply to a vote request: at most one vote per term, and only for a log at least as up to date."""
         answer: VoteResponse = await self._ask(Vote(request))
         return answer
 
@@ -273,7 +273,7 @@ class RaftNode(Viewable):
         NotLeader
             If this node is not the leader and `forward` is false, or if another leader overwrote the entry.
         TimedOut
-            If a majority did not answer within `replication_timeout_ms`, or the node's disk failed. The
+            If a majority did not reply within `replication_timeout_ms`, or the node's disk failed. The
             command may still have taken effect.
         """
         data = command.encode() if isinstance(command, str) else command

@@ -53,7 +53,7 @@ def wait_for(
     Parameters
     ----------
     run, done, timeout
-        The run, the condition and the limit in seconds.
+        The run, the condition and the timeout in seconds.
     what : str or callable
         Names what was awaited in the error message.
     attentive : bool

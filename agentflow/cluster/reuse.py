@@ -70,7 +70,7 @@ def reusable(
 
 
 def _other_settings(was: CallerSettings, now: CallerSettings) -> str:
-    """Return a kind of library settings that may differ between two submissions; empty if current is none."""
+    """Return the first kind of library settings that may differ between two submissions, or "" if none does."""
     for kind in sorted({*was.values, *now.values}):
         before, after = (code_digest(each.values.get(kind)) for each in (was, now))
         if not before or before != after:

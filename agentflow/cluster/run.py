@@ -164,7 +164,7 @@ class Run(HasOutput, Watchable, SuggestsNames):
 
     @property
     def ok(self) -> bool:
-        """Whether the run is done, and no task failed or was cancelled. Skipped tasks do not count against it."""
+        """Whether the run is done, and no task failed or was cancelled. Skipped tasks are not failures."""
         return self._progress.ok
 
     @property

@@ -172,7 +172,7 @@ class RunProgress:
         return self.version
 
     def reset(self) -> None:
-        """Forget all updates; a simulation that was rewound then repeats those from before its new present."""
+        """Forget all updates; a simulation that was rewound then repeats those up to its current time."""
         RunProgress.__init__(self, self.backend, self.id, self.flow, self.submitted, self.key, self.ends)
 
     # --- Futures --------------------------------------------------------------------------------------------

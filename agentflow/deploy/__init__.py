@@ -7,6 +7,6 @@ the backend's driver advances time.
 
 - `masters` starts and stops masters, and `membership` takes them through Raft's configuration changes.
 - `worker_spec` describes the slots and resources of a worker.
-- `custom_nodes` runs the user's own node classes on a topology.
+- `custom_nodes` runs custom nodes on a topology.
 - `checks` validates a cluster's arguments before anything is started.
 """

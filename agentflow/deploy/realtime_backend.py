@@ -209,7 +209,7 @@ class RealtimeBackend(Backend):
         return {}
 
     def process_metrics(self) -> dict[NodeId, bytes | None]:
-        """Return the encoded metrics of each node that is a separate process; None for one that does not answer."""
+        """Return the encoded metrics of each node that is a separate process; None for one that does not reply."""
         return {}
 
     # --- Reuse and closing ----------------------------------------------------------------------------------

@@ -12,7 +12,7 @@
 `agentflow git serve` reads its configuration with `settings`, and handles a push like this:
 
 1. `forge` verifies the webhook's signature and parses its payload.
-2. The `Ledger` creates the resulting jobs, and `journal` stores them before the webhook is answered.
+2. The `Ledger` creates the resulting jobs, and `journal` stores them before the reply is sent.
 3. `GitService` performs the effects that `Ledger.due` returns. `submitting` submits each workflow from a
    subprocess.
 4. When the run ends, `write_status` sets the commit's status on the forge. Failed effects are retried

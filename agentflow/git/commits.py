@@ -168,7 +168,7 @@ class Git:
     repository : Repository
         The remote to read from.
     timeout_secs : float
-        The time limit for all commands together.
+        The total timeout for all commands.
     max_bytes : int
         The size limit of the temporary folder.
     """
@@ -219,7 +219,7 @@ class Git:
         GitFailed
             If it exits with an error.
         TimedOut
-            If the time limit is exceeded.
+            If the timeout expires.
         Refused
             If the repository is too large.
         MissingExtra

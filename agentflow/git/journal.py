@@ -21,7 +21,7 @@ __all__ = ["Journal"]
 
 VERSION: Final = 1
 APPLICATION: Final = 0x61664769
-"""`afGi`, in the file's header."""
+"""The SQLite application id in the file's header: `afGi` in ASCII."""
 
 _encode = msgspec.json.encode
 

@@ -26,7 +26,7 @@ from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, NoResponde
 __all__ = ["ClusterAddress", "Submission", "SubmissionResult", "Submitter", "open_cluster"]
 
 LIMIT_SECS: Final = 300.0
-"""The time limit for loading the workflow and submitting it."""
+"""The timeout for loading the workflow and submitting it."""
 
 LOADED: Final = b"loaded\n"
 """The subprocess writes this once it has loaded the workflow. A timeout after that is worth retrying."""

@@ -26,7 +26,7 @@ from agentflow.transport.network import Network
 __all__ = ["ENOUGH_SECONDS", "Fuzz", "Totals", "check_seconds", "fuzzed", "quiet_seconds"]
 
 ENOUGH_SECONDS = 600.0
-"""The virtual seconds after which every kind of fault should have taken effect at least once."""
+"""The number of virtual seconds after which every kind of fault should have taken effect at least once."""
 
 HEALTH = HealthCheckConfig(heartbeat_interval_secs=0.3, suspect_after_secs=0.8, offline_after_secs=1.5)
 

@@ -16,8 +16,7 @@ How an event reaches the screen, for example when a master wins an election:
 3. `ClusterScene.snapshot` converts both to plain data. `Feed._send` writes it to the `snapshot` trait of the
    `LiveView`, and anywidget sends it to the browser.
 4. The function `view` in `static/kernel.js` observes the change and calls `draw` in `static/cluster.js`.
-   There `ring`
-   describes the masters, and `patch` updates only the elements that changed.
+   There `ring` describes the masters, and `patch` updates only the elements that changed.
 
 How a click reaches the cluster: `view` sends the action's name, `Feed.on_message` queues it on the `ActionThread`, and
 `ClusterScene.action` returns the function to call and the equivalent line of Python, which the panel displays.
@@ -26,6 +25,9 @@ A "still" is the static picture that remains in a saved notebook. `cluster_html`
 `cluster_svg` from the
 `published` status, and needs no widget or browser. `Feed._draw` sends it to the browser every few seconds, and
 `labextension/static/keep.js` substitutes it for the widget whenever JupyterLab saves.
+
+The other modules: `custom_nodes` displays clusters of custom nodes, `graph_layout` positions the boxes of a task graph,
+`waiting` shows the progress line of a waiting cell, and `magics` defines the IPython magics.
 """
 
 from agentflow.notebook import reprs

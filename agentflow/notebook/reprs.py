@@ -155,7 +155,7 @@ def cluster_html(cluster: ClusterAPI) -> str:
 
 @view("html", Simulation)
 def simulation_html(sim: Simulation) -> str:
-    """Return the same as for a cluster. A simulation of only agents shows their messages instead."""
+    """Return the HTML of `cluster_html`. A simulation of only agents shows their messages instead."""
     return cluster_html(sim) if sim.masters or has_only_custom_nodes(sim) else diagram(sim).html()
 
 

@@ -1,7 +1,7 @@
 """Read-only descriptions of a cluster and its runs.
 
 * `tables` builds the DataFrames of `cluster.frames` and `run.frames`.
-* `explaining` answers `run.explain()` and `cluster.diagnose()`.
+* `explaining` implements `run.explain()` and `cluster.diagnose()`, from the snapshots that `diagnosis` takes.
 * `status` builds the plain data that pictures and live views draw.
 * `waiting` reports the progress of a run while a caller waits for it.
 """

@@ -17,4 +17,7 @@ node kills its process, and reading a node returns a local mirror of its state.
    `submission_checks` enforces size limits and compares library versions before work is sent.
 5. Agents run in client processes, and `agent_bus` connects them: directly at a home, where `agent_registry`
    records their names, and through the masters on several machines (`relayed_bus`).
+
+Three terms recur. A *home* is the folder of a cluster on this machine. A *history* begins when a cluster is created,
+wiped or restored; `followed_history` binds a client to one. A *standing* is a process's description of its history.
 """

@@ -219,7 +219,7 @@ class ProcessBus(LiveBus):
         await self._others.ask(lambda process: b"")
 
     async def serve(self, peer: Peer, body: bytes) -> bytes:
-        """Answer a request for mailboxes or trace records. An empty request is the round trip of `_flush`."""
+        """Handle a request for mailboxes or trace records. An empty request is the round trip of `_flush`."""
         if body == MAILBOXES:
             return msgspec.msgpack.encode(self.local_mailboxes())
         return self._traces.answer(body) if body else b""

@@ -50,7 +50,7 @@ REFRESH_SECS: Final = 0.25
 """The interval at which the mirrors are refreshed in the background."""
 
 IDLE_REFRESH_SECS: Final = 1.0
-"""The same while the masters commit nothing, because each refresh wakes every node."""
+"""The longer interval while the masters commit nothing, because each refresh wakes every node."""
 
 HELLO_SECS: Final = 1.0
 """How long the first submission waits for the workers' handshakes, which report their versions."""
@@ -60,7 +60,7 @@ EXPIRY_WARNING_SECS: Final = 7 * 86400.0
 
 
 class Site(Protocol):
-    """Where the nodes run, and all that depends on it: `HomeSite` on this machine, `ConnectedSite` on several."""
+    """Where the nodes run, and the behaviour that depends on it: `HomeSite` on this machine, `ConnectedSite` on several."""
 
     @property
     def nodes(self) -> RemoteNodes:
@@ -102,7 +102,7 @@ class Site(Protocol):
         return
 
     def silence_worker(self, worker_id: NodeId) -> Callable[[], None] | None:
-        """Do as `Backend.silence_worker`, or return None to have the worker paused."""
+        """Implement `Backend.silence_worker`, or return None to have the worker paused."""
         return None
 
     def ensure_running(self) -> None:
@@ -342,7 +342,7 @@ class RemoteBackend(RealtimeBackend):
         return common | self.site.diagnostics(common)
 
     def _machines(self) -> Machines:
-        """Return which nodes answer, and what they report about their machines."""
+        """Return which nodes respond, and what they report about their machines."""
         nodes, connected = self.site.nodes, {peer.id for peer in self.links.peers()}
         states = {node: nodes.state(node) for node in nodes.ids}
         late = [node for node in states if node in connected and self.mirrors.is_late(node)]
@@ -377,7 +377,7 @@ class RemoteBackend(RealtimeBackend):
     # --- Whether the cluster still exists -------------------------------------------------------------------
 
     def why_superseded(self) -> str:
-        """Explain that the masters have another history than when this client connected; empty if they do not."""
+        """Return a message if the cluster was wiped or restored since this client connected, otherwise ""."""
         if not self.history.superseded:
             return ""
         return (

@@ -32,10 +32,10 @@ from agentflow.transport.tcp.first_contact import credentials_for, find_masters,
 __all__ = ["ConnectedSite", "Contact", "open_connection"]
 
 CONTACT_SECS: Final = 15.0
-"""The default timeout for the masters' first answer."""
+"""The default timeout for the masters' first reply."""
 
 REPORT_SECS: Final = 5.0
-"""How long a new client waits for the state of the masters that answered."""
+"""How long a new client waits for the state of the masters that replied."""
 
 FIRST_WORKER_SECS: Final = 5.0
 """How long the first submission waits for a worker to report the URL of the object store."""
@@ -46,7 +46,7 @@ ELECTION_SECS: Final = 5.0
 
 @dataclasses.dataclass(frozen=True)
 class Contact:
-    """How to reach a cluster: the arguments of `connect` that `Cluster` does not have."""
+    """How to reach a cluster: the arguments that are specific to `connect`."""
 
     addresses: tuple[Address, ...]
     tls: Path
@@ -56,12 +56,12 @@ class Contact:
 
 
 class _Discovered(NamedTuple):
-    """What the masters report at the first contact."""
+    """The information that the masters report on first contact."""
 
     raft: RaftConfig
     health: HealthCheckConfig
     answered: dict[NodeId, Address]
-    """The masters that answered, with the addresses used from here."""
+    """The masters that replied, with the addresses used from here."""
     internal: dict[NodeId, Address]
     """The masters' addresses as the nodes use them. They differ from the others where ports are forwarded."""
 
@@ -104,7 +104,7 @@ def open_connection(
     site: ConnectedSite = backend.site
     try:
         backend.read(backend.faults.adopt)
-        # The leader may report first, and a master that has just answered must not be shown as down.
+        # The leader may report first, and a master that has just replied must not be shown as down.
         backend.wait(None, lambda: site.are_up(found.answered), REPORT_SECS)
         if contact.needs_leader:
             site.ensure_running()

@@ -97,7 +97,7 @@ class HomeSettings(msgspec.Struct, frozen=True):
 
 
 class NodeFile(msgspec.Struct, frozen=True):
-    """What a node publishes about its process: its address (port 0 until it listens), start count and home."""
+    """The published details of a node's process: its address (port 0 until it listens), start count and home."""
 
     host: str
     port: int

@@ -54,7 +54,7 @@ OBSERVE_SECS: Final = 5.0
 """How long an observer waits for a leader, in case an election is in progress."""
 
 NOT_GIVEN: Final[dict[str, Any]] = {"masters": 3, "workers": WORKERS, "max_tasks": MAX_TASKS, "seed": 0}
-"""The values that leave a setting of an existing home unchanged; None for the settings that are not listed."""
+"""The argument values that mean "keep the home's setting". For arguments not listed here, that value is None."""
 
 NEW_HOME: Final[dict[str, Any]] = {"executor": "threads", "lock_ttl_secs": 10.0}
 """The defaults that apply only to a new home."""
@@ -180,7 +180,7 @@ class HomeSite(Site):
         return {"machines": machines, "checked": checked, "unchecked": ("the lock database",)}
 
     def _machines(self, reported: Machines) -> Machines:
-        """Add what the folder shows: which processes exist, why others exited, and whether it is writable."""
+        """Add which processes exist, why others exited, and whether the folder is writable."""
         nodes, values = self._nodes, self._home.folder / "values"
         error = None if nodes.is_gone else write_error(values)
         states = {node: nodes.state(node) for node in nodes.ids}

@@ -71,8 +71,8 @@ class OtherClients:
 
     Parameters
     ----------
-    links : Ways
-        How they are reached.
+    links : ClientLinks
+        The connections to them.
     """
 
     def __init__(self, links: ClientLinks) -> None:

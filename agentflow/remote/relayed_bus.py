@@ -84,7 +84,7 @@ class RelayedBus(ProcessBus):
             self._claimed.discard(agent.id)
 
     async def serve(self, peer: Peer, body: bytes) -> bytes:
-        """Answer a request of another process. An empty reply to a claim means that the name is free."""
+        """Handle a request from another process. An empty reply to a claim means that the name is free."""
         if not body.startswith(CLAIM):
             return await super().serve(peer, body)
         name = body.removeprefix(CLAIM).decode()

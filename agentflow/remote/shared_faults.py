@@ -18,7 +18,7 @@ __all__ = ["SharedFaults"]
 
 
 class SharedFaults:
-    """Keeps a client's `Network` and the nodes' equal, from the first call of `adopt` or `publish`.
+    """Keeps a client's `Network` in sync with those of the nodes, from the first call of `adopt` or `publish`.
 
     Parameters
     ----------

@@ -29,7 +29,7 @@ COMMAND_BYTES: Final = 60_000_000
 """The maximum size of a command. It leaves room for the envelope in a client's frame."""
 
 TABLES_BYTES: Final = 300_000_000
-"""Tables above this size accept nothing new. They can triple between measurements and still fit a frame."""
+"""The table size above which new work is refused. Tables can triple between measurements and still fit a frame."""
 
 MAKE_ROOM: Final = (
     "release runs that you no longer need (run.release() for some of cluster.runs), or set large keys to None"

@@ -43,7 +43,7 @@ class Admission:
     disk : Disk
         The master's disk, on which this start is recorded.
     needs_all_founders : bool
-        Whether a new history is created only after every initial member has answered.
+        Whether a new history is created only after every initial member has replied.
     """
 
     def __init__(self, standings: Standings, disk: Disk, *, needs_all_founders: bool) -> None:

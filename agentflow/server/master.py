@@ -56,7 +56,7 @@ ANNOUNCE_SECS: Final = 0.25
 """How often to check for changed members. It is well below the time after which a new leader drops a worker."""
 
 STARTING_SECS: Final = 0.01
-"""The same interval while the master replays its log, when peers are waiting for its standing."""
+"""The shorter interval while the master replays its log, when peers are waiting for its standing."""
 
 REPLY_BYTES: Final = 4 << 20
 """The approximate limit on log entries in one report."""
@@ -78,7 +78,7 @@ class MasterProcess(NodeProcess):
         Opens the master's disk, at the start and after each failure.
     is_standalone : bool
         Whether it runs without a home. It then stores the members on its disk, can create a history before every initial
-        member has answered, and answers `ClusterInfoRequest`. A home's masters start together, from the same settings.
+        member has replied, and serves `ClusterInfoRequest`. A home's masters start together, from the same settings.
     """
 
     def __init__(

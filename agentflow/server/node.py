@@ -1,6 +1,6 @@
 """The part of a node's process that masters and workers share.
 
-The process runs the node's state machine and answers clients' requests. It exits on request, when the state
+The process runs the node's state machine and handles clients' requests. It exits on request, when the state
 machine fails, or after an idle timeout. This module never unpickles data from the network.
 """
 
@@ -71,7 +71,7 @@ _REASONS: Final = {
 
 
 class NodeSettings(NamedTuple):
-    """What the process of any node needs to start.
+    """The settings with which a node's process starts.
 
     Parameters
     ----------

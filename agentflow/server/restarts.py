@@ -17,7 +17,7 @@ PAUSE_SECS: Final = 0.25
 PAUSE_SECS_MAX: Final = 30.0
 
 STEADY_SECS: Final = 60.0
-"""A worker that has run this long did not crash because of how it starts."""
+"""A crash after this much uptime does not count as a failure to start."""
 
 
 class Backoff:

@@ -60,13 +60,13 @@ LOCK_TTL_SECS: Final = 10.0
 """How long a lock outlives its holder."""
 
 PROBE_SECS: Final = 2.0
-"""How often a worker probes the addresses at which no master has answered yet."""
+"""How often a worker probes the addresses at which no master has replied yet."""
 
 RETRY_SECS: Final = 0.5
-"""How often a starting worker retries while no master answers."""
+"""How often a starting worker retries while no master replies."""
 
 ANYWHERE: Final = ("0.0.0.0", "::")
-"""The wildcard addresses, which stand for every interface of the machine."""
+"""The wildcard addresses, which match every interface of the machine."""
 
 
 class _Worker(WorkerProcess):
@@ -83,7 +83,7 @@ class _Worker(WorkerProcess):
         self.on_close.callback(self.driver.call, search.cancel)
 
     def await_history(self, timeout_s: float | None) -> bool:
-        """Wait until a master that knows a leader has named the history, or the worker ends; False on timeout."""
+        """Wait until a master that knows a leader has reported the history, or the worker exits; False on timeout."""
         return wait_until(None, lambda: self.standings.is_bound or self.ended.is_set(), timeout_s)
 
     def open_values(self, url: str) -> RemoteFiles:
@@ -201,7 +201,7 @@ def run_worker(
     name : str
         The worker's name, as in its certificate.
     masters : tuple
-        The masters' addresses. Those that do not answer are retried.
+        The masters' addresses. Those that do not reply are retried.
     listen : tuple, optional
         Where it accepts clients' status requests; by default a free port on the interface that reaches a master.
     spec : WorkerSpec
@@ -213,11 +213,11 @@ def run_worker(
     tls : path
         The folder with its certificate.
     wait_secs : float
-        How long to keep retrying if no master answers at first.
+        How long to keep retrying if no master replies at first.
     metrics : str, optional
         Where to serve metrics and probes: `PORT` or `HOST:PORT`.
     ready : callable
-        Called with a message once a master has answered.
+        Called with a message once a master has replied.
     log_json : bool
         Whether to log JSON lines, including the tasks' records.
     """
@@ -286,7 +286,7 @@ def warn_if_locks_are_local(name: NodeId, locks: str | None) -> None:
 async def _first_masters(
     credentials: Credentials, addresses: tuple[Address, ...], wait_secs: float
 ) -> tuple[dict[NodeId, Address], str]:
-    """Wait for a master; return those that answer, and this machine's address on the route to the first."""
+    """Wait for a master; return those that reply, and this machine's address on the route to the first."""
     limit = time.monotonic() + wait_secs
     while True:
         try:

@@ -58,7 +58,7 @@ class VirtualBackend(Backend):
     turn : RLock
         Held while the world is read or changed, so that a notebook's player and its cells take turns.
     requests_made : int
-        The number of requests made by hand. A rewind does not reset it, or an old handle would show a new reply.
+        The number of manual requests. A rewind does not reset it, or an old handle would show a new reply.
     """
 
     def __init__(self, world: World) -> None:
@@ -81,7 +81,7 @@ class VirtualBackend(Backend):
 
     @contextlib.contextmanager
     def recording(self, write: Callable[[], str]) -> Iterator[None]:
-        """Take the turn, and add the line `write()` to the script for what is done inside."""
+        """Hold the `turn` lock, and record the block in the script as the line that `write()` returns."""
         with self.turn, self.recorder.line(write):
             yield
 

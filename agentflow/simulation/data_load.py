@@ -1,6 +1,6 @@
 """A simulated workload that passes large values between short tasks, and checks the results.
 
-It covers what `WorkflowLoad` does not: batches, values that are consumed within their batch, values that
+It covers the cases that `WorkflowLoad` omits: batches, values that are consumed within their batch, values that
 are released and recomputed, and streaming maps. Every task destroys its arguments, so a value that two
 readers share is detected.
 """

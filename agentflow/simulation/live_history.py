@@ -52,11 +52,11 @@ AFTER_STARTUP: Final = frozenset({"deliver", "timer", "ask", "crash", "pause", "
 """The kinds of record that mark the end of a cluster's startup."""
 
 ANSWER_TIMEOUT_SECS: Final = 60.0
-"""How long to wait for an answer that the live cluster gave."""
+"""How long to wait for a reply that the live cluster gave."""
 
 
 class Action(NamedTuple):
-    """An action, its time, and the time of its answer."""
+    """An action, its time, and the time of its reply."""
 
     at: float
     do: Do
@@ -133,7 +133,7 @@ class ClusterHistory:
                     asked[number] = self.actions[number].do(sim)
             except AgentflowError as error:
                 left_out.append(f"at {at:.3g} s: {error}")
-            late = max(late, sim.now - at)  # an action that followed an answer must still follow it
+            late = max(late, sim.now - at)  # an action that followed a reply must still follow it
             winners += winners_of(sim.trace.since(seen))
             seen = sim.trace.next
             while same < min(len(winners), len(self.winners)) and winners[same] == self.winners[same]:
@@ -143,7 +143,7 @@ class ClusterHistory:
         return sim, left_out, same
 
     def _moments(self) -> list[tuple[float, int, bool]]:
-        """Return the actions and answers in order, as (time, index of the action, whether it is the answer)."""
+        """Return the actions and replies in order, as (time, index of the action, whether it is the reply)."""
         found = [(self.now, len(self.actions), False)]
         for number, action in enumerate(self.actions):
             found.append((action.at, number, False))

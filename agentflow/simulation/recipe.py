@@ -25,7 +25,7 @@ from agentflow.simulation.world import World
 
 
 class Playable(Protocol):
-    """What a recipe asks of a simulation; see `agentflow.simulation.simulation`."""
+    """The interface that a recipe needs from a simulation; see `agentflow.simulation.simulation`."""
 
     judged: bool
 

@@ -97,7 +97,7 @@ class Mark(NamedTuple):
 
 
 class Checkpoints:
-    """Checkpoints: copies of a run's world at earlier positions, oldest first. They only make a rewind faster."""
+    """Copies of a run's world at earlier positions, oldest first. They only make a rewind faster."""
 
     def __init__(self) -> None:
         self.worlds: list[World] = []

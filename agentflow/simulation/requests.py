@@ -1,4 +1,4 @@
-"""External requests to the nodes of a simulated world, and their answers.
+"""External requests to the nodes of a simulated world, and their replies.
 
 Key operations and their results are added to the trace, for the linearizability check.
 """
@@ -20,12 +20,12 @@ from agentflow.simulation.journal import Journal, noted
 from agentflow.simulation.ports import WorldPort
 
 Callback: TypeAlias = Callable[[Any, bool], None]
-"""Called with an answer, and whether it is the last one."""
+"""Called with a reply, and whether it is the last one."""
 
 
 @dataclasses.dataclass
 class Asked:
-    """A request that was sent without waiting, and its answers so far."""
+    """A request that was sent without waiting, and its replies so far."""
 
     what: str
     answers: list[Any] = dataclasses.field(default_factory=list)

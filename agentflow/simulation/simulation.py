@@ -641,8 +641,7 @@ class Simulation(ClusterAPI):
         node : str or handle
             The node.
         offset : float, optional
-            Seconds by which its clock is ahead at this instant, or behind if negative. A clock never runs backwards; it
-            stands still until time has caught up.
+            Seconds by which its clock is ahead at this instant, or behind if negative. A clock never runs backwards; it stops until time has caught up.
         rate : float, optional
             Seconds that pass on its clock per virtual second; 1 is accurate.
         """

@@ -69,7 +69,7 @@ class Trial(msgspec.Struct):
     commits : int
         The highest committed index.
     operations : int
-        The number of key operations that were answered.
+        The number of key operations that got a reply.
     tasks : int
         The number of task attempts started.
     events : int
@@ -264,7 +264,7 @@ def _each(
     measure: Measure | None,
     seeds: Iterable[int],
 ) -> Generator[Trial, None, None]:
-    """Run the seeds with a shared guard, so that a callback that never returns uses its full time limit only once."""
+    """Run the seeds with a shared guard, so that a callback that never returns uses its full timeout only once."""
     guard = CallbackGuard()
     for seed in seeds:
         with guard.shared():

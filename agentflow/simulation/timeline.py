@@ -66,11 +66,11 @@ class Timeline(Generic[S]):
         Creates a new simulation around a world, and returns its timeline. A replay needs one, because functions that were
         scheduled with `at` are called with a simulation.
     on_enter : callable
-        Called with each world that becomes the present.
+        Called with each world that becomes the current one.
 
     Attributes
     ----------
-    checkpoints : Copies
+    checkpoints : Checkpoints
         Copies of the world at earlier instants.
     """
 
@@ -262,7 +262,7 @@ class Timeline(Generic[S]):
         self._continue_from(origin, origin._acts[: world.acted])
 
     def _continue_from(self, origin: Timeline[S], acts: list[Act]) -> None:
-        """Go live after a replay of `acts`, with the settings of `origin` and separate handles for its runs."""
+        """Resume normal operation after a replay of `acts`, with the settings of `origin` and separate handles for its runs."""
         self.owner.judged, self.owner.properties = origin.owner.judged, origin.owner.properties
         self._backend.requests_made = origin._backend.requests_made
         self._runs.copy_runs(origin._runs, runs_of(acts))

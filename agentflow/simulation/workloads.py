@@ -40,7 +40,7 @@ class KeyValueLoad:
     keys : int
         The number of keys.
     every : (float, float)
-        Bounds of the pause between an answer and the client's next operation, in seconds.
+        Bounds of the pause between a reply and the client's next operation, in seconds.
     mix : (float, float, float)
         The proportions of `set`, `get` and `cas`: (1, 0, 0) only writes, and (0, 1, 0) only reads.
     timeout : float

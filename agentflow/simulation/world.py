@@ -169,7 +169,7 @@ class World:
             disk = host.disk(node_id)
             if isinstance(disk, MemoryDisk | FaultyDisk):
                 memo[id(disk)] = disk.copy()
-        # Answers that were returned to the user are never changed by a world, so they are shared.
+        # Replies that were returned to the user are never changed by a world, so they are shared.
         memo |= {id(each): each for asked in self.requests.by_hand.values() for each in asked.answers}
         watch, self.watch = self.watch, None
         try:

@@ -28,7 +28,7 @@ class Ballots:
     """Runs the phases of ballots one at a time, and records the steps for a hint.
 
     Schedules name nodes by the roles `a` to `e`. The seed says which node has which role. Seeds `2n` and `2n + 1` mirror
-    each other: the order of the names, of the values and of the answers is reversed.
+    each other: the order of the names, of the values and of the replies is reversed.
 
     Parameters
     ----------
@@ -75,7 +75,7 @@ class Ballots:
         return sent
 
     def send(self, messages: Sequence[Record], roles: str) -> list[Record]:
-        """Deliver those of the messages that go to these nodes; return the answers."""
+        """Deliver those of the messages that go to these nodes; return the replies."""
         answers = []
         for role in roles[:: self._order]:
             name = self._names[role]
@@ -100,7 +100,7 @@ class Ballots:
         return []
 
     def accept(self, proposal: Sequence[Record], roles: str) -> None:
-        """Deliver a proposal to these nodes, and their answers to the proposer."""
+        """Deliver a proposal to these nodes, and their replies to the proposer."""
         if proposal:
             proposer = proposal[0].source
             self.steps.append(f"the proposal of {proposer} reaches {self._list(roles)}")
@@ -108,7 +108,7 @@ class Ballots:
             self._learn([each for each in answers if each.destination == proposer], proposer)
 
     def answer(self, answers: Sequence[Record], role: str) -> list[Record]:
-        """Deliver late answers to a proposer; return what it sends."""
+        """Deliver late replies to a proposer; return what it sends."""
         name = self._names[role]
         mine = [each for each in answers if each.destination == name]
         if mine:
@@ -132,7 +132,7 @@ class Ballots:
         self.schedule.restart(self._names[role])
 
     def _learn(self, messages: Sequence[Record], name: str) -> None:
-        """Deliver answers; a proposer may learn the outcome only from its own announcement."""
+        """Deliver replies; a proposer may learn the outcome only from its own announcement."""
         sent = self.schedule.deliver(messages, twice=self.twice)
         self.schedule.deliver(each for each in sent if each.destination == name)
 

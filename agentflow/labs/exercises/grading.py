@@ -120,7 +120,7 @@ def _grade_student(
 def _best(
     files: list[Submission], exercise: Exercise, hidden: Sequence[int]
 ) -> tuple[Submission, list[Outcome]]:
-    """Grade the files that mention the class and return the best; without any, the one with the most useful reason."""
+    """Grade the files that mention the class and return the best result, or else the most useful error."""
     with _scratch() as scratch:
         found = [
             candidate

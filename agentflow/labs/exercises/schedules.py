@@ -20,7 +20,7 @@ from agentflow.simulation.states import waits_of
 __all__ = ["Counterexample", "Schedule", "every_order", "slow_links"]
 
 TICK: Final = 0.0002
-"""Seconds between two deliveries: enough to order them in a picture, and too few for a timer to expire."""
+"""Seconds between two deliveries: enough to order them in a picture, and too few for a timer to fire."""
 
 
 class Counterexample(AssertionError):
@@ -46,7 +46,7 @@ class Schedule:
         self._sent()
 
     def held(self, source: str = "", destination: str = "") -> list[Record]:
-        """Return the messages in transit, oldest first. An empty name matches any node."""
+        """Return the messages in flight, oldest first. An empty name matches any node."""
         self._sent()
         return [
             each
@@ -60,13 +60,13 @@ class Schedule:
         return self._tick()
 
     def deliver_copy(self, message: Record) -> list[Record]:
-        """Deliver a duplicate of a message, and keep the original in transit."""
+        """Deliver a duplicate of a message, and keep the original in flight."""
         self.sim.duplicate(message)
         self.sim.deliver(message)
         return self._tick()
 
     def deliver(self, messages: Iterable[Record], *, twice: bool = False) -> list[Record]:
-        """Deliver those of the messages that are still in transit, in this order."""
+        """Deliver those of the messages that are still in flight, in this order."""
         caused = []
         for each in messages:
             if self._held.pop(each.message, None) is not None:

@@ -46,7 +46,7 @@ def files_in(path: Path) -> Iterator[Path]:
 def copy_files(sources: Mapping[str, Path], target: Path) -> None:
     """Copy files and folders to the given names in `target`.
 
-    Python files come first, then the smallest. What is over the limits or unreadable is left out: a solution rarely needs it,
+    Python files come first, then the smallest. A file that exceeds the limits or is unreadable is left out: a solution rarely needs it,
     and one that does fails with the name of the missing file.
     """
     files = [

@@ -161,7 +161,7 @@ class Nodes:
 
 
 def serve() -> None:
-    """Answer the grader's requests until it closes the pipe."""
+    """Handle the grader's requests until it closes the pipe."""
     # The pipes move to other descriptors, so that a node's input and output cannot corrupt the protocol.
     inlet, outlet = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
     with open(os.devnull, "r+b") as nowhere:
@@ -189,7 +189,7 @@ def _read_request(inlet: BinaryIO) -> Any:
 
 
 def _encode_response(answer: tuple[str, Any]) -> bytes:
-    """Serialize an answer. An attribute that cannot be serialized is replaced by the name of its type."""
+    """Serialize a reply. An attribute that cannot be serialized is replaced by the name of its type."""
     try:
         return dumps_in_student(answer)
     except Exception:

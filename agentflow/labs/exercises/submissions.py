@@ -109,13 +109,13 @@ def submissions(folder: Any) -> list[Submission]:
 
 
 def ignored_names(found: Sequence[Submission]) -> list[str]:
-    """List the files and folders beside the submissions that `submissions` did not take for a student's."""
+    """List the files and folders beside the submissions that `submissions` did not treat as a student's work."""
     taken = {each.name.partition("/")[0] for each in found}
     return [each.name for each in _entries(found[0].root) if each.name not in taken]
 
 
 def needed_files(handed_in: Submission) -> dict[str, Path]:
-    """Return what a submission's code may open or import, by the names that the code expects.
+    """Return the files that a submission's code may open or import, by the names that the code expects.
 
     That is the student's folder. For a file without a folder, it is the neighbours that the code mentions.
     """

@@ -8,5 +8,5 @@ The player uses `play_head` to advance time and `diagram` to draw the events aro
 `feed` reads a cluster once for all its views and runs their actions, using `tail` to read new trace
 records. `widget`
 is the only module that imports anywidget, and `frontend` bundles the JavaScript. `session` displays views in the
-notebook and replaces finished ones with static pictures.
+notebook and replaces finished ones with static pictures. `dashboard` stacks several views in one widget.
 """

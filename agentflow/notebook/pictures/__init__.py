@@ -11,5 +11,5 @@ nodes, and `film`
 animates them. `logs` draws the masters' logs, and `details` draws queues, mailboxes and locks.
 
 All of them use the shapes of `svg` and the colours of `theme`. `time_axis` lays out time, `labels` positions text
-without overlaps, and `marks` draws the symbols for events on a node.
+without overlaps, and `marks` draws the symbols for events on a node. `spacetime_band` draws one band of a space-time diagram, and `matplotlib_axis` draws the plots on a matplotlib axis.
 """

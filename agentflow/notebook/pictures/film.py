@@ -65,9 +65,9 @@ def film_svg(
 
     Parameters
     ----------
-    story : SpaceTime
+    chart : SpaceTime
         The nodes and messages.
-    course : Course
+    course : FilmScript
         The masters' states and logs, and the captions.
     width : float
         The width in pixels.

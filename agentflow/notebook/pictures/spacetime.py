@@ -53,7 +53,7 @@ def spacetime_svg(chart: SpaceTime, width: float = WIDE, theme: str = "auto") ->
 
     Parameters
     ----------
-    story : SpaceTime
+    chart : SpaceTime
         The diagram's data.
     width : float
         The width in pixels.

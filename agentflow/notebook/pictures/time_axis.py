@@ -246,7 +246,7 @@ def _usual(known: Sequence[tuple[float, float]], span: float) -> float:
 
 
 def _joined(known: Iterable[tuple[float, float]], longest: float) -> list[tuple[float, float]]:
-    """Merge overlapping durations into busy intervals. Of a very long one, only the two ends count."""
+    """Merge overlapping durations into busy intervals. A very long duration counts only at its two ends."""
     ends = [(a, b) for a, b in known if b - a <= longest]
     ends += [(at, at) for a, b in known if b - a > longest for at in (a, b)]
     found: list[tuple[float, float]] = []

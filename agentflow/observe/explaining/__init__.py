@@ -1,4 +1,4 @@
-"""Plain-language explanations: `cluster.diagnose()`, `run.explain()` and the fate of an agent's message.
+"""Plain-language explanations: `cluster.diagnose()`, `run.explain()` and what happened to an agent's message.
 
 `snapshot` holds the cluster state that explanations are computed from, and `findings` defines the result
 and lists

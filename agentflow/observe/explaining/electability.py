@@ -92,9 +92,9 @@ def remedy(
 
     Parameters
     ----------
-    there, away : collection of Voter
+    available, unavailable : collection of Voter
         The available and the unavailable masters. Given a choice, the first unavailable ones are left out.
-    hears : callable
+    can_reach : callable
         Whether the first master receives messages from the second.
     """
     found = [

@@ -53,7 +53,7 @@ def cluster_status(backend: Backend) -> ClusterStatus:
 
 
 def published(backend: Backend, patience: float = PATIENCE_SECS) -> ClusterStatus:
-    """Return the cluster's status, or the last known one if its loop does not answer in time.
+    """Return the cluster's status, or the last known one if its loop does not respond in time.
 
     Displays use this: a blocked loop must not keep a notebook cell from ending.
     """

@@ -18,7 +18,7 @@ from agentflow.observe.status.statuses import AttemptStatus, RunStatus
 
 
 class RunFacts(Protocol):
-    """What a client knows about a run without asking the masters; see `agentflow.backend.run_progress`."""
+    """A client's local state of a run; see `agentflow.cluster.run_progress`."""
 
     backend: Backend
     id: RunId

@@ -140,7 +140,7 @@ MAX_HOPS: Final = 400
 """The maximum number of messages in a diagram. The least important are omitted first, with a note."""
 
 MAX_ORDERED_HOPS: Final = 150
-"""The same limit for a diagram laid out by events."""
+"""The maximum number of messages in a diagram laid out by events."""
 
 
 def spacetime(

@@ -126,7 +126,7 @@ def cut_off(
 ) -> tuple[str, ...]:
     """Return the masters that are up but outside the largest side of a partition.
 
-    A side is a master and all that it can reach. Of equal sides the leader's counts.
+    A side is a master and all that it can reach. In a tie, the leader's side counts as the largest.
 
     Examples
     --------

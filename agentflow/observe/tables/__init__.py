@@ -4,5 +4,5 @@
 control plane, the
 masters and the trace, and `frames` turns them into DataFrames. `export` writes these to files and reads
 them back,
-using `cell_text` to escape text that a spreadsheet would treat as a formula.
+using `cell_text` to escape text that a spreadsheet would treat as a formula. `queue_stats` summarizes the task queue.
 """

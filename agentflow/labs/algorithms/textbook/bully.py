@@ -1,6 +1,6 @@
 """The bully election: the live node with the highest name becomes the leader.
 
-A node that suspects that the leader has failed sends ELECTION to all higher nodes. If none answers before
+A node that suspects that the leader has failed sends ELECTION to all higher nodes. If none replies before
 a timeout, it declares itself leader. The algorithm therefore needs a synchronous system, in which
 timeouts are accurate.
 """

@@ -1,6 +1,6 @@
 """The Chandy-Lamport snapshot: records a consistent global state without stopping the system.
 
-The nodes transfer money, so the total in their accounts and in transit is constant. On each FIFO channel,
+The nodes transfer money, so the total in their accounts and in flight is constant. On each FIFO channel,
 a marker separates the messages sent before the snapshot from those sent after it.
 """
 

@@ -119,7 +119,7 @@ def _late_answer(node: Any, seed: int, delay: float) -> None:
 
     def begin() -> Simulation:
         sim = Simulation(seed=seed, nodes=dict.fromkeys("abc", node), network=Network(latency_ms=1))
-        if seed % 2:  # a renewal is late, and not the first answer
+        if seed % 2:  # a renewal is late, and not the first reply
             _lock(sim, "b", "although no other client wants it")
         sim.hold("a", "b")
         if not seed % 2:

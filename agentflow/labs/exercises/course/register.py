@@ -144,7 +144,7 @@ class _Pairs:
             self._note_answers()
 
     def advance(self, name: str, other: str, round_trips: int = ROUND_TRIPS, *, third: str = "") -> None:
-        """Exchange the latest messages of two nodes; a third one may get them too, but its answers are late."""
+        """Exchange the latest messages of two nodes; a third one may get them too, but its replies are late."""
         for _ in range(round_trips):
             if name in self.open:
                 self.hear_itself(name)
@@ -158,16 +158,16 @@ class _Pairs:
         self.advance(name, other, third=third)
 
     def hear_itself(self, name: str) -> None:
-        """Deliver what a node has sent to itself, and its answers."""
+        """Deliver what a node has sent to itself, and its replies."""
         sent = self._deliver(self._schedule.held(name, name))
         self._deliver([each for each in sent if each.destination == name])
 
     def reach(self, name: str, other: str) -> list[Record]:
-        """Deliver the latest message of a link; return the answers."""
+        """Deliver the latest message of a link; return the replies."""
         return self._deliver(self._schedule.held(name, other)[-1:])
 
     def catch_up(self, name: str) -> None:
-        """Deliver the late answers to a node."""
+        """Deliver the late replies to a node."""
         self._deliver(self._late.pop(name, []))
 
     def deliver_any(self) -> None:
@@ -212,7 +212,7 @@ def _half_written(pairs: _Pairs, a: str, b: str, c: str) -> None:
 
 
 def _late_acknowledgement(pairs: _Pairs, a: str, b: str, c: str) -> None:
-    """Offer a writer answers to its earlier requests in place of an acknowledgement."""
+    """Offer a writer replies to its earlier requests in place of an acknowledgement."""
     pairs.run(a, "write", b, third=c)
     pairs.begin(a, "write")
     pairs.advance(a, b, 1, third=c)
@@ -222,7 +222,7 @@ def _late_acknowledgement(pairs: _Pairs, a: str, b: str, c: str) -> None:
 
 
 def _late_version(pairs: _Pairs, a: str, b: str, c: str) -> None:
-    """Offer a reader, and then a writer, answers from before the latest writes."""
+    """Offer a reader, and then a writer, replies from before the latest writes."""
     for function in ("read", "write"):
         pairs.run(a, "read", b, third=c)
         pairs.run(b, "write", c)

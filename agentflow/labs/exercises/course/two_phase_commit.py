@@ -157,7 +157,7 @@ def _crash(sim: Simulation, name: str, *, at: float, times: int) -> None:
 
 
 def _heal(sim: Simulation, cut: str) -> None:
-    """Heal the partition, and drop the messages that were held on their way to the node."""
+    """Heal the partition, and drop the held messages that are addressed to the node."""
     for arrives, message in world_of(sim).driver.pending():
         if arrives == math.inf and message.source != cut:
             sim.drop(message)
