@@ -576,6 +576,14 @@ class AgentCommunication(Viewable, SuggestsNames):
         ----------
         agent_id, topics
             As for `subscribe`.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> agent = Simulation(masters=0).agent("a")
+        >>> _ = agent.subscribe(["sensors.*", "alarms.*"])
+        >>> agent.unsubscribe("alarms.*").result()
+        ('sensors.*',)
         """
         everything = agent_id is None or (
             topics is None and isinstance(agent_id, str) and agent_id == self.id
@@ -689,7 +697,21 @@ class AgentCommunication(Viewable, SuggestsNames):
         return self._node.read(lambda machine: list(machine.letters.kept), [])
 
     def stats(self) -> AgentStats:
-        """Return the agent's message counts. A restart resets them."""
+        """Return the agent's message counts. A restart resets them.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> sim = Simulation(masters=0)
+        >>> client, server = sim.agent("client"), sim.agent("server")
+        >>> @server.on("task_request")
+        ... def echo(message):
+        ...     return message.content
+        >>> client.request("server", "hello").result()
+        'hello'
+        >>> client.stats().sent, server.stats().handled
+        (1, 1)
+        """
         return self._node.read(lambda machine: machine.stats(), AgentStats(0, 0, 0, 0, 0, 0, {}))
 
     @property
@@ -800,6 +822,15 @@ class AgentCommunication(Viewable, SuggestsNames):
         """Leave the bus. Messages already sent still go out; messages waiting in the mailbox are not handled.
 
         Closing a closed agent does nothing.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> sim = Simulation(masters=0)
+        >>> a, b = sim.agent("a"), sim.agent("b")
+        >>> b.close()
+        >>> b.closed, "b" in a.peers
+        (True, False)
         """
         if self.closed or self._bus.is_inherited:
             return

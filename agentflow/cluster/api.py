@@ -413,6 +413,14 @@ class ClusterAPI(Watchable, SuggestsNames):
             If it is the only master, or if too few of the others are up and reachable to form a majority.
         TimedOut
             If it has not left in time. The message says whether it still will; calling again waits again.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=3, seed=7).run_for(10)
+        >>> sim.remove_master("master-3")
+        >>> list(sim.masters)
+        ['master-1', 'master-2']
         """
         self._membership.remove_master(master, checked_timeout(timeout))
 
@@ -558,6 +566,16 @@ class ClusterAPI(Watchable, SuggestsNames):
         ------
         Refused
             If the node is a master, a worker or a client, which accept messages only from each other.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> class Doubler:
+        ...     def on_local(self, msg, ctx): ctx.reply(2 * msg)
+        >>> sim = af.Simulation(nodes={"a": Doubler})
+        >>> request = sim.tell("a", 21)
+        >>> sim.run_until(lambda s: request.done), request.result
+        (True, 42)
         """
         node_id = self._membership.custom_node_id(
             node, f"so it cannot take {message!r}; clients ask masters: client(name).set(key, value)"
@@ -586,6 +604,14 @@ class ClusterAPI(Watchable, SuggestsNames):
             If there is no reply in time. One may still come.
         PeerDown
             If the node is down, or goes down before it replies.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> class Doubler:
+        ...     def on_local(self, msg, ctx): ctx.reply(2 * msg)
+        >>> af.Simulation(nodes={"a": Doubler}).ask("a", 21)
+        42
         """
         self._backend.check_can_wait()
         request = self.tell(node, message)
@@ -600,6 +626,15 @@ class ClusterAPI(Watchable, SuggestsNames):
         """Return a copy of a custom node, to inspect its attributes; None while it is down.
 
         It is a copy because the node itself keeps running on another thread.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> class Recorder:
+        ...     def on_local(self, msg, ctx): self.last = msg; ctx.reply("ok")
+        >>> with af.Cluster(nodes={"a": Recorder}) as cluster:
+        ...     cluster.ask("a", "hello"), cluster.node("a").last
+        ('ok', 'hello')
         """
         checked = self._membership.custom_node_id(node_id, "so it has no object to inspect")
         return self._backend.read(lambda: _copy_of_node(self._backend.deployment.host.machine(checked)))
@@ -626,21 +661,62 @@ class ClusterAPI(Watchable, SuggestsNames):
         self._membership.kill(node)
 
     def restart(self, node: Any) -> None:
-        """Start a node again from its disk. A custom node uses the current definition of its class."""
+        """Start a node again from its disk. A custom node uses the current definition of its class.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=1)
+        >>> sim.client("me").set("x", 1)
+        >>> sim.kill("master-1")
+        >>> sim.restart("master-1")
+        >>> sim.client("me").get("x")
+        1
+        """
         self._membership.restart(node)
 
     def pause(self, node: Any) -> None:
-        """Suspend a node, like a stopped process. Its incoming messages are queued."""
+        """Suspend a node, like a stopped process. Its incoming messages are queued.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=3)
+        >>> sim.pause("master-1")
+        >>> sim.masters["master-1"].state
+        'paused'
+        """
         self._membership.pause(node)
 
     def resume(self, node: Any) -> None:
-        """Resume a paused node."""
+        """Resume a paused node.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=3)
+        >>> sim.pause("master-1")
+        >>> sim.resume("master-1")
+        >>> sim.masters["master-1"].state
+        'up'
+        """
         self._membership.resume(node)
 
     def slow(self, node: Any, ms: float, *, to: Any = None) -> None:
         """Delay every message from or to a node by `ms` milliseconds; 0 removes the delay.
 
         With `to=`, only the messages that it sends to that node are delayed.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=1)
+        >>> sim.slow("master-1", 200)
+        >>> client = sim.client("me")
+        >>> client.set("x", 1)
+        >>> start = sim.now
+        >>> client.get("x"), sim.now - start > 0.4
+        (1, True)
         """
         self._membership.slow(node, ms, to)
 
@@ -659,7 +735,19 @@ class ClusterAPI(Watchable, SuggestsNames):
         self._membership.partition(groups)
 
     def heal(self) -> None:
-        """Restore every link that was cut."""
+        """Restore every link that was cut.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=3, seed=7)
+        >>> sim.partition({"master-1"}, {"master-2"}, {"master-3"})
+        >>> print(sim.run_for(20).leader)
+        None
+        >>> sim.heal()
+        >>> sim.run_until(lambda s: s.leader)
+        True
+        """
         self._membership.heal()
 
     # --- Inspection -----------------------------------------------------------------------------------------
@@ -751,6 +839,14 @@ class ClusterAPI(Watchable, SuggestsNames):
         QueueStats
             The waiting tasks by priority and by group, waiting times and rates. Its `dead_letters` are the tasks that
             failed permanently.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=1, workers=0)
+        >>> run = sim.map(abs, [1, 2, 3])
+        >>> sim.queue_stats().depth
+        3
         """
         backend = self._backend
         return backend.read(lambda: queue_stats(backend.plane(), backend.now))
@@ -800,6 +896,13 @@ class ClusterAPI(Watchable, SuggestsNames):
             a field name. In a simulation, `state` is the text on a node's line: a function of the node, an attribute
             name, or True for the attributes that each event changed. `conversation` selects the messages of agents by
             the conversation's name or the id of any of its messages, as in `frames.mail()`, and shows their content.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=3, seed=7).run_for(10)
+        >>> sim.diagram(kinds="election").svg().startswith("<svg")
+        True
         """
         return draw("diagram", self)(start=start, end=end, nodes=nodes, kinds=kinds, **look)
 

@@ -492,6 +492,13 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
 
         Nodes at a home or on other machines keep running. A task function that is still running is given a moment to
         finish, and is then named in a `LeftRunning` warning. Closing twice, or in a forked child, does nothing.
+
+        Examples
+        --------
+        >>> cluster = Cluster(masters=1, workers=0)
+        >>> cluster.close()
+        >>> cluster.closed
+        True
         """
         self._close(shut_down=False)
 

@@ -39,6 +39,14 @@ class KeyValueClient:
             Numbers, strings, and lists and dictionaries of these.
         timeout : float, optional
             Seconds to wait for a majority.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> client = af.Simulation(masters=1).client("me")
+        >>> client.set("limits", {"retries": 3})
+        >>> client.get("limits")
+        {'retries': 3}
         """
         self._commands.send(self.id, KeySet(checked_key(key), plain_value(value)), timeout)
 
@@ -76,7 +84,16 @@ class KeyValueClient:
         self._commands.send_many(self.id, commands, sizes, timeout)
 
     def get_many(self, keys: Iterable[str], *, timeout: float | None = None) -> dict[str, Any]:
-        """Read many keys without waiting for each in turn."""
+        """Read many keys without waiting for each in turn.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> client = af.Simulation(masters=1).client("me")
+        >>> client.set_many({"x": 1, "y": 2})
+        >>> client.get_many(["x", "y"])
+        {'x': 1, 'y': 2}
+        """
         if isinstance(keys, str) or not isinstance(keys, Iterable):
             raise InvalidConfig(f"keys must be several keys, such as a list, not {keys!r}", field="keys")
         names = [checked_key(key) for key in keys]
@@ -89,12 +106,29 @@ class KeyValueClient:
         """Return the value of a key, or None if it was never written.
 
         The read reflects every write acknowledged before it.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> client = af.Simulation(masters=1).client("me")
+        >>> client.set("x", 1)
+        >>> client.get("x"), client.get("y")
+        (1, None)
         """
         # A copy, so that the caller cannot change the masters' state.
         return plain_value(self._commands.send(self.id, KeyGet(checked_key(key)), timeout))
 
     def cas(self, key: str, expected: Any, value: Any, *, timeout: float | None = None) -> bool:
-        """Write a key if its value is `expected`, and return whether it was written."""
+        """Write a key if its value is `expected`, and return whether it was written.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> client = af.Simulation(masters=1).client("me")
+        >>> client.set("x", 1)
+        >>> client.cas("x", 1, 2), client.cas("x", 1, 3), client.get("x")
+        (True, False, 2)
+        """
         return bool(
             self._commands.send(
                 self.id, KeyCas(checked_key(key), plain_value(expected), plain_value(value)), timeout

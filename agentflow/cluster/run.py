@@ -424,7 +424,17 @@ class Run(HasOutput, Watchable, SuggestsNames):
         return self._read_all(errors, reader, range(len(self)))
 
     def values_so_far(self) -> dict[TaskId, Any]:
-        """Return the results of the tasks that have completed, without waiting."""
+        """Return the results of the tasks that have completed, without waiting.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> run = af.Simulation(masters=1, workers=1).submit(pow, 2, 10)
+        >>> run.values_so_far()
+        {}
+        >>> run.wait().values_so_far()
+        {'pow': 1024}
+        """
         settled = [at for at, state in enumerate(bytes(self._progress.states)) if state in SETTLED]
         return self._read_all("skip", ResultReader(self._manager, self._progress, waits=False), settled)
 
@@ -599,7 +609,17 @@ class Run(HasOutput, Watchable, SuggestsNames):
             raise
 
     def release(self) -> None:
-        """Delete the run's results and tables from the cluster. This object keeps the states of the tasks."""
+        """Delete the run's results and tables from the cluster. This object keeps the states of the tasks.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=1, workers=1)
+        >>> run = sim.submit(pow, 2, 10).wait()
+        >>> run.release()
+        >>> run.ok, len(sim.runs)
+        (True, 0)
+        """
         self._manager.forget(self.id)
 
     # --- Inspection -----------------------------------------------------------------------------------------
@@ -644,7 +664,15 @@ class Run(HasOutput, Watchable, SuggestsNames):
         return draw("plot", self)
 
     def gantt(self) -> Any:
-        """Return a Gantt chart of all attempts, by worker and time."""
+        """Return a Gantt chart of all attempts, by worker and time.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> run = af.Simulation(masters=1, workers=2).map(abs, range(8)).wait()
+        >>> run.gantt().svg().startswith("<svg")
+        True
+        """
         return self.plot.gantt()
 
     def graph(self) -> Any:
@@ -658,6 +686,14 @@ class Run(HasOutput, Watchable, SuggestsNames):
         ----------
         path : str or path
             The file to write; it must end in `.html`.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> run = af.Simulation(masters=1, workers=1).submit(pow, 2, 10).wait()
+        >>> with tempfile.TemporaryDirectory() as folder:
+        ...     run.report(f"{folder}/run.html").name
+        'run.html'
         """
         written: Path = draw("report", self)(path)
         return written

@@ -370,6 +370,17 @@ class DistributedLock(Viewable):
         """Return the fencing token of this object's lease, or None.
 
         Pass it to the resource that the lock protects.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> folder = tempfile.TemporaryDirectory()
+        >>> lock = DistributedLock(f"sqlite:///{folder.name}/locks.db")
+        >>> af.run_sync(lock.init_schema())
+        >>> af.run_sync(lock.acquire("etl")), lock.token("etl"), lock.token("other")
+        (True, 1, None)
+        >>> lock.shutdown()
+        >>> folder.cleanup()
         """
         grant = self._local_leases().get(key)
         return None if grant is None else grant.info.token

@@ -357,6 +357,13 @@ class Simulation(ClusterAPI):
 
         Nodes start when time first advances, and `run_for(0)` does only that. For a master, worker or agent, this
         returns its state machine.
+
+        Examples
+        --------
+        >>> class Counter:
+        ...     def on_start(self, ctx): self.count = 0
+        >>> Simulation(nodes={"a": Counter}).run_for(0).node("a").count
+        0
         """
         machine = self._backend.world.host.machine(self._membership.node_id(node_id))
         return machine.node if isinstance(machine, CallbackMachine) else machine
@@ -411,7 +418,13 @@ class Simulation(ClusterAPI):
         return self
 
     def run_to(self, time: float) -> Self:
-        """Advance virtual time to an instant, including all events at that instant, and return the simulation."""
+        """Advance virtual time to an instant, including all events at that instant, and return the simulation.
+
+        Examples
+        --------
+        >>> Simulation(masters=1).run_for(2).run_to(5).now
+        5.0
+        """
         instant = numeric.number(time)
         with self.turn:
             if instant is None or not self.now <= instant < math.inf:
@@ -476,7 +489,19 @@ class Simulation(ClusterAPI):
     # --- Single messages, timers and requests ---------------------------------------------------------------
 
     def pending(self) -> pd.DataFrame:
-        """List the messages in flight in order of arrival, followed by those that are held."""
+        """List the messages in flight in order of arrival, followed by those that are held.
+
+        Examples
+        --------
+        >>> class Greeter:
+        ...     greetings = 0
+        ...     def on_local(self, msg, ctx): ctx.send("b", {"type": "HELLO"})
+        ...     def on_HELLO(self, msg, source, ctx): self.greetings += 1
+        >>> sim = Simulation(nodes={"a": Greeter, "b": Greeter})
+        >>> _ = sim.tell("a", "go")
+        >>> sim.pending()[["source", "destination", "type"]].values.tolist()
+        [['a', 'b', 'HELLO']]
+        """
         return self._manual.pending()
 
     def deliver(self, message: Any) -> None:
@@ -503,13 +528,39 @@ class Simulation(ClusterAPI):
             self._backend.world.deliver(number)
 
     def drop(self, message: Any) -> None:
-        """Drop a message in flight. It is given as for `deliver`."""
+        """Drop a message in flight. It is given as for `deliver`.
+
+        Examples
+        --------
+        >>> class Greeter:
+        ...     greetings = 0
+        ...     def on_local(self, msg, ctx): ctx.send("b", {"type": "HELLO"})
+        ...     def on_HELLO(self, msg, source, ctx): self.greetings += 1
+        >>> sim = Simulation(nodes={"a": Greeter, "b": Greeter})
+        >>> _ = sim.tell("a", "go")
+        >>> sim.drop(sim.pending().message[0])
+        >>> sim.run_for(1).node("b").greetings
+        0
+        """
         number = message_number(message)
         with self._backend.recording(lambda: call_of("drop", number)):
             self._backend.world.drop(number)
 
     def duplicate(self, message: Any) -> None:
-        """Duplicate a message in flight; both copies are due at the same time. It is given as for `deliver`."""
+        """Duplicate a message in flight; both copies are due at the same time. It is given as for `deliver`.
+
+        Examples
+        --------
+        >>> class Greeter:
+        ...     greetings = 0
+        ...     def on_local(self, msg, ctx): ctx.send("b", {"type": "HELLO"})
+        ...     def on_HELLO(self, msg, source, ctx): self.greetings += 1
+        >>> sim = Simulation(nodes={"a": Greeter, "b": Greeter})
+        >>> _ = sim.tell("a", "go")
+        >>> sim.duplicate(sim.pending().message[0])
+        >>> sim.run_for(1).node("b").greetings
+        2
+        """
         number = message_number(message)
         with self._backend.recording(lambda: call_of("duplicate", number)):
             self._backend.world.duplicate(number)
@@ -550,6 +601,19 @@ class Simulation(ClusterAPI):
         -------
         int
             Their number.
+
+        Examples
+        --------
+        >>> class Greeter:
+        ...     greetings = 0
+        ...     def on_local(self, msg, ctx): ctx.send("b", {"type": "HELLO"})
+        ...     def on_HELLO(self, msg, source, ctx): self.greetings += 1
+        >>> sim = Simulation(nodes={"a": Greeter, "b": Greeter})
+        >>> _ = sim.tell("a", "go")
+        >>> sim.hold(destination="b"), sim.run_for(1).node("b").greetings
+        (1, 0)
+        >>> sim.release(), sim.run_for(0).node("b").greetings
+        (1, 1)
         """
         return self._manual.release(source, destination, type)
 
@@ -649,7 +713,20 @@ class Simulation(ClusterAPI):
 
     @_recorded
     def cut(self, source: Any, destination: Any) -> None:
-        """Cut the link from one node to another, in that direction only. `heal()` restores it."""
+        """Cut the link from one node to another, in that direction only. `heal()` restores it.
+
+        Examples
+        --------
+        >>> class Greeter:
+        ...     greetings = 0
+        ...     def on_local(self, msg, ctx): ctx.send("b", {"type": "HELLO"})
+        ...     def on_HELLO(self, msg, source, ctx): self.greetings += 1
+        >>> sim = Simulation(nodes={"a": Greeter, "b": Greeter})
+        >>> sim.cut("a", "b")
+        >>> _ = sim.tell("a", "go")
+        >>> sim.run_for(1).node("b").greetings
+        0
+        """
         self._faults.cut(source, destination)
 
     @_recorded
@@ -760,7 +837,18 @@ class Simulation(ClusterAPI):
 
     @_recorded
     def mend(self) -> None:
-        """End all active faults that were scheduled by `fault`, `inject` or `nemesis`."""
+        """End all active faults that were scheduled by `fault`, `inject` or `nemesis`.
+
+        Examples
+        --------
+        >>> sim = Simulation(masters=3, seed=7)
+        >>> _ = sim.fault("crash", "master-1", at=1)
+        >>> sim.run_for(5).masters["master-1"].state
+        'down'
+        >>> sim.mend()
+        >>> sim.run_for(1).masters["master-1"].state
+        'up'
+        """
         self._backend.world.mend()
 
     def landed(self) -> dict[str, int]:
@@ -769,7 +857,16 @@ class Simulation(ClusterAPI):
 
     @_recorded
     def load(self, load: Workload) -> None:
-        """Start a background workload: a `KeyValueLoad`, a `WorkflowLoad`, or your own."""
+        """Start a background workload: a `KeyValueLoad`, a `WorkflowLoad`, or your own.
+
+        Examples
+        --------
+        >>> from agentflow.simulation.workloads import KeyValueLoad
+        >>> sim = Simulation(masters=3, seed=7)
+        >>> sim.load(KeyValueLoad(clients=2, until=8))
+        >>> len(sim.run_for(10).history()) > 0
+        True
+        """
         if not callable(getattr(load, "begin", None)):
             raise InvalidConfig(f"{load!r} is not a workload; give for example a KeyValueLoad", field="load")
         if not self._backend.deployment.master_ids:
@@ -784,7 +881,17 @@ class Simulation(ClusterAPI):
         return self._backend.world.trace
 
     def mark(self) -> Mark:
-        """Return the current position, for `rewind`. Unlike a time, it can lie between two events of the same instant."""
+        """Return the current position, for `rewind`. Unlike a time, it can lie between two events of the same instant.
+
+        Examples
+        --------
+        >>> sim = Simulation(masters=3, seed=7).run_for(10)
+        >>> before = sim.mark()
+        >>> sim.kill("master-1")
+        >>> _ = sim.rewind(to=before)
+        >>> sim.masters["master-1"].state
+        'up'
+        """
         with self.turn:
             return self._timeline.mark()
 
