@@ -130,7 +130,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         self._requests = Requests(self._node, self._outbox)
         self._handlers = Handlers()
         self._activities = Activities(self._node)
-        self._consumer: Consumer | None = None  # each life has its own
+        self._consumer: Consumer | None = None  # each incarnation has its own
         try:
             _free_name(bus, agent_id, self._cell, replace)
             bus.reserve(agent_id)

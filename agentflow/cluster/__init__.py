@@ -1,7 +1,7 @@
 """The main user-facing objects: `Cluster` and `Run`.
 
-`ClusterAPI` has the public methods that `Cluster` shares with `Simulation`. Each method checks its arguments and calls one
-of four collaborators:
+`ClusterAPI` has the public methods that `Cluster` shares with `Simulation`. Each method checks its arguments
+and calls one of four collaborators:
 
 - a `Backend` runs the nodes and provides the clock. `LocalBackend` runs them in this process, `RemoteBackend` connects
   to other processes, and `VirtualBackend` runs them in virtual time;
@@ -28,7 +28,8 @@ The guides of `agentflow.core.nodes`, `agentflow.core.control` and `agentflow.ex
 
 The other modules:
 
-- `cluster`: the constructor, which picks a backend, and `connect`. `one_per_cell` reuses a cluster when its cell is rerun.
+- `cluster`: the constructor, which picks a backend, and `connect`. `one_per_cell` reuses a cluster when its
+  cell is rerun.
 - `retention`, `reuse`, `shared_runs`: freeing results, reusing those of an earlier run, and the runs of other programs.
 - `as_executor`, `schedule`: submitting work through a `ClusterExecutor`, or periodically.
 - `membership`, `handles`, `keyvalue`: nodes and autoscaling, their handles, and the key-value client.

@@ -787,11 +787,12 @@ class ClusterAPI(Watchable, SuggestsNames):
     ) -> History:
         """Return the requests to custom nodes and to the key-value store, with their replies.
 
-        Pass the result to `af.check_linearizable`. The register and key-value models know `read` and `get`; `write`, `put`,
-        `set` and `append` with one value; and `cas` with two, in upper or lower case. A request is `"read"` or
-        `("write", 3)`, has a key before its values as in `("cas", "x", 1, 2)`, or is a dict or an object such as
-        `{"type": "WRITE", "key": "x", "value": 3}`, where `cas` has `from` and `to`, or `old` and `new`. Your own model
-        receives other requests in the same forms, such as `("add", 2)`.
+        Pass the result to `af.check_linearizable`. The register and key-value models know `read` and `get`;
+        `write`, `put`, `set` and `append` with one value; and `cas` with two, in upper or lower case. A
+        request is `"read"` or `("write", 3)`, has a key before its values as in `("cas", "x", 1, 2)`, or is a
+        dict or an object such as `{"type": "WRITE", "key": "x", "value": 3}`, where `cas` has `from` and
+        `to`, or `old` and `new`. Your own model receives other requests in the same forms, such as
+        `("add", 2)`.
 
         If a reply has a `value`, that is the result. An operation whose reply is an error, such as
         `{"type": "error", "code": 11}`, `{"ok": False}` or `"timeout"`, does not count as completed.

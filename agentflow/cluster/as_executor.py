@@ -441,7 +441,7 @@ class ClusterExecutor(Executor):
             run = first.caller.context.run(self._submit_run, flow, first.caller.settings)
         except Exception as error:
             if isinstance(error, Unpicklable | InvalidConfig) and len(running) > 1:
-                for each in calls:  # only one of them may be to blame
+                for each in calls:  # the error may concern only one of them
                     if not each[0].future.done():
                         self._submit_batch([each])
                 return

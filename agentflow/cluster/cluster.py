@@ -121,10 +121,11 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
     topology : str, graph or mapping
         Which custom nodes are neighbours; see `Simulation`.
     home : str or path, optional
-        A folder. Each node then runs as a process on this machine, and the cluster outlives this program: `close` leaves
-        it running, another kernel can open the same `home`, and `shutdown` stops it. Opening it with a different `health`,
-        `executor`, `config`, `linger_secs`, `max_result_bytes` or `lock_ttl_secs` changes that setting and restarts the
-        processes, which is refused while a run is unfinished. The attribute `home` describes the folder.
+        A folder. Each node then runs as a process on this machine, and the cluster outlives this program:
+        `close` leaves it running, another kernel can open the same `home`, and `shutdown` stops it. Opening
+        it with a different `health`, `executor`, `config`, `linger_secs`, `max_result_bytes` or
+        `lock_ttl_secs` changes that setting and restarts the processes, which is refused while a run is
+        unfinished. The attribute `home` describes the folder.
     linger_secs : float, optional
         A cluster at a home stops after this long without clients or runs; by default after a day.
     memory_limit : int, str or None

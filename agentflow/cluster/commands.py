@@ -62,7 +62,7 @@ class Commands:
 
         known = len(command.ids) if updates is not None and isinstance(command, SubmitRun) else -1
         self._backend.ask(client, Command(command, limit, known), on_reply)
-        # No timeout here: the client replies at the limit, and the host replies if the cluster is closed.
+        # No timeout here: the client replies when its own expires, and the host replies if the cluster is closed.
         self._backend.wait(gate, lambda: bool(replies), None)
         if not replies:
             raise self._no_reply(client)

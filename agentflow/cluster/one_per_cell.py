@@ -1,8 +1,8 @@
 """Returns the existing cluster when a notebook cell that creates one is run again.
 
-A cluster is identified by its name, or else by its cell and its position in that cell. At most one open cluster has each
-identity. With the same arguments it is returned again. With other arguments it is replaced if it is idle, and `Refused` is
-raised if it is busy.
+A cluster is identified by its name, or else by its cell and its position in that cell. At most one open
+cluster has each identity. With the same arguments it is returned again. With other arguments it is replaced
+if it is idle, and `Refused` is raised if it is busy.
 """
 
 from __future__ import annotations

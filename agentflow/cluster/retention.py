@@ -4,8 +4,8 @@ An unfinished run is never freed. A finished run keeps its values while the prog
 that reuses them is unfinished. Of the remaining runs, the newest keep their values up to `keep_bytes`, and the newest
 `keep_runs` keep their tables.
 
-The garbage collector can drop a `Run` on any thread, even while that thread holds a lock. So the weak reference's callback
-only schedules a sweep, and `Retention` does its work on the cluster's loop.
+The garbage collector can drop a `Run` on any thread, even while that thread holds a lock. So the weak
+reference's callback only schedules a sweep, and `Retention` does its work on the cluster's loop.
 """
 
 from __future__ import annotations

@@ -345,7 +345,7 @@ def work_digest(work: Work) -> str:
             and is_user_source(file)
             and module_attribute(module, "__name__") != "__main__"
         ):
-            with contextlib.suppress(OSError):  # it was deleted, or lies in an archive
+            with contextlib.suppress(OSError):  # it was deleted, or is inside an archive
                 sources.add(Path(file).read_text(encoding="latin-1"))
     return hashlib.sha256(ascii([digest_of(work), *sorted(sources)]).encode()).hexdigest()[:8]
 

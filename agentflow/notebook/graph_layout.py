@@ -1,8 +1,7 @@
 """Lays out the boxes of a graph. Boxes without edges are arranged in rows.
 
-A missing layout engine is not an error. The bundled WebAssembly build of Graphviz is tried first, then
-the system's
-`dot`, and finally a simple layout in columns.
+A missing layout engine is not an error. The bundled WebAssembly build of Graphviz is tried first, then the
+system's `dot`, and finally a simple layout in columns.
 """
 
 from __future__ import annotations

@@ -14,9 +14,8 @@ from agentflow.errors import CycleInWorkflow, InvalidConfig
 def workflow_of(name: str, code: str, space: dict[str, Any]) -> Workflow:
     r"""Build a workflow from the functions that a cell defines.
 
-    A parameter named after another function in the cell receives that function's result. A parameter
-    named after a
-    notebook variable receives its value.
+    A parameter named after another function in the cell receives that function's result. A parameter named
+    after a notebook variable receives its value.
 
     Parameters
     ----------

@@ -1,8 +1,7 @@
 """The progress line that is shown while a cell waits for a run.
 
-It is a single output that updates in place and ends as a short summary. It is omitted while the run's
-live view is
-visible.
+It is a single output that updates in place and ends as a short summary. It is omitted while the run's live
+view is visible.
 """
 
 from __future__ import annotations

@@ -16,7 +16,9 @@ A node runs the same state machine on the same `Host` as in a notebook; only its
    new events from its `PackedTrace`. `endpoints` serves metrics and health probes over HTTP.
 5. `run_until_ended` waits for a signal, a client's request, a failure of the node, or a home's idle timeout.
 
-`standalone` and `at_home` are the two entry points, `lifecycle` runs a process from start to exit, and `restarts` decides when a crashed worker is restarted. `agent_relay` forwards messages between the agents of different clients.
+`standalone` and `at_home` are the two entry points, `lifecycle` runs a process from start to exit, and
+`restarts` decides when a crashed worker is restarted. `agent_relay` forwards messages between the agents of
+different clients.
 
 The client side is `agentflow.remote`.
 """

@@ -136,7 +136,7 @@ class Projects:
                 packed = code_in(file)
         except FileNotFoundError:
             return None
-        if packed == b"":  # an earlier release stored the run, and the folders of all programs in one list
+        if packed == b"":  # the run is from an earlier release, which kept one import path for all programs
             path = (*self._first_path, *self._home.module_folders())
             return RunCode(python_here(), path, tuple(filter(is_installed, path)), {})
         return None if packed is None else unpack_code(packed)

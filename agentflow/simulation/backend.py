@@ -1,7 +1,8 @@
 """The backend that runs in virtual time, and the collaborators that record a simulation's script.
 
-Nothing runs concurrently with the caller. Time advances only in `run_for`, `run_to`, `run_until`, `step` and in calls that
-wait, such as `run.wait()`. So the same calls in the same order produce the same trace, byte for byte.
+Nothing runs concurrently with the caller. Time advances only in `run_for`, `run_to`, `run_until`, `step` and
+in calls that wait, such as `run.wait()`. So the same calls in the same order produce the same trace, byte for
+byte.
 """
 
 from __future__ import annotations
@@ -193,7 +194,7 @@ class VirtualBackend(Backend):
     def bus(self) -> Bus:  # noqa: D102
         current = running.get()
         if current is not None and current.spec is self.world.spec:
-            return current.ensure_bus()  # a handler in a replay means the world that it runs in
+            return current.ensure_bus()  # in a replay, a handler uses the world that it runs in
         return self.world.ensure_bus()
 
     def default_timeout(self) -> float:

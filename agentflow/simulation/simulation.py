@@ -265,9 +265,10 @@ class Simulation(ClusterAPI):
     def replay(cluster: Any, *, seed: int | None = None) -> Simulation:
         """Repeat in virtual time what was done to a live cluster.
 
-        The simulation starts with the cluster's settings. Faults, key-value commands, messages to custom nodes and changes
-        of masters and workers happen at the same times. Tasks take as long as they did, and return None. The nodes make
-        their own decisions again, so the main events are the same, but not every message. Agents and locks are left out.
+        The simulation starts with the cluster's settings. Faults, key-value commands, messages to custom
+        nodes and changes of masters and workers happen at the same times. Tasks take as long as they did, and
+        return None. The nodes make their own decisions again, so the main events are the same, but not every
+        message. Agents and locks are left out.
 
         Parameters
         ----------
@@ -705,7 +706,8 @@ class Simulation(ClusterAPI):
         node : str or handle
             The node.
         offset : float, optional
-            Seconds by which its clock is ahead at this instant, or behind if negative. A clock never runs backwards; it stops until time has caught up.
+            Seconds by which its clock is ahead at this instant, or behind if negative. A clock never runs
+            backwards; it stops until time has caught up.
         rate : float, optional
             Seconds that pass on its clock per virtual second; 1 is accurate.
         """
@@ -904,10 +906,10 @@ class Simulation(ClusterAPI):
         Parameters
         ----------
         to : float, Record, Operation or Mark
-            A virtual time: the events at that instant have happened, but your own calls at that instant are undone, so that
-            you can do something else (except for the setup before time first advanced). A record of the trace, such as
-            `verdict.first_bad`: the state just before it. An operation of `history()`: the state just before its reply. Or
-            a result of `mark()`.
+            A virtual time: the events at that instant have happened, but your own calls at that instant are
+            undone, so that you can do something else (except for the setup before time first advanced). A
+            record of the trace, such as `verdict.first_bad`: the state just before it. An operation of
+            `history()`: the state just before its reply. Or a result of `mark()`.
 
         Raises
         ------
@@ -1055,8 +1057,8 @@ class Simulation(ClusterAPI):
         Returns
         -------
         Verdict
-            Its `facts["digest"]` is the hash of the trace. If it is violated, `first_bad` is the first event that differs,
-            and the explanation says how.
+            Its `facts["digest"]` is the hash of the trace. If it is violated, `first_bad` is the first event
+            that differs, and the explanation says how.
 
         Examples
         --------
@@ -1095,11 +1097,12 @@ class Simulation(ClusterAPI):
     ) -> Verdict:
         """Check the whole run so far against the cluster's guarantees and your own properties.
 
-        The built-in checks are: Raft's safety properties, and its liveness after a nemesis has ended; that the key-value
-        history is linearizable and each command took effect once; that each task completed once, after its dependencies;
-        that masters which have applied the same entries hold the same tables; and that agents handled each message at most
-        once, in order, and got the replies to their own requests. Custom nodes must not raise, and must send only to nodes
-        that exist; being killed is not a violation.
+        The built-in checks are: Raft's safety properties, and its liveness after a nemesis has ended; that
+        the key-value history is linearizable and each command took effect once; that each task completed
+        once, after its dependencies; that masters which have applied the same entries hold the same tables;
+        and that agents handled each message at most once, in order, and got the replies to their own
+        requests. Custom nodes must not raise, and must send only to nodes that exist; being killed is not a
+        violation.
 
         Parameters
         ----------

@@ -1,7 +1,8 @@
 """Reconstructs a simulation's past, for `rewind`, `branch`, `state_at` and `again`.
 
-Past states are not stored. A world is brought to an instant by replaying the journal from the seed; checkpoints only shorten
-the replay. The replayed trace is compared with the original, so that non-determinism raises an error.
+Past states are not stored. A world is brought to an instant by replaying the journal from the seed;
+checkpoints only shorten the replay. The replayed trace is compared with the original, so that non-determinism
+raises an error.
 """
 
 from __future__ import annotations

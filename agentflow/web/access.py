@@ -1,8 +1,7 @@
 """Access control for the web page: a token, a session cookie, and checks of the `Host` and `Origin` headers.
 
 Every request is checked, for files and WebSockets alike. Unknown host names are rejected to prevent DNS
-rebinding, in
-which another site points its own name at this server.
+rebinding, in which another site points its own name at this server.
 """
 
 from __future__ import annotations

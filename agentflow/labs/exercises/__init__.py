@@ -10,9 +10,8 @@
 The modules:
 
 - `exercise`, `runner`, `report`: define an exercise, run its tests on a class, and display the results.
-- `grader_side`, `student_side`, `pickling`: the student's class runs in a separate process that receives
-  one event at a
-  time. Its effects come back as plain data and are checked in the grader's process.
+- `grader_side`, `student_side`, `pickling`: the student's class runs in a separate process that receives one
+  event at a time. Its effects come back as plain data and are checked in the grader's process.
 - `student_limits`, `student_notebook`: the resource limits of that process, and how it loads the class
   from a notebook.
 - `submissions`, `student_files`, `grading`: find students' files, copy or unpack them, and grade them.

@@ -165,7 +165,9 @@ def _outcomes(candidate: _Candidate, exercise: Exercise, hidden: Sequence[int]) 
             return _run(candidate, exercise, parts)
         except Stopped as error:
             reason = str(error)
-        except Exception as error:  # Our fault or the machine's. The other students are still graded.
+        except (
+            Exception
+        ) as error:  # An error in the grader or the system. The other students are still graded.
             reason = f"it could not be graded: {type(error).__name__}: {error}"
     return [Outcome(name, test.points, hint=reason) for name, test, _ in parts]
 

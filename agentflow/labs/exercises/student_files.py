@@ -46,8 +46,8 @@ def files_in(path: Path) -> Iterator[Path]:
 def copy_files(sources: Mapping[str, Path], target: Path) -> None:
     """Copy files and folders to the given names in `target`.
 
-    Python files come first, then the smallest. A file that exceeds the limits or is unreadable is left out: a solution rarely needs it,
-    and one that does fails with the name of the missing file.
+    Python files come first, then the smallest. A file that exceeds the limits or is unreadable is left out: a
+    solution rarely needs it, and one that does fails with the name of the missing file.
     """
     files = [
         (file.suffix != ".py", file.stat().st_size, file, target / name / file.relative_to(source))
@@ -92,7 +92,7 @@ def unpack(archive: Path, target: Path) -> str:
 def _refusal(members: list[zipfile.ZipInfo]) -> str:
     if len(members) > FILES_MAX:
         return f"it has more than {FILES_MAX:,} files; unpack the solution by hand"
-    # zipfile never gives more bytes than the header declares.
+    # zipfile never returns more bytes than the header declares.
     if sum(each.file_size for each in members) > BYTES_MAX:
         return f"it holds more than {BYTES_MAX // 1_000_000} MB; unpack the solution by hand"
     if any(each.flag_bits & 1 for each in members):

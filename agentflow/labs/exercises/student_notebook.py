@@ -140,7 +140,7 @@ class _GradingShell(_Shell):  # type: ignore[misc]
         try:
             with limited(seconds, may_sleep=True):
                 self.run_cell(source, store_history=True)
-        except BaseException:  # A limit can also strike between statements, in IPython's own code.
+        except BaseException:  # A limit can also be reached between statements, in IPython's own code.
             self.showtraceback()
         return self._failure
 

@@ -1,12 +1,12 @@
 """Live views of clusters, runs and simulations, and the actions behind their buttons.
 
 A `scene` defines a view's content, as plain data, and its actions. The scenes are in `cluster`, `line`,
-`run`, `tables`,
-`player` (a simulation, by time) and `nodes` (a simulation of custom nodes, by event); `kinds` chooses among them.
-The player uses `play_head` to advance time and `diagram` to draw the events around the cursor.
+`run`, `tables`, `player` (a simulation, by time) and `nodes` (a simulation of custom nodes, by event);
+`kinds` chooses among them. The player uses `play_head` to advance time and `diagram` to draw the events
+around the cursor.
 
-`feed` reads a cluster once for all its views and runs their actions, using `tail` to read new trace
-records. `widget`
-is the only module that imports anywidget, and `frontend` bundles the JavaScript. `session` displays views in the
-notebook and replaces finished ones with static pictures. `dashboard` stacks several views in one widget.
+`feed` reads a cluster once for all its views and runs their actions, using `tail` to read new trace records.
+`widget` is the only module that imports anywidget, and `frontend` bundles the JavaScript. `session` displays
+views in the notebook and replaces finished ones with static pictures. `dashboard` stacks several views in one
+widget.
 """

@@ -1,12 +1,10 @@
 """Updates the live views of a cluster, and runs the actions that they request.
 
-One thread per cluster writes to its views, at most ten times a second, and less often if a view would
-exceed its share
-of CPU time or bandwidth. The thread exits while no view is visible. Actions run in order on a second
-thread, and their
-errors are sent to the view. A view that fails to draw shows the error and is retried, without affecting
-the others. A
-view whose subject has ended gets one final update, and then only answers queries.
+One thread per cluster writes to its views, at most ten times a second, and less often if a view would exceed
+its share of CPU time or bandwidth. The thread exits while no view is visible. Actions run in order on a
+second thread, and their errors are sent to the view. A view that fails to draw shows the error and is
+retried, without affecting the others. A view whose subject has ended gets one final update, and then only
+answers queries.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Bundles the files of `static` into one ES module and one style sheet for each view.
 
-The browser loads nothing from the network. A widget's module has no URL to resolve imports against, so
-the files that
-it imports are prepended to it.
+The browser loads nothing from the network. A widget's module has no URL to resolve imports against, so the
+files that it imports are prepended to it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The player for custom nodes, which steps event by event and shows each node's state.
 
-As in `player`, viewing the past changes nothing, and an action in the past first rewinds the simulation.
-The cursor is
-an event number, so it can separate simultaneous events.
+As in `player`, viewing the past changes nothing, and an action in the past first rewinds the simulation. The
+cursor is an event number, so it can separate simultaneous events.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The simulation player: play, step, go back in time, and deliver, hold or drop each message.
 
-Viewing the past changes nothing. A button that changes the simulation is equivalent to one line of
-Python, which the
-player displays; in the past, it first rewinds the simulation. The player advances time only while no cell does.
+Viewing the past changes nothing. A button that changes the simulation is equivalent to one line of Python,
+which the player displays; in the past, it first rewinds the simulation. The player advances time only while
+no cell does.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The live view of a run: its graph, the attempts on each worker, and explanations of tasks.
 
 Each attempt is sent once, and a view that opens later requests the earlier ones. The final snapshot of a
-finished run
-is self-contained. The graph is laid out again only when tasks are added.
+finished run is self-contained. The graph is laid out again only when tasks are added.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """`Scene`: the content and the actions of a live view, independent of any widget.
 
-A scene refers to its subject weakly, so a view keeps nothing alive. `snapshot` and `fixed` together
-return all the
-data that the browser needs; `fixed` is the part that rarely changes.
+A scene refers to its subject weakly, so a view keeps nothing alive. `snapshot` and `fixed` together return
+all the data that the browser needs; `fixed` is the part that rarely changes.
 """
 
 from __future__ import annotations
@@ -33,8 +32,7 @@ class Action(msgspec.Struct, frozen=True):
     """The effect of a click: a function to call, and the equivalent line of Python.
 
     If `call` returns a dictionary, it is sent to the requesting view. A read-only page may run only the
-    actions whose
-    `changes` is false.
+    actions whose `changes` is false.
     """
 
     line: str

@@ -1,11 +1,9 @@
 """Displays objects in the notebook: as live views while the kernel runs, and as pictures in the saved file.
 
-A saved notebook must show its outputs without a kernel. In JupyterLab and Notebook 7,
-`notebook/labextension` saves
-the pictures, and a view stays interactive after its subject has ended. Other front ends save the last
-output that they
-received, so there the view is replaced by its picture when its subject ends or the kernel shuts down. In a
-non-interactive session, such as a scheduled run, all displays are pictures.
+A saved notebook must show its outputs without a kernel. In JupyterLab and Notebook 7, `notebook/labextension`
+saves the pictures, and a view stays interactive after its subject has ended. Other front ends save the last
+output that they received, so there the view is replaced by its picture when its subject ends or the kernel
+shuts down. In a non-interactive session, such as a scheduled run, all displays are pictures.
 
 A pinned display keeps the picture from when it was shown. Other pictures are refreshed at the end of each cell.
 """

@@ -1,8 +1,7 @@
 """The widgets of live views. This is the only module that imports anywidget, and it is loaded on first use.
 
-Only the feed's thread writes the traits. Messages from the browser are passed to the feed, because the
-kernel may call
-the handler on its main thread or on a subshell's.
+Only the feed's thread writes the traits. Messages from the browser are passed to the feed, because the kernel
+may call the handler on its main thread or on a subshell's.
 """
 
 from __future__ import annotations
@@ -33,9 +32,8 @@ KEPT_MIME: Final = "application/vnd.agentflow.view+json"
 class LazyWidget(ipywidgets.DOMWidget):  # type: ignore[misc]
     """A widget that opens its comm only in an interactive session, or when a layout refers to it.
 
-    Notebook runners save the state of every open widget, which is 50 to 100 kB per view. Without a kernel
-    the comm is
-    always opened, because ipywidgets' `embed_minimal_html` exports only open widgets.
+    Notebook runners save the state of every open widget, which is 50 to 100 kB per view. Without a kernel the
+    comm is always opened, because ipywidgets' `embed_minimal_html` exports only open widgets.
     """
 
     _is_asked_for = False
@@ -89,9 +87,9 @@ class LiveView(LazyWidget, anywidget.AnyWidget):
     def open(self) -> None:
         """Open the comm on a subshell, so that clicks are handled while a cell occupies the main shell.
 
-        Front ends may choose a subshell for their messages, but JupyterLab 4.7 does so only if configured
-        to. ipykernel 7.4
-        otherwise asks the comm, which would choose the shell of the cell that created the widget.
+        Front ends may choose a subshell for their messages, but JupyterLab 4.7 does so only if configured to.
+        ipykernel 7.4 otherwise asks the comm, which would choose the shell of the cell that created the
+        widget.
         """
         super().open()
         if self.comm is not None and hasattr(self.comm, "_reply_subshell_for"):

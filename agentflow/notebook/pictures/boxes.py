@@ -1,12 +1,10 @@
 """Groups the tasks of a graph into a few boxes, and computes the size of each box.
 
-Every task is in exactly one box, and every dependency between two boxes becomes an edge. The items of a
-map are grouped
-first, then long chains, then tasks with the same depth and similar names.
+Every task is in exactly one box, and every dependency between two boxes becomes an edge. The items of a map
+are grouped first, then long chains, then tasks with the same depth and similar names.
 
 A box with several tasks shows them as numbered tiles, as cells, or as a bar. Its size does not depend on
-their states,
-so a graph is laid out only once. `static/graph.js` uses the same sizes.
+their states, so a graph is laid out only once. `static/graph.js` uses the same sizes.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """An animation of the masters, their messages and their logs, with captions.
 
 It is a single SVG without scripts, so it plays wherever images do. Time slows down while messages are in
-flight, and
-idle intervals are skipped.
+flight, and idle intervals are skipped.
 """
 
 from __future__ import annotations
@@ -326,9 +325,8 @@ HOLD: Final = 0.12
 class Keyframes:
     """The looping CSS animations of one film.
 
-    All animations start together and have the same duration, so they stay in sync. Viewers that do not
-    play animations, or
-    that prefer reduced motion, show the final frame.
+    All animations start together and have the same duration, so they stay in sync. Viewers that do not play
+    animations, or that prefer reduced motion, show the final frame.
 
     Parameters
     ----------

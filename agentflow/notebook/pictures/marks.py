@@ -40,11 +40,9 @@ def vacancy(x: float, wide: float, top: float, height: float, text: str, thick: 
 def mark(kind: str, x: float, y: float) -> str:
     """Draw the symbol for an event.
 
-    A cross is a crash or stop, a ring a restart or resume, two bars a pause, a wedge a fault, and a cross
-    in a red disc a
-    violation. For custom nodes, a diamond is a decision, a clock a timer, a sheet a log line, and
-    arrowheads are a user's
-    request and its reply.
+    A cross is a crash or stop, a ring a restart or resume, two bars a pause, a wedge a fault, and a cross in
+    a red disc a violation. For custom nodes, a diamond is a decision, a clock a timer, a sheet a log line,
+    and arrowheads are a user's request and its reply.
 
     Examples
     --------

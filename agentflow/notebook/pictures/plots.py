@@ -48,9 +48,8 @@ PIXELS: Final = (200, 10_000)
 class ClusterPlots:
     """The pictures of a cluster, available as `cluster.plot`.
 
-    Each method returns a `Picture` that is `width` pixels wide. Methods with an `ax` parameter draw on
-    that matplotlib axis
-    instead, if one is given, and return it.
+    Each method returns a `Picture` that is `width` pixels wide. Methods with an `ax` parameter draw on that
+    matplotlib axis instead, if one is given, and return it.
 
     Examples
     --------
@@ -148,9 +147,8 @@ def node_picture(status: ClusterStatus, node_id: str) -> Picture:
 class RunPlots:
     """The pictures of a run, available as `run.plot`.
 
-    Each method returns a `Picture` that is `width` pixels wide. Methods with an `ax` parameter draw on
-    that matplotlib axis
-    instead, if one is given, and return it.
+    Each method returns a `Picture` that is `width` pixels wide. Methods with an `ax` parameter draw on that
+    matplotlib axis instead, if one is given, and return it.
 
     Examples
     --------

@@ -1,8 +1,7 @@
 """The depth of the queue over time, stacked by priority.
 
 Each depth holds until the next sample, so the curve is a step function. If there are more samples than
-pixels, each
-interval shows its maximum, and never a depth that it did not have.
+pixels, each interval shows its maximum, and never a depth that it did not have.
 """
 
 from __future__ import annotations

@@ -440,9 +440,9 @@ _Event: TypeAlias = tuple[int, bool, str, Point]
 def shifts(chart: SpaceTime, band: Band) -> dict[Point, float]:
     """Spread simultaneous events along their nodes' lines so that their marks do not overlap.
 
-    Return the rightward offset in pixels of each point that moves. Order is preserved: a message leaves
-    no earlier than
-    the marks before it, arrives no earlier than it leaves, and no point moves past a later event of its node.
+    Return the rightward offset in pixels of each point that moves. Order is preserved: a message leaves no
+    earlier than the marks before it, arrives no earlier than it leaves, and no point moves past a later event
+    of its node.
 
     Examples
     --------

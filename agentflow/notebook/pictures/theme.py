@@ -2,11 +2,10 @@
 
 State is never shown by colour alone: each state also has its own symbol or line style.
 
-An SVG in an `<img>` cannot see the surrounding page, so each picture has its own background, which is
-light unless the
-viewer prefers dark. The notebook passes its theme to the image as `color-scheme`
-(`agentflow.notebook.html.STYLE`). If
-that is stripped, as in an untrusted notebook, a light picture on a dark page is still legible.
+An SVG in an `<img>` cannot see the surrounding page, so each picture has its own background, which is light
+unless the viewer prefers dark. The notebook passes its theme to the image as `color-scheme`
+(`agentflow.notebook.html.STYLE`). If that is stripped, as in an untrusted notebook, a light picture on a dark
+page is still legible.
 """
 
 from __future__ import annotations

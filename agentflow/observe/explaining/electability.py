@@ -1,9 +1,8 @@
 """Decides whether a leader could be elected now and, if not, which repairs are needed.
 
-These are Raft's own rules, applied to the masters' state in memory and on disk. A candidate needs a
-majority in the
-newest configuration that it can learn of, and in both halves of a joint configuration. A master votes only for a
-candidate whose log is at least as up to date as its own (Raft paper, 5.4.1; thesis, 4.3).
+These are Raft's own rules, applied to the masters' state in memory and on disk. A candidate needs a majority
+in the newest configuration that it can learn of, and in both halves of a joint configuration. A master votes
+only for a candidate whose log is at least as up to date as its own (Raft paper, 5.4.1; thesis, 4.3).
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The state of a cluster or a run as plain data, ready to be drawn.
 
-`statuses` defines the data, and `clusters`, `runs` and `details` read it. The rest is computed from the trace:
-`milestones` finds faults and elections, `spacetime` builds space-time diagrams, and `narration` writes
-their headlines
-and the captions of films. `message_labels` and `record_labels` describe single messages and events, and `field_selector` reads the field that the user chose to show.
+`statuses` defines the data, and `clusters`, `runs` and `details` read it. The rest is computed from the
+trace: `milestones` finds faults and elections, `spacetime` builds space-time diagrams, and `narration` writes
+their headlines and the captions of films. `message_labels` and `record_labels` describe single messages and
+events, and `field_selector` reads the field that the user chose to show.
 
 Invariant: a status is read in one iteration of the loop and is immutable. Drawing it never queries the cluster.
 """

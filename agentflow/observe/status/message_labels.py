@@ -1,8 +1,7 @@
 """Names, short labels and families of messages.
 
-A message type has the same name in every view. User-defined messages never cause an error here: an
-unknown message is
-labelled by its type.
+A message type has the same name in every view. User-defined messages never cause an error here: an unknown
+message is labelled by its type.
 """
 
 from __future__ import annotations

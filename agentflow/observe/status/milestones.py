@@ -36,9 +36,8 @@ _CRASHES: Final = {
 class Milestone(msgspec.Struct, frozen=True):
     """A key event. `kind` is a key of `WORDS`, `elected` or `leaderless`.
 
-    Only `leaderless` has a duration; its `ended` is None while it lasts. `text` is a label for a mark on
-    the node's own
-    line, and `sentence` also names the node.
+    Only `leaderless` has a duration; its `ended` is None while it lasts. `text` is a label for a mark on the
+    node's own line, and `sentence` also names the node.
     """
 
     time: float

@@ -96,9 +96,8 @@ class SpaceTime(msgspec.Struct, frozen=True):
 
     `hidden` counts the omitted messages by family. `vacant` lists the intervals without a leader.
 
-    In a diagram laid out by events, all times are event numbers starting at 1. `clock` then holds the
-    time of each event,
-    and `events` the sequence number of its first record.
+    In a diagram laid out by events, all times are event numbers starting at 1. `clock` then holds the time of
+    each event, and `events` the sequence number of its first record.
     """
 
     title: str
@@ -177,9 +176,8 @@ def spacetime(
     wires : mapping, optional
         The initial network settings, as returned by `Network.describe`.
     most : int
-        The maximum number of messages, and of marks. A longer trace is cut at the end. If laid out by
-        events, it is
-        cut at the start instead, because a scripted run ends with the events of interest.
+        The maximum number of messages, and of marks. A longer trace is cut at the end. If laid out by events,
+        it is cut at the start instead, because a scripted run ends with the events of interest.
     by : {"time", "events"}
         Whether the axis is time, or event order with equal spacing.
     label : callable, optional
@@ -344,8 +342,7 @@ def _chosen(
     """Select at most `most` messages, from the end if `late`.
 
     Return them, the omitted counts by family, whether any were omitted for lack of space, and whether the
-    interval had
-    to be shortened.
+    interval had to be shortened.
     """
     shown = [hop for hop in hops if hop.message_label.family in wanted or hop.type.lower() in wanted]
     hidden = collections.Counter(

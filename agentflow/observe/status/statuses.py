@@ -159,9 +159,8 @@ class AttemptStatus(msgspec.Struct, frozen=True, gc=False):
 class RunStatus(msgspec.Struct, frozen=True):
     """The state of a run at one moment.
 
-    Tasks are identified by their position in `ids`, and `needs` lists the dependencies of each.
-    `milestones` lists the
-    cluster's key events during the run.
+    Tasks are identified by their position in `ids`, and `needs` lists the dependencies of each. `milestones`
+    lists the cluster's key events during the run.
     """
 
     id: str

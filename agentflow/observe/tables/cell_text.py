@@ -2,15 +2,12 @@ r"""Escapes text for the cells of CSV and XLSX files, reversibly.
 
 Invariant: `unguarded(guarded(text)) == text` and `unescaped(escaped(text)) == text` for every text.
 
-CSV: a spreadsheet treats text that starts with `=`, `+`, `-`, `@`, a tab or a carriage return as a
-formula, and may
-execute it. Such text is prefixed with an apostrophe, unless it is a number. To keep this reversible, text
-that already
-has apostrophes before such a character gets one more.
+CSV: a spreadsheet treats text that starts with `=`, `+`, `-`, `@`, a tab or a carriage return as a formula,
+and may execute it. Such text is prefixed with an apostrophe, unless it is a number. To keep this reversible,
+text that already has apostrophes before such a character gets one more.
 
 XLSX: XML cannot contain control characters, and reads `\r` as `\n`. Spreadsheets write them as `_x000D_`
-(ECMA-376,
-part 1, 22.9.2.19), and literal text of that form as `_x005F_x000D_`.
+(ECMA-376, part 1, 22.9.2.19), and literal text of that form as `_x005F_x000D_`.
 """
 
 from __future__ import annotations

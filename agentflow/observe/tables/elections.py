@@ -1,8 +1,7 @@
 """Reconstructs elections and leaderships from the trace.
 
 A candidacy starts when a node becomes a candidate, and ends when it wins, changes role or crashes. A
-leadership ends
-when the leader changes role, crashes or is paused, or when a successor wins.
+leadership ends when the leader changes role, crashes or is paused, or when a successor wins.
 """
 
 from __future__ import annotations

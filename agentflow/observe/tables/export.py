@@ -2,15 +2,12 @@ r"""Writes tables to CSV, Parquet, XLSX and SQLite files, and reads them back.
 
 Everything is validated before anything is written, and each file is replaced atomically.
 
-Tables are read back with the dtypes of their schemas, even after a spreadsheet has saved them. A cell
-that cannot be
-converted raises an error that names its row; it never silently becomes missing or False.
+Tables are read back with the dtypes of their schemas, even after a spreadsheet has saved them. A cell that
+cannot be converted raises an error that names its row; it never silently becomes missing or False.
 
-Some information is lost: arbitrary objects become text, NUL and surrogate characters are escaped
-(`\x00`), CSV and XLSX
-return an empty string as a missing value, and XLSX cells are truncated to 32,767 characters. See
-`cell_text` for other
-escaping.
+Some information is lost: arbitrary objects become text, NUL and surrogate characters are escaped (`\x00`),
+CSV and XLSX return an empty string as a missing value, and XLSX cells are truncated to 32,767 characters. See
+`cell_text` for other escaping.
 """
 
 from __future__ import annotations

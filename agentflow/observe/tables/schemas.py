@@ -1,8 +1,7 @@
 """The columns of every table, and their meanings.
 
-A column keeps its name, kind and meaning across releases, and an empty table has the same columns as a
-full one. The
-most useful columns come first, and internal identifiers last.
+A column keeps its name, kind and meaning across releases, and an empty table has the same columns as a full
+one. The most useful columns come first, and internal identifiers last.
 """
 
 from __future__ import annotations

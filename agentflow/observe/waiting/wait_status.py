@@ -16,9 +16,8 @@ __all__ = ["TimeLeft", "WaitStatus", "progress_text", "rough", "spent"]
 class WaitStatus(msgspec.Struct, frozen=True):
     """The progress of a run at one moment.
 
-    `counts` holds the number of tasks in each state, in the order of `StateCode`. `goal` is the awaited
-    task, or empty for
-    the whole run. `why` explains what blocks a stalled run.
+    `counts` holds the number of tasks in each state, in the order of `StateCode`. `goal` is the awaited task,
+    or empty for the whole run. `why` explains what blocks a stalled run.
     """
 
     name: str
