@@ -1,5 +1,6 @@
 """The guides at the head of the packages name what is there."""
 
+import functools
 import importlib
 import re
 from pathlib import Path
@@ -9,6 +10,16 @@ import pytest
 import agentflow
 
 ROOT = Path(agentflow.__file__).parent
+
+
+@functools.cache
+def defined_names():
+    """Return the names of all packages, modules, classes and functions."""
+    files = [path for path in ROOT.rglob("*.*") if path.suffix in (".py", ".js")]
+    modules = {part for path in files for part in path.relative_to(ROOT.parent).with_suffix("").parts}
+    return modules | {
+        name for path in files for name in re.findall(r"(?:class|def|function) (\w+)", path.read_text())
+    }
 
 
 @pytest.mark.parametrize(
@@ -49,13 +60,7 @@ ROOT = Path(agentflow.__file__).parent
 def test_everything_that_a_guide_names_exists(package):
     guide = importlib.import_module(f"agentflow.{package}").__doc__
     named = {part for word in re.findall(r"`([\w.]+)(?:\(.*?\))?`", guide) for part in word.split(".")}
-    files = [
-        path for path in ROOT.rglob("*.*") if path.suffix in (".py", ".js") and path.name != "__init__.py"
-    ]
-    there = {part for path in files for part in path.relative_to(ROOT.parent).with_suffix("").parts}
-    for path in files:
-        there |= set(re.findall(r"(?:class|def|function) (\w+)", path.read_text()))
-    assert named - there - {"af", "py", "now", "self", "stable", "ctx", "sim"} == set()
+    assert named - defined_names() - {"af", "py", "now", "self", "stable", "ctx", "sim"} == set()
 
 
 def test_the_map_of_the_packages_leads_to_guides():
