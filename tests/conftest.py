@@ -48,7 +48,7 @@ def watched():
 
 @pytest.fixture(scope="session")
 def shared_data():
-    """The folder of outside test data, beside the project; a test that needs it skips without it."""
+    """The folder of external test data, next to the project. A test that needs it is skipped if it is missing."""
     folder = HERE.parents[1] / "shared" / "data"
     if not folder.is_dir():
         pytest.skip(f"outside test data is not at {folder}")
@@ -57,7 +57,10 @@ def shared_data():
 
 @pytest.fixture(scope="module")
 def bucket():
-    """The URL of a folder in a bucket: moto's server stands for S3, and the environment names it, for programs too."""
+    """The URL of a folder in a bucket on moto's S3 server.
+
+    The endpoint is in the environment, for child programs too.
+    """
     import s3fs
     from moto.server import ThreadedMotoServer
 
@@ -70,7 +73,7 @@ def bucket():
         patch.setenv("AWS_ACCESS_KEY_ID", "test")
         patch.setenv("AWS_SECRET_ACCESS_KEY", "test")
         s3fs.S3FileSystem.clear_instance_cache()
-        # Of this process, moto keeps the buckets of servers that have ended.
+        # moto keeps the buckets of earlier servers in this process, so the name must be unique.
         s3fs.S3FileSystem().mkdir(f"values-{port}")
         yield f"s3://values-{port}/etl"
         s3fs.S3FileSystem.clear_instance_cache()
@@ -79,13 +82,13 @@ def bucket():
 
 @pytest.fixture(scope="session")
 def installed():
-    """A Python with agentflow installed as users have it: CI names that of an environment made from the wheel."""
+    """A Python with agentflow installed as users have it. In CI it is an environment built from the wheel."""
     return os.environ.get("AGENTFLOW_INSTALLED", sys.executable)
 
 
 @pytest.fixture(scope="session")
 def program():
-    """Find a program by name; where it is missing the test skips, but in CI that is an error."""
+    """Find a program by name. If it is missing, the test is skipped, or fails in CI."""
 
     def find(name, *places):
         path = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"
@@ -109,7 +112,7 @@ def interruptible():
 
 @pytest.fixture
 def eager(monkeypatch):
-    """Renew locks three times a second, however long the lease: a test sees a renewal soon, and no pause ends the lease."""
+    """Renew locks three times a second, whatever the TTL, so that renewals come soon but a pause expires no lease."""
     from agentflow.locks import renewal
 
     class Eager(renewal.TrustWindow):

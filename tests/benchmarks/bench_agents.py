@@ -1,11 +1,11 @@
-"""How fast agents talk, beside nats-py over a loopback nats-server and bare asyncio queues, in the same run.
+"""Compare the speed of agent messaging with nats-py on a loopback nats-server and with plain asyncio queues.
 
     python tests/benchmarks/bench_agents.py [--requests 2000] [--messages 100000] [--repeat 3]
 
-Request and response: the time from asking to having the answer, p50 and p99 in milliseconds, one at a time. One way: messages
-handled by the receiver's handler, a second of wall time and of CPU time (all threads of this process; nats-server's own is
-not in it). Numbers are of the best repeat, which on a busy machine says most. The kernel's aims are a p50 of 0.2 ms and
-100,000 messages a second.
+Request and response: the latency of one request at a time, as p50 and p99 in milliseconds. One way: the
+messages that the receiver handles per second of wall-clock time and of CPU time (of all threads of this
+process, but not of nats-server). The best repeat is reported, because it is the least affected by other
+load. The targets in a kernel are a p50 of 0.2 ms and 100,000 messages per second.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Tasks a second on a live cluster, beside a bare thread pool in the same run.
+"""Compare the tasks per second of a live cluster with those of a plain thread pool.
 
     python tests/benchmarks/bench_cluster.py [--repeats 5] [--json FILE]
 
-The graph: 50 layers of 100 no-op tasks, each after two random tasks of the layer before. Durability: the
-cluster keeps term, vote and log of each master in memory and acknowledges by majority; the pool keeps
-nothing and knows no dependencies across layers, so it runs the layers one after the other.
+The graph has 50 layers of 100 no-op tasks, each of which depends on two random tasks of the previous
+layer. The cluster keeps each master's term, vote and log in memory, and acknowledges once a majority has
+them. The pool stores nothing and has no dependencies, so it runs one layer at a time.
 """
 
 from __future__ import annotations

@@ -1,14 +1,15 @@
-"""Jobs on real data beside Dask, Ray, joblib and a thread pool, measured in turns in one run. Linux only.
+"""Compare jobs on real data with Dask, Ray, joblib and a thread pool, in alternating rounds. Linux only.
 
     python tests/benchmarks/bench_data.py [--only chains,calls] [--engines threads,Ray] [--rounds 5] [--write]
 
-It needs the extra `bench`. Every engine has two slots, and agentflow has three masters and `keep=False` unless a row says
-otherwise. A time is the median of the rounds, and a ratio the median of the rounds' ratios. Building a graph is not timed,
-except that Ray starts each task as it is added. Memory is the peak above rest over all of an engine's processes, in a round
-of its own. Every result is compared with the peer's, and those of TPC-H with DuckDB's. On free-threaded Python the
-calls run on threads.
+It needs the `bench` extra. Every engine has two slots, and agentflow has three masters and `keep=False`
+unless a row says otherwise. A time is the median of the rounds, and a ratio the median of the rounds'
+ratios. Building a graph is not timed, except that Ray starts each task as it is added. Memory is the peak
+above the idle level, summed over an engine's processes and measured in a separate round. Every result is
+compared with the other engine's, and those of TPC-H with DuckDB's. On free-threaded Python the calls run
+on threads.
 
-`--write` puts the tables into the manual's page of figures.
+`--write` updates the tables on the manual's page of figures.
 """
 
 from __future__ import annotations
@@ -176,8 +177,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--only", default="", help="keys of cases, with commas between them")
-    parser.add_argument("--engines", default="", help="the engines to run beside their peers; by default all")
+    parser.add_argument("--only", default="", help="comma-separated keys of the cases to run")
+    parser.add_argument("--engines", default="", help="the engines to compare; by default all")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--write", action="store_true")
     options = parser.parse_args()

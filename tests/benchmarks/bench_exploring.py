@@ -1,14 +1,17 @@
-"""How fast the model checker looks at states, and the simulator carries messages of nodes of one's own.
+"""Measure the speed of the model checker, and of the simulator with custom nodes.
 
     python tests/benchmarks/bench_exploring.py [--states 200000]
 
-Three nodes with the textbook Paxos, two proposals, one crash, one message that arrives twice. Everything by the processor's time of one process.
+The problem is textbook Paxos on three nodes, with two proposals, one crash and one duplicated message.
+All times are CPU times of one process.
 
-* states: different states of all nodes and messages that the complete search looks at.
-* orders: random orders of up to 250 events.
-* found: the time until the Paxos that forgets its promises in a crash is broken, and the steps that are left.
-* proved: the time to prove the Paxos register of Stateright's examples linearizable, with two writes and two reads.
-* messages: delivered in a simulation of five nodes that answer whatever they hear.
+* states: distinct global states that the exhaustive search visits.
+* orders: random walks of up to 250 events.
+* found: the time to find a violation in a Paxos that forgets its promises in a crash, and the length of
+  the counterexample.
+* proved: the time to prove the Paxos register of Stateright's examples linearizable, with two writes and
+  two reads.
+* messages: messages delivered in a simulation of five nodes that reply to every message.
 """
 
 from __future__ import annotations

@@ -1,16 +1,17 @@
-"""How the cost of a task grows with the run, what a waiting run weighs, and what a leader's death costs.
+"""Measure how the cost per task grows with a run's size, the memory of a waiting run, and the cost of a failover.
 
     python tests/benchmarks/bench_growth.py [--repeats 3] [--only growth|submit|kill|montage] [--plot FILE.svg]
 
-No-op tasks in layers of 100, each after two random tasks of the layer before, on four workers of threads.
-Every measurement has a process of its own. Durability: term, vote and log in the memory of one master or of
-three, acknowledged by majority; a killed master's disk survives it.
+No-op tasks run on four thread workers, in layers of 100. Each depends on two random tasks of the previous
+layer. Every measurement runs in a separate process. One or three masters keep their term, vote and log in
+memory, and acknowledge once a majority has them. A killed master's disk survives.
 
-* growth: microseconds of the wall's time and of the processor's per task, from submission to the last end.
-* submit: the rate at which one workflow is committed while no worker is there, and what it weighs then.
-* kill: the leader dies when half of the tasks are done. Ends a slice of time around that, the time to the
-  first task that its successor (of three masters) or it itself (restarted at once) gives to a worker.
-* montage: the largest recorded trace with durations of zero, if its file is there (`--trace`).
+* growth: microseconds of wall-clock and CPU time per task, from submission until the last task finishes.
+* submit: the rate at which one workflow is committed while there are no workers, and the memory that it takes.
+* kill: the leader is killed when half of the tasks are done. Reports the completions per time slice
+  around that moment, and the time until the next task is assigned by the new leader (with three masters)
+  or by the same master, which is restarted at once.
+* montage: the largest recorded trace, with all durations zero, if its file exists (`--trace`).
 """
 
 from __future__ import annotations
@@ -289,11 +290,11 @@ def main() -> None:
     parser.add_argument("--repeats", type=int, default=3)
     parser.add_argument("--only", choices=list(PARTS))
     parser.add_argument("--sizes", type=int, nargs="+", default=[1_000, 3_000, 10_000, 30_000, 100_000])
-    parser.add_argument("--submit", type=int, default=100_000, help="tasks of the submission")
-    parser.add_argument("--kill", type=int, default=20_000, help="tasks of the run whose leader dies")
-    parser.add_argument("--slice-ms", type=float, default=50.0, help="of the timeline around the death")
+    parser.add_argument("--submit", type=int, default=100_000, help="number of tasks in the submit case")
+    parser.add_argument("--kill", type=int, default=20_000, help="number of tasks in the kill case")
+    parser.add_argument("--slice-ms", type=float, default=50.0, help="time slice in the kill case")
     parser.add_argument("--trace", type=Path, default=TRACE)
-    parser.add_argument("--plot", help="an SVG file for the growth")
+    parser.add_argument("--plot", help="write a plot of the growth to this SVG file")
     parser.add_argument("--case", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.case:

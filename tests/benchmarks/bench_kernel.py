@@ -1,16 +1,18 @@
-"""A cluster in the kernel beside what does its jobs without one, measured in turns in one run.
+"""Compare a cluster in the kernel with the tools that do the same jobs without one, in alternating rounds.
 
     python tests/benchmarks/bench_kernel.py [--only pool,networkx,own] [--rounds 5] [--write]
 
-`--write` puts the rows into the manual's page of figures. What is not installed is left out, and named: `pip install
-pysyncobj==0.3.17`. Masters keep their log in memory, and everything is acknowledged by a majority.
+`--write` updates the rows on the manual's page of figures. Tools that are not installed are skipped and
+listed (`pip install pysyncobj==0.3.17`). Masters keep their logs in memory, and a majority acknowledges
+every entry.
 
-* Graph: 50 layers of 100 tasks that do nothing, each after two random tasks of the layer before. The thread pool keeps nothing
-  and knows no dependencies, so it runs the layers one after the other.
-* Growth: processor time of a task of such a graph with 100,000 tasks, beside one with 10,000.
-* Mixed lengths: 80 tasks of 1 ms to 1 s, all ready at once, on four workers with a slot each; beside it the schedule that begins
-  the longest first, without overhead.
-* Messages: by processor time. Five masters serve clients in a simulation, or five nodes of one's own answer each other.
+* Graph: 50 layers of 100 no-op tasks, each of which depends on two random tasks of the previous layer.
+  The thread pool stores nothing and has no dependencies, so it runs one layer at a time.
+* Growth: the CPU time per task of such a graph with 100,000 tasks, compared with one of 10,000.
+* Mixed lengths: 80 tasks of 1 ms to 1 s, all ready at once, on four workers with one slot each. The
+  baseline is a longest-first schedule without overhead.
+* Messages: per second of CPU time, in a simulation of five masters that serve clients, or of five custom
+  nodes that reply to each other.
 """
 
 from __future__ import annotations
@@ -219,13 +221,11 @@ def main() -> None:
     """Print a row as soon as it is known."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument(
-        "--only", default="", help="words; peers whose names have one of them, or masters, own, idle"
+        "--only", default="", help="comma-separated parts of tool names, or masters, own, idle"
     )
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument(
-        "--seconds", type=float, default=2.0, help="how long each rate of commits is measured"
-    )
-    parser.add_argument("--write", action="store_true", help="put the rows into the manual")
+    parser.add_argument("--seconds", type=float, default=2.0, help="how long to measure each commit rate")
+    parser.add_argument("--write", action="store_true", help="write the results to the manual")
     given = parser.parse_args()
     words = given.only.lower().split(",")
     rows: list[Row] = []

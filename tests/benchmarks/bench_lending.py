@@ -1,9 +1,9 @@
-"""What it costs that every task has inputs of its own: one value for many tasks, beside tasks that take nothing.
+"""Measure the cost of private inputs: many tasks that receive one value, compared with tasks without arguments.
 
     python tests/benchmarks/bench_lending.py [--mib 1000] [--only NAME]
 
-Each case runs in a process of its own. Memory is the peak of the process, beyond what it took when the value was
-made; time is processor time, from the submission to the last completion.
+Each case runs in a separate process. Memory is the process's peak, minus its usage once the value was
+created. Time is CPU time, from submission to the last completion.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Live views: what a feed costs, what goes over the wire, and how long until it is seen and takes effect.
+"""Measure live views: the cost of a feed, the data sent, and the latency of updates and of user actions.
 
     python tests/benchmarks/bench_live.py [--browser]
 
-Without `--browser` only the kernel's side is measured; with it a real JupyterLab and Chromium are started, and
-Dask's progress bar for the same tasks is measured beside ours.
+By default only the kernel's side is measured. With `--browser`, a real JupyterLab and Chromium are
+started, and Dask's progress bar is measured on the same tasks for comparison.
 """
 
 import argparse

@@ -1,12 +1,16 @@
-"""What the distributed lock costs.
+"""Measure the cost of the distributed lock.
 
     python tests/benchmarks/bench_locks.py [--engine sqlite|postgresql|mariadb ...] [--rounds 300] [--waiters 32]
 
-Uncontended: acquire and release through `DistributedLock`, beside the very statements it sends, issued bare through the
-driver on one connection in the same run, turn by turn, so that both meet the same disk. (Where nothing is
-written to a disk, the hop to a thread, which keeps the caller's loop free, costs more than a statement of SQLite.) Contended: many waiters on one
-key; how long a hand-over takes from the release to the next holder, and how many statements a second the waiters send
-while nothing happens. Servers are the tests' own unless AGENTFLOW_TEST_POSTGRES_URL or AGENTFLOW_TEST_MYSQL_URL name some.
+Uncontended: acquire and release through `DistributedLock`, compared with the same statements sent
+directly through the driver on one connection. The two alternate, so that both see the same disk
+conditions. (If nothing is written to disk, the hand-off to a thread, which keeps the caller's loop free,
+costs more than an SQLite statement.)
+
+Contended: many waiters on one key. It measures the time from a release to the next acquisition, and the
+statements per second that idle waiters send.
+
+Temporary servers are started unless AGENTFLOW_TEST_POSTGRES_URL or AGENTFLOW_TEST_MYSQL_URL is set.
 """
 
 from __future__ import annotations
@@ -252,15 +256,15 @@ async def measure(engine, url, options):
 
 
 def main():
-    parser = argparse.ArgumentParser(description="What the distributed lock costs.")
+    parser = argparse.ArgumentParser(description="Measure the cost of the distributed lock.")
     parser.add_argument("--engine", nargs="*", choices=("sqlite", *SERVERS), default=["sqlite", *SERVERS])
     parser.add_argument("--rounds", type=int, default=300)
     parser.add_argument("--waiters", type=int, default=32)
     parser.add_argument("--hand-overs", type=int, default=120)
     parser.add_argument("--processes", type=int, default=4)
     parser.add_argument("--turns", type=int, default=20)
-    parser.add_argument("--json", type=Path, help="also write the figures here")
-    parser.add_argument("--check", action="store_true", help="fail below the wanted ratio")
+    parser.add_argument("--json", type=Path, help="also write the results to this file")
+    parser.add_argument("--check", action="store_true", help="fail if a ratio is below its target")
     options = parser.parse_args()
     figures = []
     for engine in options.engine:

@@ -1,10 +1,10 @@
-"""The layered graph of `bench_cluster` on the engines people already have, beside agentflow in the same run.
+"""Compare agentflow with other engines on the layered graph of `bench_cluster`.
 
     python tests/benchmarks/bench_peers.py [--repeats 3] [--only dask,ray,parsl]
 
-Each engine is warmed up first and runs the same no-op tasks with their dependencies. Durability: Dask, Ray and
-Parsl keep the run in one scheduler or driver and lose it with that; agentflow keeps it in the memory of one
-master or of three, by majority. An engine that is not installed is left out, and named.
+Each engine is warmed up first, and runs the same no-op tasks with their dependencies. Dask, Ray and Parsl
+keep the run in one scheduler or driver, and lose it if that dies. agentflow keeps it in the memory of one
+master, or of a majority of three. Engines that are not installed are skipped and listed.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ ENGINES = {
 def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("--repeats", type=int, default=3)
-    parser.add_argument("--only", default="", help="words; engines whose names have one of them")
+    parser.add_argument("--only", default="", help="comma-separated parts of engine names")
     options = parser.parse_args()
     words = [word for word in options.only.split(",") if word]
     chosen = [name for name in ENGINES if not words or any(word in name for word in words)]

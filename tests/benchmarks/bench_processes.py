@@ -1,20 +1,22 @@
-"""Clusters of processes beside the tools people use for each of their jobs, measured in turns in one run.
+"""Compare a cluster of processes with the usual tool for each of its jobs, in alternating rounds.
 
     python tests/benchmarks/bench_processes.py [--only etcd,dask] [--rounds 3] [--json FILE] [--kind kernel]
 
-Everything runs on loopback, is started here, keeps its data in a temporary folder and is ended here. A ratio above 1
-means that agentflow is ahead. What is not installed is left out, and named. All peers:
+This program starts and stops all servers, which listen on loopback and keep their data in a temporary
+folder. A ratio above 1 means that agentflow is faster. Tools that are not installed are skipped and
+listed. To install all of them:
 
     pip install pysyncobj==0.3.17 grpcio nats-py distributed ipyparallel ray
     apt-get install etcd-server nats-server
 
-* Commits: the client is in a process of its own, and waits for a leader in another one; PySyncObj is measured in its leader's
-  process too, where it costs least. "Many" are keys given to `set_many` by one thread, 1,000 open requests to etcd and 20,000
-  open commands of PySyncObj: what suits each. "Without fsync" agentflow's disks are files in memory (/dev/shm); PySyncObj
-  keeps nothing.
+* Commits: the client and the leader are in different processes. PySyncObj is also measured in its
+  leader's process, where it is fastest. "Many" is the best case of each system: keys passed to `set_many`
+  by one thread, 1,000 requests in flight to etcd, and 20,000 commands in flight to PySyncObj. "Without
+  fsync" means that agentflow's disks are files in memory (/dev/shm); PySyncObj stores nothing.
 * The leader busy-polls, unless `AGENTFLOW_BUSY_POLLING=0` is set.
-* Tasks: two workers, each a process.
-* Start: until the first task is done. Attach: in a process that has imported the package, until the first answer.
+* Tasks: two worker processes.
+* Start: the time until the first task is done. Attach: the time until the first reply, in a process that
+  has already imported the package.
 """
 
 from __future__ import annotations
@@ -118,18 +120,14 @@ def pairs(kind: str, folder: str | None, seconds: float, requests: int) -> list[
 def main() -> None:
     """Print a row as soon as it is known."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--only", default="", help="words; peers whose names have one of them")
+    parser.add_argument("--only", default="", help="comma-separated parts of tool names")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument(
-        "--seconds", type=float, default=1.5, help="how long each rate of commits is measured"
-    )
+    parser.add_argument("--seconds", type=float, default=1.5, help="how long to measure each commit rate")
     parser.add_argument("--requests", type=int, default=500)
-    parser.add_argument(
-        "--folder", help="a folder on the disk to measure; by default that for temporary files"
-    )
+    parser.add_argument("--folder", help="a folder on the disk to measure; by default the temporary folder")
     parser.add_argument("--kind", choices=["kernel", "processes"], default="processes")
     parser.add_argument("--json", type=Path)
-    parser.add_argument("--write", action="store_true", help="put the rows into the manual")
+    parser.add_argument("--write", action="store_true", help="write the results to the manual")
     given = parser.parse_args()
     # Workers and engines import the benchmark's functions.
     here = Path(__file__).parent

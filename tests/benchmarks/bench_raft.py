@@ -1,12 +1,12 @@
-"""Commits a second, elections and the simulator's speed, beside PySyncObj where it does the same.
+"""Measure commits per second, elections and the simulator's speed, compared with PySyncObj where possible.
 
     python tests/benchmarks/bench_raft.py [--seconds 3] [--rounds 3] [--without-pysyncobj]
 
-Three members in one process commit small commands for a client that keeps so many of them open: one, and
-twenty thousand. Beside the rate by the wall stands the rate by the processor's time, which says more on a
-machine that does other things too. One configuration of ours stands against PySyncObj's better one for each window. Elections
-are those of three masters with `RaftConfig.fast()`. Lines are medians over the rounds, ratios to PySyncObj of
-the same run. PySyncObj is not a dependency: `pip install pysyncobj==0.3.17`.
+Three members in one process commit small commands for a client that keeps either one or 20,000 of them in
+flight. Rates are given per second of wall-clock time and of CPU time; the latter is more reliable on a
+busy machine. One configuration of agentflow is compared with PySyncObj's better one for each window.
+Elections use three masters with `RaftConfig.fast()`. Results are medians over the rounds, and ratios are
+relative to PySyncObj in the same run. PySyncObj is not a dependency: `pip install pysyncobj==0.3.17`.
 """
 
 from __future__ import annotations

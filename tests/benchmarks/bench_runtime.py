@@ -1,9 +1,10 @@
-"""How many messages a second the runtime delivers, with machines that do next to nothing.
+"""Measure how many messages per second the runtime delivers, with machines that do almost nothing.
 
     python tests/benchmarks/bench_runtime.py [--messages 200000] [--repeat 3]
 
-Prints a line a case: delivered messages a second of wall time (median of the repeats), and of CPU time,
-which says more on a busy machine. Every message is recorded twice in the trace, as always.
+It prints one line per case: messages delivered per second of wall-clock time (the median of the repeats)
+and of CPU time, which is more reliable on a busy machine. As usual, every message is recorded twice in
+the trace.
 """
 
 from __future__ import annotations

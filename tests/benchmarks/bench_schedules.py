@@ -1,16 +1,17 @@
-"""Schedule quality: makespans of recorded workflows on 8 slots over max(critical path, work / slots).
+"""Measure schedule quality: the makespans of recorded workflows, divided by max(critical path, work / slots).
 
     python tests/benchmarks/bench_schedules.py [DIR] [--slots 8] [--masters 1]
 
-DIR holds traces in WfFormat. Four schedules, each as a multiple of the bound (1.000 cannot be beaten):
+DIR holds traces in WfFormat. Each schedule is reported as a multiple of that lower bound, so 1.000 is optimal:
 
-* `list`: equal slots without overhead; of the ready tasks the earliest submitted goes first, or (`chain`)
-  the one with the longest remaining chain of recorded seconds, or (`queue`) the one that became ready first and
-  of those of one instant the longest chain: the best that the plane's law on waiting leaves.
-* `plane`: `Simulation`, that is the control plane with its log, messages and queue in virtual time, where a
-  task takes its recorded seconds. Its queue serves equal priorities in the order of their becoming ready; of
-  those that become ready in one instant the earliest submitted goes first (as without estimates: the ranks
-  are left out for it), or (`chain`, what the plane does) the one with the longest remaining chain.
+* `list`: equal slots without overhead. The earliest submitted of the ready tasks goes first. With
+  `chain`, the one with the longest remaining chain of recorded durations does. With `queue`, the one that
+  became ready first does, and ties go to the longest chain; this is the best that the control plane's
+  queue order allows.
+* `plane`: a `Simulation`, which runs the control plane with its log, messages and queue in virtual time.
+  Each task takes its recorded duration. Tasks of equal priority are served in the order in which they
+  became ready. Ties go to the earliest submitted (ranks are disabled, as if there were no estimates) or,
+  with `chain`, to the longest remaining chain, which is the plane's normal behaviour.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("dir", nargs="?", type=Path, default=TRACES, help="a folder of WfFormat traces")
-    parser.add_argument("--slots", type=int, default=8, help="a multiple of 4, what one worker runs at once")
+    parser.add_argument("--slots", type=int, default=8, help="a multiple of 4, the slots of one worker")
     parser.add_argument("--masters", type=int, default=1)
     options = parser.parse_args()
     if options.slots < 1 or options.slots % SLOTS_OF_A_WORKER:

@@ -1,12 +1,12 @@
-"""The three scheduling modules alone: a graph of a million tasks beside its peers, the queue, the registry.
+"""Measure the standalone queue, registry and graph, and compare a graph of a million tasks with other libraries.
 
     python tests/benchmarks/bench_scheduling.py [--tasks 1000000] [--repeats 3] [--only graph] [--shuffled]
 
-Every case runs in a process of its own, so that its peak memory is its own; medians of the repeats, wall
-and processor seconds (the latter say more on a busy machine), and the machine's load are printed. Graphs:
-every task waits for two random earlier ones; `--shuffled` submits them in random order. The peers get the
-same integers; `names` is the same graph by way of `Workflow`, with texts as ids. graphlib has no critical
-path.
+Every case runs in a separate process, so that its peak memory can be measured. The output has the medians
+of the repeats in wall-clock and CPU seconds (the latter are more reliable on a busy machine), and the
+machine's load. In the graphs, every task depends on two random earlier ones; `--shuffled` submits them in
+random order. The other libraries get the same integers. `names` builds the same graph through `Workflow`,
+with strings as ids. graphlib has no critical path.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""How fast two processes talk over TCP with TLS 1.3, on this machine.
+"""Measure latency and throughput between two local processes, over TCP with TLS 1.3.
 
     python tests/benchmarks/bench_transport.py [--trips 5000] [--messages 100000] [--repeat 3]
 
-A round trip is one message there and one back, one at a time: p50 and p99 in microseconds. One way: messages a second, from
-the first sent until the last has arrived, with the sender's CPU time for each. Numbers are of the best repeat.
+Round trip: one message and its reply at a time, as p50 and p99 in microseconds. One way: messages per
+second from the first send to the last arrival, and the sender's CPU time per message. The best repeat is
+reported.
 """
 
 from __future__ import annotations

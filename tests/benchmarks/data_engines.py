@@ -1,4 +1,4 @@
-"""One engine of the benchmark on data, in a process of its own so that its memory can be measured.
+"""Runs one engine of `bench_data` in a separate process, so that its memory can be measured.
 
     python tests/benchmarks/data_engines.py ENGINE
 

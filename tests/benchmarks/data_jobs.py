@@ -1,4 +1,4 @@
-"""The jobs of the benchmark on data, written once for every engine.
+"""The jobs of `bench_data`, written once for all engines.
 
 A job is a function of `add(fn, *args)`, which adds a task and returns a handle to its result. It returns the last handle.
 """

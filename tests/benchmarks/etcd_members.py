@@ -1,7 +1,7 @@
-"""Three members of etcd on loopback, with their data in a folder of the benchmark's, and a client at their leader.
+"""Three etcd members on loopback, with their data in the benchmark's folder, and a client of their leader.
 
-The client speaks gRPC, etcd's own protocol, over one connection. Its two requests are written by hand, so that no
-generated code is needed.
+The client uses gRPC, etcd's native protocol, over one connection. Its two requests are encoded by hand,
+so that no generated code is needed.
 """
 
 from __future__ import annotations

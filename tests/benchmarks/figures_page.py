@@ -1,6 +1,6 @@
-"""The tables of the manual's page of figures, written by the programs that measure them.
+"""Writes the results of benchmarks into the tables on the manual's page of figures.
 
-Law: of the page only the table under one heading changes, and of that only what was measured.
+Only the table under one heading changes, and only in the rows that were measured.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""What the benchmark of processes has done in a process that is not its own.
+"""The parts of `bench_processes` that run in a separate process.
 
     python tests/benchmarks/other_process.py agent HOME | nats URL | attach HOME | attach-dask ADDRESS
 
-It writes one line when it is ready, or the seconds that it took, and ends when its standard input does.
+It prints one line when it is ready, or the seconds that it took, and exits when its standard input is closed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""agentflow's side: a cluster of processes in a temporary folder, or one in this process, and what can be measured of it."""
+"""agentflow's side of the benchmarks: a cluster of processes or one in this process, and its measurements."""
 
 from __future__ import annotations
 

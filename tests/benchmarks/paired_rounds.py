@@ -1,6 +1,6 @@
-"""Two sides measured in turns, so that what else the machine does weighs on both.
+"""Measures two systems in alternating rounds, so that other load on the machine affects both equally.
 
-Law: a ratio is made of two figures of one round; what is told is the median of the rounds' ratios.
+Each ratio compares two measurements of the same round, and the median of these ratios is reported.
 """
 
 from __future__ import annotations

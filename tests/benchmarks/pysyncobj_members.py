@@ -1,10 +1,11 @@
 """PySyncObj as three processes on loopback, without a journal.
 
-Its commands are given in a process that is no member, as those of agentflow and etcd are, or where they are cheapest: in
-the process of its leader. Of its two ways to send entries, each window gets the better one: at once for a single command, in
-batches for many.
+Commands are submitted either from a process that is not a member, as for agentflow and etcd, or from the
+leader's process, where they are cheapest. Each window uses the faster of PySyncObj's two ways to send
+entries: immediately for a single command, and in batches for many.
 
-As a program it is one member, which its standard input tells what to do; a line in, a line out:
+As a program it runs one member, which reads one command per line from its standard input and prints one
+line in reply:
 
     python tests/benchmarks/pysyncobj_members.py at-once|batches OWN-ADDRESS ADDRESS ADDRESS
 """

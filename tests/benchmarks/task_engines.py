@@ -1,4 +1,4 @@
-"""Engines whose workers are processes: small tasks, the round trip of one, and work that keeps a core busy."""
+"""Measures engines with worker processes: small tasks, the round trip of a single task, and CPU-bound work."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""What a run of the lock's fault test leaves behind, and where it is written down.
+"""The evidence that a run of the lock's fault test records.
 
-Three witnesses: the database's own log of every change of a lock's row, written by triggers in the transaction of the
-change; the resource's log of accepted writes; and each worker's notes, appended before and after what it does. Workers'
-notes are compared as sets, or with their own order: between processes only the database and the resource order events.
+There are three sources: the database's log of every change to a lock's row, which triggers write in the
+same transaction; the resource's log of accepted writes; and each worker's notes, appended before and
+after each action. Notes are compared as sets, or in the order of one worker: only the database and the
+resource order events across processes.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""What a run must show. Every judge is a function of the evidence alone and returns the violations it found.
+"""The checkers of the lock's fault test. Each is a function of the evidence alone, and returns its violations.
 
-After Jepsen's and etcd's robustness tests: judged is what the database and the resource saw, because the order in which
-processes write their logs says nothing (a process may be stopped between its grant and its note).
+As in Jepsen and etcd's robustness tests, they check what the database and the resource saw. The order in
+which processes write their logs means nothing, because a process may be paused between a grant and its
+note.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Broken locks, one idea each, to show that the judges would notice. Applied inside every worker."""
+"""Locks with one bug each, to show that the checkers detect it. The mutant is applied inside every worker."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What the lock protects: a table that admits tokens and keeps a log of accepted writes.
+"""The resource that the lock protects: a table that checks fencing tokens and logs the accepted writes.
 
-It lies in the lock's own server, or in a SQLite file of its own, and is changed as people change things: in one
-transaction that first looks and then writes.
+It is in the lock's database server, or in a separate SQLite file. Each update is one transaction that
+reads and then writes, as in a typical application.
 """
 
 from __future__ import annotations

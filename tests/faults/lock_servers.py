@@ -1,7 +1,7 @@
-"""Real database servers for tests: children of this process, in a temporary folder, on a free loopback port.
+"""Runs real database servers for tests, as child processes in a temporary folder and on a free loopback port.
 
-They are started by their own programs, not by `pg_ctl` or a service, so that `kill -9` leaves no zombie behind which a
-restart would take for a living server, and they never run as root, which both refuse.
+They are started directly, not through `pg_ctl` or a service, so that `kill -9` leaves no zombie that a
+restart would mistake for a running server. They never run as root, which both servers refuse.
 """
 
 from __future__ import annotations

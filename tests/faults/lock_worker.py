@@ -1,7 +1,7 @@
-"""One contender of the lock's fault test: a process that takes locks, writes to the resource, and suffers.
+"""A worker process of the lock's fault test: it acquires locks, writes to the resource, and injects faults.
 
-SIGUSR1: stop yourself between the check of your lease and the write it allows. SIGUSR2: kill yourself while you hold a
-lock. SIGTERM: end. Its wall clock is skewed by `--skew`.
+On SIGUSR1 it pauses itself between checking its lease and writing. On SIGUSR2 it kills itself while it
+holds a lock. On SIGTERM it exits. Its wall clock is skewed by `--skew`.
 """
 
 from __future__ import annotations

@@ -1,11 +1,13 @@
-"""Proof of the distributed lock under faults.
+"""Test the distributed lock under faults.
 
     python tests/faults/locks.py --engine sqlite|postgresql|mariadb --processes 6 --seconds 30 [--mutant NAME]
 
-Worker processes contend for a few locks and write to a resource that checks tokens. They are stopped past their ttl and
-killed, by chance and at the worst moment, their clocks are skewed, and the database is killed with -9 and restarted (a
-SQLite database lives in the workers, so killing them is that). Then all is healed, and judges look at what the database
-and the resource saw. Ends with `N passed, N failed`; status 0 only if none failed, and with a mutant only if it was caught.
+Worker processes contend for a few locks and write to a resource that checks tokens. They are paused
+beyond their TTL and killed, both at random and at the worst moment, and their clocks are skewed. The
+database is killed with SIGKILL and restarted; SQLite runs inside the workers, so killing them has that
+effect. Then all faults are healed, and checkers examine what the database and the resource saw. The
+output ends with `N passed, N failed`. The exit status is 0 only if none failed or, with a mutant, only if
+it was caught.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Mistakes of an agent's machine, each of which the proof must catch."""
+"""Bugs in an agent's state machine, each of which `messages.py` must catch."""
 
 import asyncio
 import math

@@ -1,11 +1,13 @@
-"""Proof of the messaging contract under faults, in virtual time.
+"""Test the messaging guarantees under faults, in virtual time.
 
     python tests/faults/messages.py --seeds 100 [--first 0] [--mutant NAME]
 
-Four agents talk at random (requests, notifications, status updates, broadcasts, publications) while nodes crash and are
-paused, and the network parts, loses, copies, delays and reorders. Then all is healed. What the handlers and the callers saw
-is judged by itself, and the trace by `sim.check()`. Asserts that faults landed, prints counts, and ends with
-`N passed, N failed`; status 0 only if none failed, and with a mutant only if it was caught.
+Four agents exchange random requests, notifications, status updates, broadcasts and publications.
+Meanwhile nodes crash and are paused, the network is partitioned, and messages are lost, duplicated,
+delayed and reordered. Then all faults are healed. The observations of handlers and callers are checked
+directly, and the trace by `sim.check()`. The program asserts that the faults had an effect, prints
+counts, and ends with `N passed, N failed`. The exit status is 0 only if none failed or, with a mutant,
+only if it was caught.
 """
 
 from __future__ import annotations

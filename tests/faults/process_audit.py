@@ -1,6 +1,6 @@
-"""The last client of a chapter: it reads again what the other clients were told, and then frees it.
+"""The last client of a chapter: it rereads the results that the other clients received, and then releases them.
 
-Law: it only makes notes; the judges decide.
+It only records notes, which the checkers evaluate.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""A bucket that can be away: moto's S3, which fails every request while a file exists.
+"""A bucket with outages: moto's S3 server, which fails every request while FILE exists.
 
     python tests/faults/process_bucket.py FILE
 
-It prints its port, and ends when its input does. For each request that it fails, it adds a byte to the file.
+It prints its port, and exits when its standard input is closed. It appends a byte to the file for each
+failed request.
 """
 
 import logging

@@ -1,8 +1,9 @@
-"""What happens to a whole cluster between two storms: a power cut, a change of members, the loss of disks.
+"""Cluster-wide events between two storms of faults: a power cut, a membership change, or the loss of disks.
 
-The clients are at work when an event begins, and the way out of it is the one that the manual gives.
+The clients are active when an event begins, and recovery follows the procedure in the manual.
 
-Law: an event that may lose acknowledged work notes a `rollback`, with the time up to which nothing may be lost.
+Invariant: an event that may lose acknowledged work records a `rollback`, with the time up to which
+nothing may be lost.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What breaks while a cluster of processes is tried: drawn from a seed, several at once, and mended after a while.
+"""The faults injected into a cluster of processes. They are drawn from a seed, overlap, and are healed later.
 
-Law: a fault counts only if it was seen to have an effect.
+A fault counts only if it was observed to have an effect.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""Workflows whose values are known beforehand, and whose tasks note each execution.
+"""Workflows whose results are known in advance, and whose tasks record each execution.
 
-A value is a pair: the number that the function must give, and the name of the execution that gave it. So whoever takes
-a value tells which execution's completion was applied. The numbers depend on the run's key, so the value of another run
-is recognised. Some values have ballast as a third part, which gives them a file of their own in the store.
+A value is a pair: the number that the function must return, and the name of the execution that returned
+it. A reader therefore knows which execution's completion was applied. The numbers depend on the run's
+key, so a value from another run is detected. Some values have padding as a third part, so that each gets
+a separate file in the store.
 
-Some workflows are on data instead: chains of brief tasks that change large arrays in place and keep only their
+Other workflows process data: chains of short tasks that modify large arrays in place and keep only their
 totals. These run in batches, and most of their values are never stored.
 """
 

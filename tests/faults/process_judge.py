@@ -1,7 +1,7 @@
-"""What a run must show. Every judge is a function of the evidence alone, and gives a `Verdict`.
+"""The checkers of the cluster's fault test. Each is a function of the evidence alone, and returns a `Verdict`.
 
-Law: a judge reads notes that were made where things happened: by clients before they asked and after they were told, by
-tasks when they ran. What the masters say of themselves is judged too, but never believed.
+Checkers read notes that were recorded at the source: by clients before each request and after its reply,
+and by tasks when they ran. The state that the masters report is checked too, but never trusted.
 """
 
 from __future__ import annotations

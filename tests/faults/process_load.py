@@ -1,10 +1,11 @@
-"""What clients do while the cluster is tried, and the notes they make of it.
+"""The clients' workload in the cluster's fault test, and the notes that they record.
 
     python tests/faults/process_load.py HOME --folder NOTES --name c1 --seed 7
 
-Clients set, get and swap a few keys; others submit workflows and wait for their results. Each thread has a file of notes,
-written before and after what it does. When the process is killed, the next one of the same name gets the results of the
-runs that this one had submitted. It ends when its input does, after the results of all its runs have come.
+Some clients set, get and swap a few keys; others submit workflows and wait for their results. Each thread
+appends to its file of notes before and after each operation. If the process is killed, the next one with
+the same name collects the results of the runs that it had submitted. The process exits once its standard
+input is closed and all its runs have finished.
 """
 
 from __future__ import annotations

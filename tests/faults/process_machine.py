@@ -3,7 +3,7 @@
 `process_shim.c` is preloaded into these processes. It records every `fsync` under the folder `disk` in a ledger, and adds an
 offset to their wall clock. The real machine's clock and caches are not touched.
 
-Law: a power cut keeps all that a sync covered. A file's sync covers its content, and a folder's sync covers its entries.
+Invariant: a power cut keeps everything that a sync covered. A file's sync covers its content, and a folder's sync covers its entries.
 """
 
 from __future__ import annotations

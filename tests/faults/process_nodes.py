@@ -1,4 +1,4 @@
-"""The nodes under trial, in this process or each in its own, and how they are struck, looked at and ended."""
+"""The nodes under test, in this process or in separate ones, and how to inject faults, inspect and stop them."""
 
 from __future__ import annotations
 

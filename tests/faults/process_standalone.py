@@ -1,4 +1,4 @@
-"""A cluster as on several machines: nodes that `agentflow master` and `agentflow worker` run, and values in a bucket."""
+"""A cluster as on several machines: `agentflow master` and `agentflow worker` processes, with values in a bucket."""
 
 from __future__ import annotations
 

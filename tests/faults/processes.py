@@ -1,19 +1,21 @@
-"""Proof of a cluster of processes under faults.
+"""Test a cluster of processes under faults.
 
-    python tests/faults/processes.py --seconds 60 --seed 7 [--kind processes|machines|kernel] [--masters 3] [--workers 3]
-                                     [--clients 2] [--faults kill,pause,cut,...] [--patience 60] [--json]
+    python tests/faults/processes.py --seconds 60 --seed 7 [--kind processes|machines|kernel]
+        [--masters 3] [--workers 3] [--clients 2] [--faults kill,pause,cut,...] [--patience 60] [--json]
 
-Clients use the replicated keys and submit workflows, while storms of faults come and go. After each storm everything is
-mended, a majority must lead again soon, and an event strikes the whole cluster, such as a power cut.
+Clients use the replicated keys and submit workflows during *storms*, which are bursts of faults. After
+each storm all faults are healed, a leader must be elected soon, and a cluster-wide event such as a power
+cut follows.
 
-A run has chapters. At the end of each, a last client reads every key and the newest runs again, judges look at the notes that
-clients and tasks made, and a line is printed. The run ends with the first chapter that breaks a promise. The status is 0 only
-if none did and faults of every sort had an effect. If not, the notes, logs and disks stay in a folder that is named.
-It needs Linux and a C compiler: see `process_machine.py`.
+A run is divided into *chapters*. At the end of each, a last client rereads every key and the newest runs,
+checkers examine the notes that clients and tasks recorded, and a line is printed. The run stops at the
+first chapter that violates a property. The exit status is 0 only if none did and every kind of fault had
+an effect. Otherwise the notes, logs and disks are kept, and their folder is printed. The test needs Linux
+and a C compiler; see `process_machine.py`.
 
-To run it for long, give it hours in seconds (`--seconds 14400`) and a seed of its own; `--clients 1` leaves room on a small
-machine. `AGENTFLOW_MUTANT=NAME` with `tests/mutants/everywhere` and `tests/mutants` in
-PYTHONPATH puts that mistake of `tests/mutants/run.py --list` into all its processes, which the judges should notice.
+For a long run, pass a new seed and a duration such as `--seconds 14400`. Use `--clients 1` on a small
+machine. To check the checkers, set `AGENTFLOW_MUTANT` to a name from `tests/mutants/run.py --list`, and
+add `tests/mutants/everywhere` and `tests/mutants` to PYTHONPATH. All processes then have that bug.
 """
 
 from __future__ import annotations
@@ -306,7 +308,7 @@ def main():
     parser.add_argument("--masters", type=int, default=3)
     parser.add_argument("--workers", type=int, default=3)
     parser.add_argument(
-        "--clients", type=int, default=2, help="processes that use the cluster, if it has some"
+        "--clients", type=int, default=2, help="number of client processes, for a cluster of processes"
     )
     parser.add_argument(
         "--faults", type=lambda text: text.split(","), help=f"some of {','.join([*DRAWN, *EVENTS])}"
@@ -315,9 +317,9 @@ def main():
         "--patience",
         type=float,
         default=60.0,
-        help="seconds for what happens by itself, but late on a busy machine",
+        help="timeout in seconds for recovery and requests; raise it on a busy machine",
     )
-    parser.add_argument("--json", action="store_true", help="print one object for programs")
+    parser.add_argument("--json", action="store_true", help="print the result as one JSON object")
     options = parser.parse_args()
     options.faults = options.faults or list(KINDS[options.kind].faults)
     if unknown := set(options.faults) - {*KINDS[options.kind].faults, *KINDS[options.kind].planted}:

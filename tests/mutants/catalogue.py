@@ -1,10 +1,9 @@
 """The classic mistakes, as small edits of the core.
 
-Each mutant has a name that can be said in a lesson ("what if we left out `current_term_commit`?"), the
-number of the mistake in `tests/core/raft/test_mistakes.py` (0 if it is none of these), its edits, and who kills it. An edit replaces
-a text that must occur exactly once in its module, so that a mutant cannot silently become the original.
-
-A killer is a pytest node id.
+Each mutant has a name that can be used in a lesson ("what if we left out `current_term_commit`?"), the
+number of the mistake in `tests/core/raft/test_mistakes.py` (0 if it is not there), its edits, and its
+*killers*: the pytest node ids of the tests that detect it. An edit replaces text that must occur exactly
+once in its module, so that a mutant cannot silently equal the original.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The classic mistakes in each exercise, and the generated mutants that are none.
+"""The classic mistakes in each exercise, and the generated mutants that are still correct.
 
 An entry of `CLASSIC` names the class that it edits, and then pairs of a text and its replacement.
 """

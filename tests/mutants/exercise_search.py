@@ -1,7 +1,8 @@
-"""A search for unsafe behaviour of a solution that shares no schedule with the tests of its exercise.
+"""Searches for unsafe behaviour of a solution, with schedules independent of the tests of its exercise.
 
-It combines a long `explore` with a sweep of simulations under random faults. Each class here is mixed in before a solution:
-it lets the user speak only when the statement allows it, or notes what a property needs.
+It combines a long `explore` with a sweep of simulations under random faults. Each class here is a mixin
+that precedes a solution. It admits the user's requests only when the exercise allows them, or records
+data that a property needs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Mistakes in batches and in the values that are handed on inside them. The fuzzer's workload on data must notice each."""
+"""Bugs in batches and in the values that are passed within them. The fuzzer's data workload must detect each."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""Put each classic mistake into the core, one at a time, and show that a test notices.
+"""Apply each mutant to the core, one at a time, and check that a test detects it.
 
     python tests/mutants/run.py [NAME ...] [--list]
 
-Every killer must pass on the core as it is. Each mutant is imported in place of the original by its
-killers, of which one at least must fail; a mutant that cannot be applied, or whose tests cannot even be
-collected, counts as alive. The exit status is 0 only if all die.
+A mutant's *killers* are the tests that should detect it. All must pass on the unmodified core, and at
+least one must fail with the mutant. A mutant that cannot be applied, or whose tests cannot be collected,
+counts as alive. The exit status is 0 only if all mutants are killed.
 """
 
 from __future__ import annotations
@@ -101,9 +101,9 @@ def check_original(mutants: list[Mutant]) -> list[str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="Show that every classic mistake is noticed.")
-    parser.add_argument("names", nargs="*", help="mutants to try; all if none is named")
-    parser.add_argument("--list", action="store_true", help="name them and stop")
+    parser = argparse.ArgumentParser(description="Check that a test detects every mutant.")
+    parser.add_argument("names", nargs="*", help="the mutants to try; by default all")
+    parser.add_argument("--list", action="store_true", help="list the mutants and exit")
     options = parser.parse_args()
     unknown = sorted(set(options.names) - set(MUTANTS))
     if unknown:

@@ -1,4 +1,4 @@
-"""Make wrong solutions of an exercise: each is the source of a right one with one small change."""
+"""Generates wrong solutions of an exercise, each by one small change to the source of a correct one."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Mistakes that are not among the classic ones: small, and found only by who looks closely.
+"""Subtle bugs that are not among the classic mistakes.
 
-They are in the core, in the control plane, under the simulator and in the judges. What kills each is a test
-of the place where the mistake is, and not a fuzz seed that might one day draw another run.
+They are in the core, the control plane, the runtime under the simulator, and the checkers. Each is killed
+by a test of the affected code, and not by a fuzz seed, which might produce a different run after a
+change.
 """
 
 from __future__ import annotations

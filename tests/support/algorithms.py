@@ -1,4 +1,4 @@
-"""Single-decree Paxos as a student might write it, and one that forgets its promises."""
+"""Single-decree Paxos as a student might write it, and a variant that forgets its promises."""
 
 
 class Paxos:
@@ -50,7 +50,7 @@ class Paxos:
 
 
 class Forgetful(Paxos):
-    """Keeps its promise in memory, where a crash wipes it."""
+    """Keeps its promise only in memory, so a crash erases it."""
 
     memory = (0, "")
 

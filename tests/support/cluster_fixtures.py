@@ -1,4 +1,4 @@
-"""Clusters of every kind, for the tests of what a person holds: in virtual time, in this process, and at a home."""
+"""Cluster fixtures for the tests of the public API: in virtual time, in this process, and at a home."""
 
 import fcntl
 import functools
@@ -20,7 +20,7 @@ def sim():
 
 @pytest.fixture(scope="module")
 def live():
-    """One live cluster a module; its threads are there before a test looks at which ones it leaves."""
+    """One live cluster per module. Its threads are started early, so that the leak check does not count them."""
     with af.Cluster(masters=3, workers=1) as cluster:
         together = threading.Barrier(4)
         cluster.map(lambda _: together.wait(SOON), range(4)).wait(SOON)
@@ -29,7 +29,7 @@ def live():
 
 @pytest.fixture(scope="module")
 def at_home(tmp_path_factory):
-    """One cluster a module whose nodes are processes."""
+    """One cluster per module whose nodes are processes."""
     with af.Cluster(masters=3, workers=1, home=tmp_path_factory.mktemp("home")) as cluster:
         yield cluster
         cluster.shutdown()
@@ -37,7 +37,7 @@ def at_home(tmp_path_factory):
 
 @pytest.fixture(scope="module", params=["kernel", "home"])
 def anywhere(request):
-    """One cluster a module of each kind that lives in real time: its nodes in this process, and in others."""
+    """Each kind of real-time cluster, shared per module: with nodes in this process, and in other processes."""
     return request.getfixturevalue("live" if request.param == "kernel" else "at_home")
 
 
@@ -49,19 +49,19 @@ def _shared(request):
 
 @pytest.fixture
 def everywhere(_shared, request):
-    """The same, and a simulation: for what does not depend on how time passes."""
+    """Like `anywhere`, plus a simulation, for tests that do not depend on how time passes."""
     return request.getfixturevalue("sim") if _shared is None else _shared
 
 
 def pass_gate(path):
-    """Wait until a gate is opened; in whatever process."""
+    """Block until the gate at `path` is open. This works in any process."""
     with open(path) as file:
         fcntl.flock(file, fcntl.LOCK_SH)
     return True
 
 
 class Gate:
-    """Keeps tasks waiting that call `passed()`, in this process and in others, until the test opens it."""
+    """Blocks the tasks that call `passed()`, in any process, until the test opens it."""
 
     def __init__(self, path):
         self._held = open(path, "w")  # noqa: SIM115
@@ -69,13 +69,13 @@ class Gate:
         self.passed = functools.partial(pass_gate, str(path))
 
     def open(self):
-        """Let them all pass, from now on."""
+        """Unblock all current and future callers."""
         self._held.close()
 
 
 @pytest.fixture
 def gate(tmp_path):
-    """A gate that is open at the latest when the test ends."""
+    """A `Gate`, which is opened when the test ends if it is still closed."""
     gate = Gate(tmp_path / "gate")
     yield gate
     gate.open()
@@ -83,14 +83,14 @@ def gate(tmp_path):
 
 @pytest.fixture
 def fresh():
-    """A live cluster of the test's own."""
+    """A new live cluster for each test."""
     with af.Cluster(masters=3, workers=2) as cluster:
         yield cluster
 
 
 @pytest.fixture(params=["kernel", "home"])
 def fresh_anywhere(request, tmp_path):
-    """A cluster of each kind of the test's own."""
+    """A new cluster of each kind for each test."""
     with af.Cluster(masters=3, workers=2, home=None if request.param == "kernel" else tmp_path) as cluster:
         yield cluster
         cluster.shutdown()
@@ -103,5 +103,5 @@ def _shared_home(request):
 
 @pytest.fixture
 def expendable(_shared_home, request):
-    """A cluster of each kind whose threads a test may use up: in this process they are the test's own."""
+    """A cluster of each kind whose threads a test may exhaust. Only the one at a home is shared."""
     return request.getfixturevalue("fresh") if _shared_home is None else _shared_home

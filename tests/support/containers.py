@@ -1,6 +1,6 @@
-"""Containers as processes of this machine: command lines, variables, mounts and probes are those of the manifests.
+"""Runs containers as local processes, with the command lines, variables, mounts and probes of their manifests.
 
-Names of the network become addresses of loopback, and paths in a container become folders of the test.
+Host names are mapped to loopback addresses, and paths in a container to the test's folders.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from agentflow.cli.commands import app
 
 SOON = 120.0
 NETWORKS = itertools.count(os.getpid() % 12_000)
-"""Each test has a network of its own, in which the ports of the manifests are free."""
+"""Each test gets a separate loopback subnet, in which the ports of the manifests are free."""
 
 
 def agentflow(*words, cwd, status=0):
-    """Perform a command in a folder, which ends with this status; return what it prints."""
+    """Run an `agentflow` command in a folder, assert its exit status, and return its output."""
     said = io.StringIO()
     with contextlib.chdir(cwd), contextlib.redirect_stdout(said):
         assert (app(words, standalone_mode=False) or 0) == status, said.getvalue()
@@ -35,32 +35,32 @@ def agentflow(*words, cwd, status=0):
 
 
 def certify(folder, said):
-    """Make the certificates as `agentflow deploy` said."""
+    """Create the certificates by running the command that `agentflow deploy` printed."""
     (command,) = (line for line in said.splitlines() if line.startswith("agentflow certs certs --name"))
     agentflow(*command.split()[1:], cwd=folder)
 
 
 @dataclass
 class Container:
-    """What a manifest says of one."""
+    """A container as its manifest describes it."""
 
     name: str
     arguments: list[str]
     mounts: dict[str, Path]
-    """Folders of this machine, by their paths in the container."""
+    """Local folders, by their paths in the container."""
 
     variables: dict[str, str] = field(default_factory=dict)
     probes: dict[str, tuple[int, str]] = field(default_factory=dict)
-    """The port and the path that are asked, by the kind of probe."""
+    """The port and the path to request, by the kind of probe."""
 
 
 class Containers:
-    """Runs containers that know each other by these names.
+    """Runs containers that reach each other by these host names.
 
     Parameters
     ----------
     domain : str
-        What may follow the names.
+        The suffix that follows the names in addresses.
     """
 
     def __init__(self, *names, domain=""):
@@ -80,13 +80,13 @@ class Containers:
         )
 
     def command(self, container, *words):
-        """Return the command that runs Python with these words as the container would."""
+        """Return the command that runs Python with these arguments in the container's environment."""
         ours = {name: os.environ[name] for name in ("PATH", "PYTHONPATH") if name in os.environ}
         variables = [f"{name}={value}" for name, value in {**ours, **container.variables}.items()]
         return ["env", "-i", *variables, sys.executable, *words]
 
     def here(self, container, text):
-        """Put what this machine has for it into an argument."""
+        """Replace the host names and mount paths in an argument with their local equivalents."""
         text = text.replace("0.0.0.0", self.addresses[container.name])
         for name, address in self.addresses.items():
             text = re.sub(rf"(?<=[=,]){name}{re.escape(self.domain)}(?=:\d)", address, text)
@@ -95,11 +95,11 @@ class Containers:
         return text
 
     def await_word(self, name):
-        """Return the line by which a node says that it has begun."""
+        """Wait for the line that a node prints when it has started, and return it."""
         return self.running[name].stdout.readline().strip()
 
     def probe(self, name, kind):
-        """Return the status of the answer; 0 if there is none."""
+        """Return the HTTP status of a probe, or 0 if there is no reply."""
         port, path = self.containers[name].probes[kind]
         try:
             with urllib.request.urlopen(f"http://{self.addresses[name]}:{port}{path}", timeout=5) as answer:
@@ -113,11 +113,11 @@ class Containers:
         return status
 
     def answers(self, kind):
-        """Return the status of each container that runs."""
+        """Return the probe status of each running container."""
         return {name: self.probe(name, kind) for name in self.running}
 
     def end(self, name, number=signal.SIGTERM):
-        """End a process, and return its status."""
+        """Send a signal to a container's process, wait for it, and return its exit status."""
         with self.running.pop(name) as process:
             process.send_signal(number)
             return process.wait(SOON)
@@ -128,6 +128,6 @@ class Containers:
         return af.connect(masters, tls=tls, timeout=SOON, **options)
 
     def close(self):
-        """End what still runs."""
+        """Kill the containers that are still running."""
         for name in list(self.running):
             self.end(name, signal.SIGKILL)

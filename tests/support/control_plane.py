@@ -1,6 +1,6 @@
-"""A real API server with etcd and the controllers of Kubernetes, on loopback; no machine is in that cluster.
+"""A real Kubernetes control plane on loopback: the API server, etcd and the controllers, without any nodes.
 
-The programs come from conda-forge; `AGENTFLOW_KUBERNETES` may name a folder that has them already.
+The programs come from conda-forge; `AGENTFLOW_KUBERNETES` may name a folder that already has them.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class ControlPlane:
             self.running.append(subprocess.Popen([self.programs / name, *options], stdout=log, stderr=log))
 
     def kubectl(self, *words, said="", check=True):
-        """Run kubectl; return what it prints."""
+        """Run kubectl and return its output."""
         done = subprocess.run(
             [self.programs / "kubectl", f"--kubeconfig={self._config}", *words],
             input=said,
@@ -101,15 +101,15 @@ class ControlPlane:
         return done.stdout
 
     def get(self, *words):
-        """Return objects of a kind as the server has them."""
+        """Return the server's objects of one kind."""
         return json.loads(self.kubectl("get", *words, "--output=json"))
 
     def until(self, done):
-        """Wait until something is so."""
+        """Wait until a condition holds."""
         until(done, lambda: f"see the logs in {self.folder}")
 
     def close(self):
-        """End the programs."""
+        """Stop the programs."""
         for each in reversed(self.running):
             each.send_signal(signal.SIGKILL)
             each.wait(SOON)

@@ -1,4 +1,4 @@
-"""A person's copy of a git repository, on disk."""
+"""A git working copy on disk."""
 
 import os
 import subprocess
@@ -13,7 +13,7 @@ AS_SOMEBODY = {
 
 
 class Checkout:
-    """A person's copy of a repository."""
+    """A user's working copy of a repository."""
 
     def __init__(self, folder, object_format="sha1"):
         self.folder = folder
@@ -32,7 +32,7 @@ class Checkout:
         return done.stdout.strip()
 
     def commit(self, files, message="change"):
-        """Write files and commit them; give the commit's hash."""
+        """Write files, commit them, and return the commit's hash."""
         for name, text in files.items():
             (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
             (self.folder / name).write_text(text)

@@ -1,4 +1,4 @@
-"""A real Gitea as a child of whoever tests against it, on a free loopback port, in a folder that goes with it."""
+"""Runs a real Gitea as a child process, on a free loopback port and in a temporary folder."""
 
 import base64
 import json
@@ -14,7 +14,7 @@ import urllib.request
 from pathlib import Path
 
 PATIENCE = 60.0
-"""Seconds it may take to start."""
+"""The timeout for starting, in seconds."""
 
 USER, PASSWORD = "ada", "enchantress-1"
 
@@ -69,7 +69,7 @@ PROVIDER = memory
 
 
 class GiteaServer:
-    """A Gitea with one user, that lives as long as the `with`.
+    """A Gitea server with one user, which runs for the duration of a `with` block.
 
     Parameters
     ----------
@@ -129,7 +129,7 @@ class GiteaServer:
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def ask(self, method, path, login=None, **body):
-        """Ask its REST API, as its documentation at /api/swagger has it."""
+        """Send a request to the REST API, which is documented at /api/swagger."""
         request = urllib.request.Request(
             f"{self.url}/api/v1{path}",
             method=method,
@@ -140,7 +140,7 @@ class GiteaServer:
             return json.loads(answer.read() or b"null")
 
     def token_for(self, *scopes):
-        """Make a token that may do only this."""
+        """Create an access token with only the given scopes."""
         name = f"{' '.join(scopes)} {time.monotonic_ns()}"
         made = self.ask("POST", f"/users/{USER}/tokens", login=BY_PASSWORD, name=name, scopes=scopes)
         return made["sha1"]

@@ -15,7 +15,7 @@ import nbformat
 from playwright.sync_api import Error, expect, sync_playwright
 
 SOON_MS = 90_000
-"""How long a page may take for anything, on a machine that is busy with much else."""
+"""The timeout for any action on a page. It is long because the machine may be busy."""
 expect.set_options(timeout=SOON_MS)
 
 START_SECS = 180
@@ -31,12 +31,12 @@ FLAGS = [
 EXTENSION = Path(__file__).resolve().parents[2] / "agentflow" / "notebook" / "labextension"
 SETTINGS = {
     "apputils-extension/notification": {"fetchNews": "false", "checkForUpdates": False},
-    # Two savings at once would end in a question whether to overwrite.
+    # Two concurrent saves would open a dialog that asks whether to overwrite.
     "docmanager-extension/plugin": {"autosave": False},
 }
 
-# Two things that JupyterLab does once, and that may come to nothing on a busy machine, are done again: to give the notebook
-# the focus, by which it becomes the current one, and to ask its kernel how it is.
+# JupyterLab does two things only once, and either can fail on a busy machine, so they are retried here:
+# focusing the notebook, which makes it the current one, and requesting the kernel's status.
 IS_READY = """name => {
     const shell = window.jupyterapp?.shell;
     const open = [...(shell?.widgets('main') || [])].find(each => each.context?.path === name);
@@ -63,7 +63,7 @@ STATE = """() => {
 
 
 def chromium():
-    """Where Debian puts it."""
+    """Return the path of Chromium, from PATH or from Debian's location."""
     found = shutil.which("chromium", path=os.pathsep.join([os.environ.get("PATH", ""), "/usr/bin"]))
     if found is None:
         raise FileNotFoundError("chromium is not installed; apt-get install chromium")
@@ -71,7 +71,7 @@ def chromium():
 
 
 class Lab:
-    """A JupyterLab server in a folder of its own; its notebooks run on the same Python."""
+    """A JupyterLab server in a separate folder. Its kernels use the same Python as the server."""
 
     def __init__(self, folder, python=sys.executable):
         self.folder = Path(folder)
@@ -91,7 +91,7 @@ class Lab:
             for name in ("_CONFIG", "_DATA", "_RUNTIME", "LAB_WORKSPACES")
         }
         if python == sys.executable:
-            # An editable install copies the extension once; the tests are of the checkout's.
+            # An editable install copies the extension only once; the tests must use the checkout's version.
             shutil.copytree(EXTENSION, self.folder / "first" / "labextensions" / "agentflow-cluster")
             own["JUPYTER_PATH"] = str(self.folder / "first")
         options = {
@@ -103,7 +103,7 @@ class Lab:
             "ServerApp.root_dir": self.root,
             "LabApp.expose_app_in_browser": True,
             "LabApp.extension_manager": "readonly",
-            # A kernel that ends in order is given the time for it.
+            # Give kernels enough time to shut down cleanly.
             "KernelManager.shutdown_wait_time": 60,
         }
         said = [f"--{name}={value}" for name, value in options.items()]
@@ -123,7 +123,7 @@ class Lab:
         self.url = self._served()
 
     def _served(self):
-        """Wait until the server is up; give its address, which it says itself: the port may have been taken."""
+        """Wait until the server is up, and return the URL that it reports: the chosen port may have been taken."""
         limit = time.monotonic() + START_SECS
         while True:
             for told in (self.folder / "runtime").glob("jpserver-*.json"):
@@ -137,7 +137,7 @@ class Lab:
             time.sleep(0.1)
 
     def theme(self, dark, page=None):
-        """Choose the theme of pages opened from now on, and of one that is open."""
+        """Set the theme for new pages, and for `page` if it is already open."""
         name = "JupyterLab Dark" if dark else "JupyterLab Light"
         self.themes.write_text(json.dumps({"theme": name}))
         if page and page.url.startswith(self.url):
@@ -147,7 +147,7 @@ class Lab:
             )
 
     def close(self):
-        """End the server and its kernels."""
+        """Stop the server and its kernels."""
         self.process.terminate()
         try:
             self.process.wait(60)
@@ -158,7 +158,10 @@ class Lab:
 
 
 class Sheet:
-    """A notebook open in a page of the browser, which may have had another before; made of cells unless it is there."""
+    """A notebook that is open in a browser page, which may be reused.
+
+    It is created from `cells` if they are given.
+    """
 
     def __init__(self, lab, page, cells, name):
         self.lab, self.page, self.name = lab, page, name
@@ -183,7 +186,7 @@ class Sheet:
         self.problems.append(f"page error: {error}")
 
     def _console(self, message):
-        # The debugger is JupyterLab's own, and complains of kernels that end.
+        # JupyterLab's own debugger logs errors when a kernel shuts down.
         if message.type == "error" and not any(word in message.text for word in ("favicon", "debugger")):
             self.problems.append(f"{message.text} {message.location.get('url', '')}")
 
@@ -192,7 +195,7 @@ class Sheet:
             self.strangers.append(request.url)
 
     def open(self):
-        """Load the page anew with the notebook and wait for its kernel."""
+        """Load the notebook's URL and wait for its kernel."""
         self.page.set_default_timeout(SOON_MS)
         self.page.goto(f"{self.lab.url}/doc/tree/{self.name}?reset")
         self._ready()
@@ -220,18 +223,18 @@ class Sheet:
         self.page.evaluate("() => { window.jupyterapp.commands.execute('notebook:run-all-cells'); }")
 
     def save(self):
-        """Save it; give the notebook as saved."""
+        """Save the notebook, and return the saved contents."""
         assert self.command("docmanager:save")
         return nbformat.read(self.path, as_version=4)
 
     def at(self, testid):
-        """The first element of a test id."""
+        """Return the first element with this test id."""
         return self.page.locator(f"[data-testid='{testid}']").first
 
     def execute(self, code):
-        """Run code in the kernel past the notebook, while no cell runs; give what it printed.
+        """Run code directly in the kernel, while no cell is running, and return its output.
 
-        What is asked for while a cell ends with an error is refused, and asked for again.
+        The kernel aborts a request that arrives while a cell is failing, so such a request is retried.
         """
         return self.page.evaluate(
             """async (code) => {
@@ -251,7 +254,7 @@ class Sheet:
         )
 
     def close(self):
-        """End the kernel and close the notebook; the page stays."""
+        """Shut down the kernel and close the notebook. The page stays open."""
         for event, listener in self.listeners.items():
             self.page.remove_listener(event, listener)
         self.page.evaluate(

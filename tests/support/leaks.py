@@ -64,7 +64,7 @@ def listening():
     """Return the addresses that this process listens on, without psutil's scan of every connection."""
     found = set()
     for name in os.listdir("/dev/fd"):
-        with suppress(OSError):  # it was that of the listing, or another thread has closed it
+        with suppress(OSError):  # the listing's own descriptor, or one that another thread has closed
             if stat.S_ISSOCK(os.fstat(int(name)).st_mode):
                 with socket.socket(fileno=os.dup(int(name))) as one:
                     if one.family != socket.AF_UNIX and one.getsockopt(
@@ -78,7 +78,7 @@ class Resources:
     """Threads, files, children and listening ports at one moment."""
 
     def __init__(self):
-        # A thread that another language made, as Ray's, counts as alive for ever once it has run Python.
+        # A thread created by native code, such as Ray's, counts as alive forever once it has run Python code.
         self.threads = {
             thread
             for thread in threading.enumerate()

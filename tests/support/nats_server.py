@@ -1,4 +1,4 @@
-"""A real nats-server as a child of whoever tests or measures against it, on a free loopback port."""
+"""Runs a real nats-server as a child process on a free loopback port, for tests and benchmarks."""
 
 import json
 import subprocess
@@ -7,11 +7,11 @@ import time
 from pathlib import Path
 
 PATIENCE = 60.0
-"""Seconds it may take to start."""
+"""The timeout for starting, in seconds."""
 
 
 class NatsServer:
-    """A nats-server that lives as long as the `with`.
+    """A nats-server that runs for the duration of a `with` block.
 
     Parameters
     ----------
@@ -25,7 +25,7 @@ class NatsServer:
     def __enter__(self):
         self._folder = tempfile.TemporaryDirectory()
         folder = Path(self._folder.name)
-        # Port -1 is any free one; which it is, the server writes into a file.
+        # Port -1 picks a free port, which the server writes to a file.
         command = [self.program, "-a", "127.0.0.1", "-p", "-1", "--ports_file_dir", str(folder)]
         with (folder / "log").open("wb") as log:
             self._process = subprocess.Popen(command, stderr=log)

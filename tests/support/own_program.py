@@ -10,7 +10,7 @@ from typing import Any
 
 @contextlib.contextmanager
 def running(command: Sequence[str], **options: Any) -> Iterator[subprocess.Popen[Any]]:
-    """Run a program, wait for its end, and do not wait if the test has failed: `Popen` would do so for ever."""
+    """Run a program and wait for it to exit. If the test fails, kill it, or `Popen` would wait forever."""
     with subprocess.Popen(command, **options) as process:
         try:
             yield process

@@ -1,4 +1,4 @@
-"""What Kubernetes makes of the manifests in a folder: objects, and pods with their disks and secrets."""
+"""Emulates how Kubernetes turns a folder of manifests into objects, and into pods with volumes and secrets."""
 
 from __future__ import annotations
 
@@ -61,11 +61,11 @@ class Pods:
         )
 
     def patience_secs(self, name):
-        """Return how long the pods of a set may take to end."""
+        """Return the termination grace period of a set's pods."""
         return self.objects["StatefulSet", name]["spec"]["template"]["spec"]["terminationGracePeriodSeconds"]
 
     def _mount_secret(self, place, volume, part):
-        """Write the files of a secret that a container sees: one of them, or those that the volume lists."""
+        """Write the files of a secret that a container sees: a single one, or those that the volume lists."""
         texts = self.secrets[volume["secretName"]]
         files = (
             {place: texts[part]}
@@ -78,7 +78,7 @@ class Pods:
 
 
 def objects_in(folder):
-    """Return what `kubectl apply -k` makes of a folder, by kind and name."""
+    """Return the objects that `kubectl apply -k` would create from a folder, by kind and name."""
     listed = yaml.safe_load((folder / "kustomization.yaml").read_text())
     found = {}
     for name in listed["resources"]:

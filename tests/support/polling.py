@@ -1,4 +1,4 @@
-"""Waiting for a condition that other threads or processes bring about."""
+"""Polls for a condition that another thread or process makes true."""
 
 import asyncio
 import time

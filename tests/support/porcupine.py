@@ -1,12 +1,12 @@
-"""Judge the linearizability checker by histories whose verdicts others have given.
+"""Test the linearizability checker on histories with known verdicts.
 
     python tests/support/porcupine.py DIR
 
-DIR holds histories in the formats of github.com/anishathalye/porcupine (`test_data`) and `expected.csv` with
-the columns file, model (`etcd-register-cas` or `kv`), verdict (or `linearizable`), lines, sha256; the last
-two may be empty. Prints a line a history and `N passed, N failed`; exits with 0 only if none failed. A
-history passes if the checker decides it as expected within 20 s of the processor's time, the process staying
-below 500 MB; not knowing is failing.
+DIR holds histories in the formats of github.com/anishathalye/porcupine (`test_data`), and `expected.csv`
+with the columns file, model (`etcd-register-cas` or `kv`), verdict (or `linearizable`), lines and sha256.
+The last two may be empty. The program prints one line per history and then `N passed, N failed`, and
+exits with 0 only if none failed. A history passes if the checker returns the expected verdict within 20 s
+of CPU time and 500 MB of memory. An unknown verdict counts as a failure.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from agentflow.check.verdict import Outcome, Verdict
 SECONDS = 20.0
 MEGABYTES = 500.0
 PEAK_RESET = Path("/proc/self/clear_refs")
-"""Writing 5 here makes the kernel forget the peak of the process's memory (proc(5))."""
+"""Writing 5 to this file resets the process's peak memory usage (proc(5))."""
 
 TRUE = {"true", "ok", "yes", "1", "linearizable"}
 FALSE = {"false", "bad", "no", "0", "violated", "illegal", "not-linearizable", "not linearizable"}
@@ -43,7 +43,7 @@ def read_register(lines: Iterable[str]) -> History:
         if not dash:
             raise ValueError(f"not a line of Jepsen's log: {line[:80]!r}")
         if not rest[:1].isdigit():
-            continue  # The log tells of more than operations: of workers that start, of the nemesis.
+            continue  # The log has other lines too, such as those of starting workers and of the nemesis.
         process, kind, function, value = rest.split(None, 3)
         value = value.strip()
         if kind == ":invoke":
@@ -51,7 +51,7 @@ def read_register(lines: Iterable[str]) -> History:
         elif kind == ":info":
             history.unknown(process)
         elif kind == ":fail" and (function != ":cas" or value == ":timed-out"):
-            # A read that timed out changed nothing, and what it would have said is not known.
+            # A read that timed out changed nothing, and its result is unknown.
             history.fails(process)
         elif kind == ":fail":
             history.returns(process, False)
@@ -79,7 +79,7 @@ KV_LINE = re.compile(
 
 
 def read_keys(lines: Iterable[str]) -> History:
-    """Read one EDN map a line: process, type, function, key and value."""
+    """Read one EDN map per line: process, type, function, key and value."""
     history = History()
     for line in lines:
         found = KV_LINE.fullmatch(line)
@@ -106,7 +106,7 @@ MODELS = {
 
 
 def judge(path: Path, model: str, deadline: float) -> Verdict:
-    """Read and judge one history; `deadline` is one of the time that this process has spent."""
+    """Read and check one history. `deadline` is in CPU time of this process."""
     read, make = MODELS[model]
     with path.open(encoding="utf-8-sig") as lines:
         history = read(lines)
@@ -121,7 +121,7 @@ def judge(path: Path, model: str, deadline: float) -> Verdict:
 
 
 def run_one(folder: Path, row: dict[str, str]) -> tuple[bool, str]:
-    """Judge one row of `expected.csv`; say whether it passed, and the line to print."""
+    """Check one row of `expected.csv`. Return whether it passed, and the line to print."""
     path = folder / row["file"]
     word = (row.get("verdict") or row.get("linearizable") or "").strip().lower()
     if row["model"] not in MODELS:
@@ -149,7 +149,7 @@ def run_one(folder: Path, row: dict[str, str]) -> tuple[bool, str]:
 
 
 def _peak_mb() -> float:
-    """The most memory the process held since the reset; `ru_maxrss` would count what its parent held."""
+    """Return the peak memory since the last reset. `ru_maxrss` would include the parent's peak."""
     found = re.search(r"^VmHWM:\s+(\d+) kB$", Path("/proc/self/status").read_text(), re.MULTILINE)
     if found is None:
         raise OSError("/proc/self/status does not tell VmHWM; run this on Linux")
@@ -157,7 +157,7 @@ def _peak_mb() -> float:
 
 
 def _differs(path: Path, row: dict[str, str]) -> str:
-    """Say how the file differs from what `expected.csv` says of it; empty if it does not."""
+    """Describe how the file differs from its row in `expected.csv`; return "" if it matches."""
     if not path.is_file():
         return "there is no such file"
     data = path.read_bytes()
@@ -172,7 +172,7 @@ def _differs(path: Path, row: dict[str, str]) -> str:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run every history of a folder."""
+    """Check every history in a folder."""
     parser = argparse.ArgumentParser(description=__doc__.split("\n", 1)[0])
     parser.add_argument("folder", type=Path, metavar="DIR")
     folder = parser.parse_args(arguments).folder

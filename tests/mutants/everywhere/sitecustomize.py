@@ -1,3 +1,3 @@
-"""With this folder and its parent in PYTHONPATH, every Python program has the mutant: also the nodes that a cluster starts."""
+"""Applies the mutant in every Python process, including nodes, if this folder and its parent are in PYTHONPATH."""
 
 import mutant_hook  # noqa: F401
