@@ -38,7 +38,7 @@ Given = ParamSpec("Given")
 Returned = TypeVar("Returned")
 
 AFTER_LOCK: Final = 1 if sys.platform == "win32" else 0
-"""The first position of a locked file that other processes can read."""
+"""The first offset in a locked file that other processes can read."""
 
 IN_USE_SECS: Final = 5.0
 """How long an operation waits on Windows for others to close a file."""

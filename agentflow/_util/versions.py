@@ -83,7 +83,7 @@ def check_bytecode(python: str, instructions: bytes) -> None:
 
 
 def _is_well_formed(instructions: bytes) -> bool:
-    """Whether there is a RESUME, and each instruction is known here and followed by the empty cache that it needs."""
+    """Return whether bytecode has a RESUME, and only known instructions with the expected empty inline caches."""
     sizes: Any = getattr(opcode, "_inline_cache_entries", None)
     if sizes is None:  # this is not CPython
         return True

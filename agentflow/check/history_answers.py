@@ -92,7 +92,7 @@ _WORDS: Final = {
 
 
 def failure_of(answer: Any) -> Failure | None:
-    """Return the kind of error that an answer looks like, or None.
+    """Return the kind of error that a reply appears to report, or None.
 
     Examples
     --------
@@ -118,7 +118,7 @@ def failure_of(answer: Any) -> Failure | None:
 
 
 def error_class(answer: Any) -> type[BaseException] | None:
-    """Return the class of an answer that is an exception, or the text that a trace keeps of one.
+    """Return the exception class of a reply that is an exception or its text from a trace; otherwise None.
 
     Examples
     --------
@@ -167,7 +167,7 @@ def _most_specific(details: list[Any], default: Failure) -> Failure:
 
 
 def _record(answer: Any) -> dict[str, Any]:
-    """Return the fields of an answer, and the name of its class as the field without a name."""
+    """Return the fields of a reply. The name of its class is under the key ""."""
     if isinstance(answer, Mapping):
         # A reply can hold any stored value, so similar names are not an error as they are in a request.
         return {words_of(name) or repr(name): item for name, item in answer.items()}
@@ -198,7 +198,7 @@ def is_success(answer: Any) -> bool:
 
 
 def unwrapped(answer: Any) -> list[Any]:
-    """Return the value inside an answer as a list of one; empty if the answer is not such an envelope.
+    """Return `[value]` for a reply that wraps a value, such as `("ok", 3)`, and `[]` for any other.
 
     Examples
     --------

@@ -100,7 +100,7 @@ def words_of(name: Any) -> str:
 
 
 def fields_of(value: Any, known: Iterable[str] = ()) -> dict[str, Any]:
-    """Return the items of a mapping or the attributes of an object, by the words of their names.
+    """Return the items of a mapping or the attributes of an object, with names normalized by `words_of`.
 
     Of an object's properties and class attributes, only those in `known` count.
 

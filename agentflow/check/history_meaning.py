@@ -97,7 +97,7 @@ class Interpretation:
         if answer in self._written:
             return answer
         if answer is None or (isinstance(answer, str) and not answer):
-            # A cell cannot tell None from the empty text.
+            # A table cell does not distinguish None from the empty string.
             return ("" if initial == "" else None) if self._has_blanks else answer
         failure = Failure.ABSENT if words_of(answer) in _NULLS else failure_of(answer)
         if failure is not None:
@@ -108,7 +108,7 @@ class Interpretation:
     def _write_outcome(self, answer: Any) -> Any:
         if (
             answer is None or answer in self._written
-        ):  # A write may answer with the value that it wrote or replaced.
+        ):  # A write may reply with the value that it wrote or replaced.
             return answer
         failure = _failure_or_false(answer)
         if failure is None and (inside := unwrapped(answer)) and not is_success(answer):
@@ -180,7 +180,7 @@ def _is_model_answer(result: Any, failure: Failure, answer: Any) -> bool:
 
 
 def _probe(model: Model, operations: Sequence[Operation]) -> Iterator[tuple[str, Any]]:
-    """Yield functions and the model's answers to them, breadth first over the states that the operations lead to."""
+    """Yield each function with the model's result for it, breadth first over the reachable states."""
     calls = {(each.function, repr(each.argument)): each for each in operations}.values()
     states, seen = [model.initial], {model.initial}
     pairs = ((state, each) for state in states for each in calls)

@@ -312,7 +312,7 @@ def _value(text: str) -> Any:
 COLUMNS: Final = ("process", "function", "argument", "result", "invoked", "returned", "key")
 
 _ANSWERLESS: Final = KeyValue.reads | KeyValue.writes | {"append"}
-"""The functions for which a negative result is never an answer."""
+"""The functions whose result never overrides the outcome column, even if it is false or an error."""
 
 Row = dict[str, Any]
 
@@ -397,7 +397,7 @@ def _apply_outcome(place: str, row: Row, name: str) -> bool:
         if row["function"] == "cas" and numeric.is_blank(result):
             row["result"] = True
         return True
-    # Where the result is itself a negative answer, such as False from a cas, it says more than the outcome.
+    # A negative result, such as False from a cas, is more specific than the outcome column.
     has_answer = row["function"] not in _ANSWERLESS and not numeric.is_blank(result)
     if has_answer and (not result or failure_of(result)):
         return True

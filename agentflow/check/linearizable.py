@@ -231,14 +231,14 @@ def linearizable(
     request: Callable[[Any], Any] | None = None,
     answer: Callable[[Any], Any] | None = None,
 ) -> Property:
-    """Declare that the requests and answers of the nodes' users are linearizable.
+    """Declare that the requests and replies of the nodes' users are linearizable.
 
     Parameters
     ----------
     model : Model, its class, or str
         The object that the nodes implement together: `"register"`, `"kv"`, or a custom model.
     request, answer : callable, optional
-        Functions that translate requests and answers; see `Simulation.history`.
+        Functions that translate requests and replies; see `Simulation.history`.
 
     Examples
     --------

@@ -45,7 +45,7 @@ class NodeEvents:
 
     @property
     def asked(self) -> tuple[Asked, ...]:
-        """The requests so far, with their answers."""
+        """The requests so far, with their replies."""
         if self._asked is None:
             self._asked = tuple(self._requests.values())
         return self._asked

@@ -50,7 +50,7 @@ class Property(msgspec.Struct, frozen=True):
     within : float
         The deadline of an `eventually`, in seconds without faults.
     is_ordered : bool
-        Whether it depends only on the global order of requests and answers. Only an answer can violate such a
+        Whether it depends only on the global order of requests and replies. Only a reply can violate such a
         property, and a violation is permanent: if it holds in the last state of a run, it held in all.
     """
 

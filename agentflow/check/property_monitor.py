@@ -54,7 +54,7 @@ class FinalState(msgspec.Struct, frozen=True):
     waits : mapping
         A description of what each node is waiting for.
     wires : sequence of str
-        Lines that describe the messages in transit and the lost ones.
+        Lines that describe the messages in flight and the lost ones.
     last : callable
         Returns the last record at or before a time.
     """

@@ -36,7 +36,7 @@ def interpret(result: Any, kind: str, state: State) -> tuple[bool, str]:
     Raises
     ------
     Ambiguous
-        If the result is not an answer.
+        If the result is neither true nor false.
 
     Examples
     --------
@@ -180,7 +180,7 @@ class _Outline(NamedTuple):
     raises: tuple[int, ...]
     names: tuple[tuple[int, str], ...]
     returns: tuple[tuple[int, bool], ...]
-    """Each with whether the value could be an attribute or a variable that is None."""
+    """The line of each `return`, and whether it returns an attribute or variable that could be None."""
     asserts_a_tuple: bool
 
     def ends_in(self, lines: tuple[int, ...]) -> bool:
@@ -195,7 +195,7 @@ def is_asserting(claim: Any, callers: tuple[Any, ...] = ()) -> bool:
 
     That is so if it or a helper asserts, and it returns no result afterwards. Calling it cannot show
     this, because a loop over no nodes runs no assertion either, so the bytecode is inspected. If unsure,
-    the answer is False: a new Python version can cause a rejected property, but never a false proof.
+    this returns False: a new Python version can cause a rejected property, but never a false proof.
 
     Examples
     --------

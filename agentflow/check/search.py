@@ -83,7 +83,7 @@ class ModelProblem:
         operation = self._operations[op]
         answer, after = self._apply(state[0], operation.function, operation.argument)
         if operation.returned == FOREVER:
-            # A pending operation that changes nothing need not take effect: its answer was not seen.
+            # A pending operation that changes nothing need not take effect: its reply was not seen.
             return None if after == state[0] else (after,)
         if answer is ANY or answer == operation.result:
             return state if after is state[0] else (after,)

@@ -19,7 +19,7 @@ _NOTHING: Final[Mapping[Any, Any]] = {}
 
 
 class InFlight(msgspec.Struct, frozen=True):
-    """A message in transit."""
+    """A message in flight."""
 
     source: NodeId
     destination: NodeId
@@ -41,7 +41,7 @@ class Asked(msgspec.Struct, frozen=True):
 
 
 class State(Mapping[NodeId, Any], SuggestsNames):
-    """A mapping from names to the nodes that are up, together with the requests, decisions and messages in transit.
+    """A mapping from names to the nodes that are up, together with the requests, decisions and messages in flight.
 
     Attributes
     ----------
@@ -53,7 +53,7 @@ class State(Mapping[NodeId, Any], SuggestsNames):
     asked : tuple of Asked
         The requests of the nodes' users, with their replies.
     messages : tuple of InFlight
-        The messages in transit. The constructor also accepts a function that lists them, because few
+        The messages in flight. The constructor also accepts a function that lists them, because few
         properties need them.
     now : float
         The time in seconds.
@@ -90,7 +90,7 @@ class State(Mapping[NodeId, Any], SuggestsNames):
 
     @property
     def messages(self) -> tuple[InFlight, ...]:
-        """The messages in transit."""
+        """The messages in flight."""
         if callable(self._messages):
             self._messages = self._messages()
         return self._messages

@@ -26,7 +26,7 @@ Keys: `error` (type and message), `traceback`, `doing` (the event that was being
 
 _CORE: Final = __file__.removesuffix("callback_errors.py")
 _INTERNAL: Final = (_CORE, "runtime".join(_CORE.rsplit("core", 1)))
-"""The directories of the machine that calls a callback and of its guard."""
+"""The directories of `core` and `runtime`, whose frames are removed from tracebacks."""
 
 
 def report_error(

@@ -13,7 +13,7 @@ in the model checker and on a live cluster.
         def on_recover(self, ctx): ...               # if defined, replaces on_start after a crash
         def on_message(self, msg, source, ctx): ...  # or on_ADD(self, msg, source, ctx), by the message's type
         def on_timer(self, name, ctx): ...
-        def on_local(self, msg, ctx): ...            # a request of the node's user; answer with ctx.reply(...)
+        def on_local(self, msg, ctx): ...            # a request of the node's user; reply with ctx.reply(...)
         def on_crash(self): ...                      # the node is crashing and cannot send any more
 
 All callbacks are optional, but every event that arrives needs a handler. Callbacks must not block: their

@@ -110,9 +110,9 @@ class Abandon(msgspec.Struct, frozen=True, gc=False):
 
 
 class Answer(msgspec.Struct, frozen=True, gc=False):
-    """The response to a `Local` request: a value, or an exception to raise in the caller.
+    """The reply to a `Local` request: a value, or an exception to raise in the caller.
 
-    A subscription gets many responses, and only the last one is `final`.
+    A subscription gets many replies, and only the last one is `final`.
     """
 
     token: int

@@ -213,7 +213,7 @@ def _before(error: BaseException) -> tuple[BaseException | None, BaseException |
 
 
 def _notes_of(error: BaseException) -> Iterator[str]:
-    """Return the notes of an exception, and the parts of a group, which IPython leaves out."""
+    """Yield the notes of an exception and the subexceptions of a group, which IPython omits."""
     yield from error.__dict__.get("__notes__", ())
     for part in error.exceptions if isinstance(error, BaseExceptionGroup) else ():
         yield f"  {type(part).__name__}: {part}"

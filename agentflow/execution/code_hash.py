@@ -61,7 +61,7 @@ _QUERY_VARIABLE: Final = re.compile(r"@\s*([^\W\d]\w*)")
 
 _RECORDS: Final = frozenset({int, list, set, dict, deque, Counter, defaultdict})
 _WRITERS: Final = frozenset({"append", "appendleft", "extend", "add", "update", "clear"})
-"""Methods of these types that return None whatever the content is."""
+"""Methods of the `_RECORDS` types that only modify the object, so its contents cannot affect the result."""
 
 _DATA: Final = frozenset({type(None), bool, int, float, str, bytes, list, dict, set, tuple})
 

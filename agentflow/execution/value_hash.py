@@ -222,10 +222,10 @@ def _scalar_order(item: Any) -> bytes:
 
 
 def is_code(value: Any) -> bool:
-    """Return whether an argument is hashed as code: with everything that it reaches, and always at submission.
+    """Return whether an argument counts as code, which is hashed at submission with everything that it reaches.
 
-    Partials and the methods of arrays and tables are not, since they are copied with the arguments. Nor are
-    the class methods of libraries.
+    Partials and the methods of arrays and tables do not count, since they are copied with the arguments.
+    Nor do the class methods of libraries.
     """
     kind = type(value)
     if kind is functools.partial or kind is TaskHandle:

@@ -166,7 +166,7 @@ class ExecutorRunner:
             self._leaked.add(key)
             future = self._futures[key]
         if future is not None and self._engine.cancelled == "unknown":
-            # Dask waits for its scheduler's answer, and the caller may be the event loop, which must not block.
+            # Dask waits for its scheduler's reply, and the caller may be the event loop, which must not block.
             threading.Thread(target=future.cancel, name=f"{self.name} cancels", daemon=True).start()
         elif future is not None and self._engine.cancelled != "ignored" and future.cancel():
             return None

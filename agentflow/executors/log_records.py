@@ -28,7 +28,7 @@ MAX_RECORDS: Final = 10_000
 """The maximum number of records that are forwarded for one task. The number of dropped records is logged."""
 
 Sent: TypeAlias = tuple[str, dict[str, Any]]
-"""A log record or warning in transit: the logger's name and the record's fields."""
+"""A forwarded log record or warning: the logger's name and the record's fields."""
 
 _PROCESS_TOKEN: Final = os.urandom(8)
 """A random id for this process. The pid distinguishes it from its forks."""

@@ -367,7 +367,7 @@ class Database:
             except Empty:
                 with self._guard:
                     if thread not in self._idle:
-                        continue  # a call is on its way into the inbox
+                        continue  # a call is about to be put into the inbox
                     self._idle.remove(thread)
                 call = None
             if call is None:

@@ -151,7 +151,7 @@ class DistributedLock(Viewable):
         Raises
         ------
         Unknown
-            If the database did not answer. Call `acquire` again: it returns True if the lock was granted
+            If the database did not reply. Call `acquire` again: it returns True if the lock was granted
             after all.
 
         Examples

@@ -1,4 +1,4 @@
-"""The model checker: explores every order of messages, timers, crashes and random draws for a user's nodes.
+"""The model checker: explores every order of messages, timers, crashes and random draws for custom nodes.
 
 `explore` is the entry point. It validates its arguments into a `Problem`, and `explorer` divides the time between the
 searches.

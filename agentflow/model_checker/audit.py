@@ -84,7 +84,7 @@ _BOOKKEEPERS: Final = frozenset(
 """Modules that use `id` and locks internally. Code that they call back is still checked."""
 
 EARLIEST: Final = 200
-"""This many of the first states are checked first and in reverse, so that shared state changes in another order."""
+"""The number of initial states that are rerun in reverse, so that any shared state changes in another order."""
 
 SMALL: Final = 2_000
 """Shared state up to this size is compared after every callback."""

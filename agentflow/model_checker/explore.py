@@ -1,6 +1,6 @@
 """`explore`: validates its arguments, and searches for an order of events that violates a property.
 
-The result depends only on the nodes, the budgets and the seed. A time limit only ends the search earlier.
+The result depends only on the nodes, the budgets and the seed. A timeout only ends the search earlier.
 """
 
 from __future__ import annotations

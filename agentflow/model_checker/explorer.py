@@ -322,7 +322,7 @@ class _ProgressLine:
     Parameters
     ----------
     result : Viewable
-        What is being made.
+        The exploration that the search produces.
     """
 
     def __init__(self, result: Viewable) -> None:

@@ -28,7 +28,7 @@ __all__ = ["NodeRunner", "NodeState", "Outcome"]
 class Timer(NamedTuple):
     """A timer: the bounds of its duration, and the timers that must fire first.
 
-    If time passes, both are its deadline.
+    In a model in which time passes, `low` and `high` are both the timer's deadline.
 
     A timer waits only for those that fire before it in every simulation. Timers with the same deadline
     fire in the order of their names.
@@ -90,7 +90,7 @@ class NodeState(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """The result of a callback: the next state, messages by receiver, answers by request, and the draws."""
+    """The result of a callback: the next state, messages by receiver, replies by request, and the draws."""
 
     node_state: NodeState
     sent: tuple[tuple[NodeId, Frozen], ...] = ()

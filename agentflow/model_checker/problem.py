@@ -51,7 +51,7 @@ class Model(msgspec.Struct, frozen=True):
     draws : str
         Random floats and large integers have concrete values, of which a few are tried.
     requests : str
-        The order of all requests and answers is part of a state.
+        The order of all requests and replies is part of a state.
     messages : str
         Properties can read the messages in flight.
     spans : tuple of float

@@ -1,4 +1,4 @@
-"""Random walks through the state space, biased towards orders that rarely occur by chance.
+"""Random walks through the state space, biased towards orders that uniform sampling rarely produces.
 
 Most bugs need one late message, one node that lags behind, or one crash at the wrong moment, followed by
 an ordinary execution. A walk therefore draws random priorities and changes them only occasionally, as in
@@ -28,7 +28,7 @@ WALK_LENGTH: Final = 250
 PRIORITIES: Final = ("any", "wire", "node", "message", "oldest")
 """How a walk ranks the messages in flight.
 
-For properties that read the order of all answers there is also `request`: one request makes progress
+For properties that read the order of all replies there is also `request`: one request makes progress
 while the others are stalled, with an occasional switch. The other strategies rarely produce such orders.
 """
 
@@ -174,7 +174,7 @@ class _Walk:
         return self._apply(node, "timer", name)
 
     def _request_probability(self) -> float:
-        """Return the probability of a request now. It is high right after an answer, which exposes stale reads."""
+        """Return the probability of a request now. It is high right after a reply, which exposes stale reads."""
         return 0.9 if self.requests is not None and self.requests.is_answered else self.request_rate
 
     def _wait(self) -> bool:

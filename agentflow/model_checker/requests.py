@@ -1,4 +1,4 @@
-"""Histories of local requests and their answers, each interned as a number.
+"""Histories of local requests and their replies, each interned as a number.
 
 Invariant: the requests to one node keep their order. The order across nodes is tracked only if a property
 can read it.
@@ -16,13 +16,13 @@ from agentflow.model_checker.frozen import Freezer, Frozen
 __all__ = ["REQUESTED", "RequestHistories"]
 
 REQUESTED: Final = ("told",)
-"""Marks the entry of a history that is the request itself, as opposed to an answer."""
+"""Marks the entry of a history that is the request itself, as opposed to a reply."""
 
 Entries: TypeAlias = tuple[tuple[int, Frozen], ...]
 
 
 class RequestHistories:
-    """The histories of requests and answers; number 0 is the empty history.
+    """The histories of requests and replies; number 0 is the empty history.
 
     Attributes
     ----------
@@ -31,7 +31,7 @@ class RequestHistories:
     next_requests : list of tuple
         For each history, the requests that may come next.
     answered : list of int
-        For each history, the number of its answers.
+        For each history, the number of its replies.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class RequestHistories:
         self._number(())
 
     def after(self, history: int, entries: Entries) -> int:
-        """Return the history extended by `entries`: pairs of a request and `REQUESTED` or an answer."""
+        """Return the history extended by `entries`: pairs of a request and `REQUESTED` or a reply."""
         found = self._next.get((history, entries))
         if found is None:
             found = self._next[history, entries] = self._number((*self._histories[history], *entries))

@@ -76,7 +76,7 @@ class Symmetry:
         ]
 
     def check(self) -> bool:
-        """Return whether answers and properties are also the same under every permutation.
+        """Return whether replies and properties are also the same under every permutation.
 
         Raises
         ------

@@ -1,4 +1,4 @@
-"""Values in a cluster's temporary folder, either spilled from memory or in transit between processes.
+"""Values in a cluster's temporary folder, either spilled from memory or passed between processes.
 
 A file is deleted when its `TemporaryValue` is garbage collected, so it is readable for as long as a reference
 is held.

@@ -208,7 +208,7 @@ class UrlFiles:
 
     def exists(self, path: str) -> bool:
         """Return whether a file exists and is not waiting to be removed."""
-        return self.info(path) is not None  # `fs.exists` may answer False for any error
+        return self.info(path) is not None  # `fs.exists` may return False for any error
 
     def info(self, path: str) -> dict[str, Any] | None:
         """Return a file's metadata, which changes when the file is replaced; None if it does not exist."""

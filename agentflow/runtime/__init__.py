@@ -17,7 +17,7 @@ The other modules:
 * `ports` defines the interfaces that the host needs: drivers, disks and launchers.
 * `trace` records every event.
 * `nemesis` plans faults from a seed, and `injector` applies them.
-* `stable` stores `self.stable` for nodes that are written with callbacks.
+* `stable` stores `self.stable` for custom nodes.
 * `runaway` detects endless chains and floods of messages in a simulation.
 * `loops` runs the shared event loop, `wait` blocks other threads on it, and `busy_polling` optionally
   keeps it from sleeping.

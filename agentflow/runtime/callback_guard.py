@@ -313,7 +313,7 @@ def _wake_up(stack: list[FrameType]) -> None:
 
 
 def _explanation(call: SlowCall) -> str:
-    """Return one message for both limits, because which one is reached first varies between runs."""
+    """Return the error message. It names both the time and the memory limit, since either may be hit first."""
     memory = f" and {LIMIT_BYTES / 1e9:g} GB" if call.limit_s == LIMIT_S else ""
     return (
         f"{call.name} did not return (an endless loop? No message arrives while a callback runs, so return and wait with "

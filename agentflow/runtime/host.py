@@ -296,7 +296,7 @@ class Host:
         callback: Callable[[Any, bool], None],
         token: int | None = None,
     ) -> int:
-        """Send a request to a node. `callback(result, final)` receives each answer, or an exception on failure.
+        """Send a request to a node. `callback(result, final)` receives each reply, or an exception on failure.
 
         If the node is down or unknown, the callback receives the error before this method returns. A
         later `PeerDown` is ambiguous: the node may have carried out the request.

@@ -188,7 +188,7 @@ class TimerHeap:
 
 
 class PendingRequests:
-    """The requests that are waiting for an answer."""
+    """The requests that are waiting for a reply."""
 
     def __init__(self) -> None:
         self._last = 0
@@ -208,7 +208,7 @@ class PendingRequests:
         self._open.pop(token, None)
 
     def answer(self, token: int, result: Any, final: bool = True) -> None:
-        """Pass an answer to the request's callback, if it is still registered."""
+        """Pass a reply to the request's callback, if it is still registered."""
         request = self._open.pop(token, None) if final else self._open.get(token)
         if request is not None:
             request[1](result, final)

@@ -1,4 +1,4 @@
-"""The second half of a turn: performs a machine's effects, which are messages, writes, tasks and answers.
+"""The second half of a turn: performs a machine's effects, which are messages, writes, tasks and replies.
 
 Effects are performed in order, and only while the incarnation that returned them is up. A message that
 depends on a write is held until that write is durable.
@@ -230,10 +230,10 @@ class Performer:
                 # An executor that rejects work fails the attempt, not the node.
                 done([(attempt, error)])
 
-    # --- answers --------------------------------------------------------------------------------------
+    # --- replies --------------------------------------------------------------------------------------
 
     def answer(self, token: int, result: Any, final: bool = True) -> None:
-        """Pass an answer to the callback of a request."""
+        """Pass a reply to the callback of a request."""
         try:
             self._host.requests.answer(token, result, final)
         except Exception:

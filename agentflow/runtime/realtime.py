@@ -84,7 +84,7 @@ class RealtimeDriver:
         The seed of the network model. The order of events is still not deterministic.
     loops : Loops, optional
         The loop to run on; by default the process's `LoopThread`.
-    birthplace : Birthplace, optional
+    fork_guard : ForkGuard, optional
         Detects use from a forked child, and supplies the error message for it.
     """
 

@@ -33,7 +33,7 @@ LIMIT_BYTES: Final = 10**9
 """How much the process's memory may grow during such a loop."""
 
 WITHOUT_LOOP: Final = 10
-"""The multiple of the limit allowed outside the user's loops: imports and library calls nearly always end."""
+"""The factor on the timeout outside the user's loops, since imports and library calls nearly always end."""
 
 _LONGEST_GAP_S: Final = 0.25
 """The most waiting time counted between two samples, because the process may have been suspended."""
@@ -90,7 +90,7 @@ class SlowCall:
     own : list of frame
         The frames of user code at the last sample, outermost first.
     limit_s : float
-        The time limit of the node's class.
+        The timeout of the node's class.
     """
 
     def __init__(self, function: object, args: Sequence[object], cpu: Callable[[], float]) -> None:

@@ -1,4 +1,4 @@
-"""Disks for the `stable` values of nodes that are written with callbacks; see `agentflow.core.stable`.
+"""Disks for the `stable` values of custom nodes; see `agentflow.core.stable`.
 
 After a restart a node reads the result of its durable writes, in order, and nothing of a write that was
 not durable.

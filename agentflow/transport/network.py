@@ -163,7 +163,7 @@ class Network:
         self._changed()
 
     def unless_told(self, latency_ms: Span) -> None:
-        """Set the default latency of a cluster. A latency that the user has set is kept."""
+        """Set the latency to a cluster's default, unless the user has set one."""
         if not self.is_latency_given and self._latency_ms != _span("latency_ms", latency_ms):
             self.latency_ms = latency_ms
             self.is_latency_given = False

@@ -1,4 +1,4 @@
-"""Turns each kind of table into a grid of cells, with the headings as its first row.
+"""Converts each supported kind of table to a grid of cells, with the headings as its first row.
 
 No cell is dropped, changed or moved. Which row is the real header is decided in `tables`.
 """
@@ -22,11 +22,11 @@ class Grid(msgspec.Struct, frozen=True):
     rows : list of sequences
         The headings, then the data. All have the same length.
     labels : list
-        What the user calls each row: its label in the index, or its number.
+        The label of each row in error messages: its index value, or its number.
     index_width : int
         How many of the first columns come from the index of a DataFrame.
     is_typed : bool
-        Whether its reader infers the types of columns, as pandas does and `csv` does not.
+        Whether the library that read it infers column types, as pandas does and `csv` does not.
     is_from_dicts : bool
         Whether columns with equal headings may have been merged, as the keys of a dict are.
     """

@@ -1,7 +1,7 @@
-"""Finds the header of a table: below a title, inside the index, or in one column with its separators.
+"""Finds the header of a table, even if it is below a title, inside the index, or not split into columns.
 
-Only rows above the header are dropped. If the cells cannot be restored exactly, the table is refused with the
-arguments that read it correctly.
+Only rows above the header are dropped. If the cells cannot be restored exactly, the table is rejected
+with an error that suggests the arguments with which to read it.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ TITLE_ROWS_MAX: Final = 100
 SEPARATORS: Final = ",;\t|"
 
 _UNNAMED: Final = re.compile(r"Unnamed: \d+(_level_\d+)?|\.\d+|_duplicated_\d+")
-"""What pandas and polars call a column without a heading."""
+"""Matches the names that pandas and polars give to a column without a heading."""
 
 _DECORATION: Final = re.compile(r"```\w*|[-=+:|]*(---|===)[-=+:| ]*|\(\d+ rows?( affected)?\)|\x1a")
-"""A code fence, a rule, the row count of a database shell, or the end mark of DOS."""
+"""Matches a code fence, a horizontal rule, the row count of a database shell, or the DOS end-of-file mark."""
 
 _MERGED: Final = (
     "begins with a line that is not its header, such as a title, whose empty cells became one key so that columns "
@@ -44,13 +44,13 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
     what, field : str
         The names of the table and of the argument that gives it, for errors.
     name_of : callable
-        Returns the column that a heading means, or None.
+        Maps a heading to a column name, or to None.
     required : tuple of str
         The columns that every header has.
     index : str, optional
-        The column that an index of texts stands for.
+        The column that an index of strings is read as.
     numbers : collection of str
-        Columns in which text is read as a number, where it is one.
+        Columns in which text is converted to a number where possible.
     verbatim : collection of str
         Columns in which spaces are part of the value.
     values : collection of str
@@ -58,7 +58,7 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
     is_closed : bool
         Whether a column with values and no heading is refused; otherwise it is dropped.
     has_equal_duplicates : bool
-        Whether two columns that mean the same must agree, even if only one has the exact name.
+        Whether two columns that map to the same name must agree, even if only one has the exact name.
     """
 
     what: str
@@ -77,7 +77,7 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
         raise InvalidConfig(f"{self.what} {why}", field=self.field)
 
     def names_in(self, row: Iterable[Any]) -> list[str | None]:
-        """Return the column that each non-empty cell of a row would mean as a heading."""
+        """Interpret a row as a header, and return the column name for each non-empty cell."""
         return [self.name_of(heading) for heading in map(heading_of, row) if heading]
 
     def score(self, row: Iterable[Any]) -> int:
@@ -87,7 +87,7 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HeaderLine(NamedTuple):
-    """A line of text that is a header: its number, its separator, and how many columns it names."""
+    """A header line: its number, its separator, and how many known columns it names."""
 
     line: int
     separator: str
@@ -95,7 +95,7 @@ class HeaderLine(NamedTuple):
 
 
 def heading_of(cell: Any) -> str:
-    """Return a cell as a heading, which is empty if the column has none."""
+    """Return a cell's text as a heading; empty if the column has no heading."""
     if is_blank(cell):
         return ""
     if not isinstance(cell, str | int | float):
@@ -110,14 +110,14 @@ def unquoted(text: str) -> str:
 
 
 def is_decoration(cells: Sequence[Any]) -> bool:
-    """Whether a row holds no data: it is empty, or a rule or the like."""
+    """Return whether a row holds no data, but only blank cells and decoration such as a horizontal rule."""
     return all(
         is_blank(cell) or (isinstance(cell, str) and _DECORATION.fullmatch(trimmed(cell))) for cell in cells
     )
 
 
 def find_header(grid: Grid, layout: Layout) -> Grid:
-    """Return the grid from its header on. If it begins with its header, or has none, that is the same object."""
+    """Return the grid without the rows above its header, or the same object if nothing needs to change."""
     _check_encoding(grid, layout)
     top = grid.rows[: TITLE_ROWS_MAX + 1]
     scores = [layout.score(row) for row in top]
@@ -146,7 +146,7 @@ def find_header(grid: Grid, layout: Layout) -> Grid:
 
 
 def _check_encoding(grid: Grid, layout: Layout) -> None:
-    """Refuse a table whose byte order mark shows that it was decoded with a code page."""
+    """Reject a table whose byte order mark shows that it was decoded with a code page."""
     first = next((cell for cell in grid.rows[0] if isinstance(cell, str)), "")
     if first.startswith(("ÿþ", "þÿ")) or "\0" in first:
         layout.refuse("comes from a file in UTF-16; read it with encoding='utf-16'")
@@ -155,7 +155,7 @@ def _check_encoding(grid: Grid, layout: Layout) -> None:
 
 
 def _check_title(grid: Grid, at: int, layout: Layout) -> None:
-    """Refuse to drop the rows above the header if data would be lost."""
+    """Raise if dropping the rows above the header would lose data."""
     if grid.is_from_dicts and "" in grid.rows[0]:
         layout.refuse(_MERGED)
     width = len(layout.names_in(grid.rows[at]))

@@ -13,7 +13,7 @@ from typing import Any, Final
 __all__ = ["MISSING", "decimal_marks", "inferred", "readings"]
 
 MISSING: Final = frozenset({"", "NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None"})
-"""The usual texts that `pandas.read_csv` reads as an empty cell."""
+"""The usual strings that `pandas.read_csv` reads as an empty cell."""
 
 _FORMS: Final = {
     mark: re.compile(
@@ -26,7 +26,7 @@ _FLAGS: Final = {"true": True, "false": False}
 
 
 def readings(text: str) -> dict[str, int | float]:
-    """Return the number that a text means, for each decimal mark with which it is one.
+    """Parse text as a number with each possible decimal mark, and return the valid results by mark.
 
     Examples
     --------
@@ -47,12 +47,12 @@ def _number(text: str) -> int | float:
 
 
 def decimal_marks(found: Iterable[dict[str, int | float]]) -> set[str]:
-    """Return the decimal marks of the cells that have only one reading."""
+    """Return the decimal marks of the cells that can be parsed in only one way."""
     return {mark for each in found if len(each) == 1 for mark in each}
 
 
 def inferred(cells: list[Any]) -> list[Any]:
-    """Give a column the type that `pandas.read_csv` would have given it in a clean file.
+    """Convert a column to the type that `pandas.read_csv` would infer for it in a clean file.
 
     Examples
     --------

@@ -30,11 +30,11 @@ class Table(msgspec.Struct, frozen=True):
     ----------
     columns : dict
         The cells of each column, by its name in the layout; an unknown column is under its heading. Empty cells are
-        None, except that a verbatim column keeps empty texts.
+        None, except that a verbatim column keeps empty strings.
     headings : dict
         The heading under which each column was given.
     labels : list
-        What the user calls each row.
+        The label of each row in error messages.
     """
 
     columns: dict[str, list[Any]]
@@ -52,7 +52,7 @@ class Fit(IntEnum):
     INVALID = 0
     VALID = 1
     CONFIRMED = 2
-    """Valid, and the rows agree with each other in a way that is unlikely by chance."""
+    """Valid, and the rows agree with each other in a way that is unlikely to be a coincidence."""
 
 
 def read_table(grid: Grid, layout: Layout, fit: Callable[[Table], Fit] | None = None) -> Table:
@@ -65,7 +65,7 @@ def read_table(grid: Grid, layout: Layout, fit: Callable[[Table], Fit] | None = 
     layout : Layout
         The columns to look for.
     fit : callable, optional
-        Judges a reading of a DataFrame whose columns may be shifted.
+        Rates one interpretation of a DataFrame whose columns may be shifted.
 
     Raises
     ------
@@ -99,7 +99,7 @@ def read_table(grid: Grid, layout: Layout, fit: Callable[[Table], Fit] | None = 
 
 
 def _unshifted(grid: Grid) -> Grid | None:
-    """Return the grid with its headings moved onto the index, if the rows may have had surplus separators."""
+    """Undo the shift of columns into the index that trailing separators cause; None if there is no sign of it."""
     width, (headings, *rows) = grid.index_width, grid.rows
     if not width or not rows or any(name is not None for name in headings[:width]):
         return None
@@ -179,7 +179,7 @@ def _positions(grid: Grid, cells: list[list[Any]], layout: Layout) -> dict[str, 
 
 
 def _one_of(name: str, first: int, second: int, grid: Grid, cells: list[list[Any]], layout: Layout) -> int:
-    """Merge two columns that mean the same, and return the position of the result."""
+    """Merge two columns that map to the same name, and return the position of the result."""
     one, other = grid.rows[0][first], grid.rows[0][second]
     if layout.has_equal_duplicates:
         if list(map(repr, cells[first])) == list(map(repr, cells[second])):
@@ -197,29 +197,29 @@ def _is_text(cells: Iterable[Any]) -> bool:
 
 
 def _is_numbering(at: int, cells: list[list[Any]], found: dict[str, int]) -> bool:
-    """Whether a column numbers the rows, as the index that `to_csv` writes before the other columns."""
+    """Return whether a column only numbers the rows, like the index that `to_csv` writes."""
     is_first = at < min(found.values(), default=0)
     return is_first and all(re.fullmatch(r"\d+(\.0)?", str(cell).strip()) for cell in cells[at])
 
 
 def _is_padded(heading: Any, cells: list[Any]) -> bool:
-    """Whether a heading and all texts below it have spaces around them, which then belong to the separator."""
+    """Return whether a heading and all strings below it are padded, so that the spaces are part of the separator."""
     # A cell with a comma was in quotes, and the spaces were outside them.
     texts = (cell for cell in (heading, *cells) if isinstance(cell, str) and cell and "," not in cell)
     return isinstance(heading, str) and all(text != text.strip() for text in texts)
 
 
 def _cleaned(cells: Sequence[Any]) -> list[Any]:
-    """Trim the texts of a column, and give those that look alike one spelling."""
+    """Trim the strings of a column, and normalize those that look alike to one spelling."""
     texts = {cell: trimmed(cell) for cell in cells if isinstance(cell, str)}
-    # A text with a single spelling keeps it: the user's code may look it up.
+    # A string with a single spelling is not normalized: the user's code may look it up.
     spellings = Counter(map(folded, set(texts.values())))
     clean = {cell: folded(text) if spellings[folded(text)] > 1 else text for cell, text in texts.items()}
     return [clean[cell] or None if isinstance(cell, str) else cell for cell in cells]
 
 
 def _read_numbers(table: Table, layout: Layout) -> None:
-    """Replace the texts that are numbers in the columns of numbers."""
+    """Convert the strings in numeric columns to numbers, in place."""
     columns = {name: cells for name, cells in table.columns.items() if name in layout.numbers}
     found = {cell: readings(cell) for cells in columns.values() for cell in cells if isinstance(cell, str)}
     marks = decimal_marks(found.values())

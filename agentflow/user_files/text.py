@@ -39,7 +39,7 @@ _DOCUMENTS: Final = {
     b"%PDF-": "a PDF document",
 }
 _INVISIBLE: Final = "\ufeff\u200b\u200e\u200f\u2060"
-"""Characters without width that come with copied text, and that `str.strip` leaves."""
+"""Zero-width characters that occur in pasted text, and that `str.strip` does not remove."""
 
 _FILE_ADVICE: Final = (
     (r"\s*\Z", "the file is empty"),
@@ -127,7 +127,7 @@ def trimmed(text: str) -> str:
 
 
 def folded(text: str) -> str:
-    r"""Return one spelling for all texts that look alike: trimmed, with composed accents and ordinary spaces.
+    r"""Normalize text so that look-alike strings are equal: trim it, compose accents and use ordinary spaces.
 
     Examples
     --------

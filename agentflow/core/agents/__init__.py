@@ -10,8 +10,8 @@ A request from agent a to agent b, and its reply:
    `Mailbox`. If that is full, the message's type decides which message is dropped.
 3. `_hand_over` passes a batch of messages (`Mail`) to b's handle, which runs the handlers and reports `Done`.
 4. `_finish` sends b's reply: the handler's return value, or an error (`error_replies.failure`).
-5. a's machine finds the request in `_take_reply`, and answers its handle with the reply or the matching exception
-   (`error_replies.reply_or_error`). If no reply arrives in time, `_time_out` answers with `RequestTimeout`.
+5. a's machine finds the request in `_take_reply`, and passes its handle the reply or the matching exception
+   (`error_replies.reply_or_error`). If no reply arrives in time, `_time_out` passes `RequestTimeout`.
 
 Other modules: `handle_messages` (the messages between a handle and its machine), `directory` and
 `subjects` (membership and subscriptions), `pending_requests`, `dead_letters`, `relayed` (messages that

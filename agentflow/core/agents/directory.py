@@ -43,7 +43,7 @@ class Directory:
     # --- members ----------------------------------------------------------------------------------------
 
     def join(self, who: NodeId) -> int:
-        """Register a start of an agent, and return the number of its life, counted from 1 for each name."""
+        """Register a starting agent, and return its *life*: how often an agent of this name has started."""
         if who not in self.present:
             self.agents = (*self.agents, who)
             self.present = self.present | {who}

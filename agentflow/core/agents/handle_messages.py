@@ -63,27 +63,27 @@ class Refuse(msgspec.Struct, frozen=True, tag=True):
 
 
 class Ask(msgspec.Struct, frozen=True, gc=False):
-    """Send a request; the machine answers with the reply or an error within `timeout` seconds."""
+    """Send a request. The machine returns its reply, or an error, within `timeout` seconds."""
 
     post: Post
     timeout: float
 
 
 class Cancel(msgspec.Struct, frozen=True, tag=True):
-    """Stop waiting for the answers to a message, and cancel its handlers.
+    """Stop waiting for the replies to a message, and cancel its handlers.
 
-    If the message was sent by an `Ask`, this object is also the answer to that `Ask`.
+    If the message was sent by an `Ask`, this object is also the reply to that `Ask`.
     """
 
     id: str
 
 
 class Attend(msgspec.Struct, frozen=True):
-    """Register the consumer: the machine answers with `Mail` whenever there is some and the last batch is done."""
+    """Register the handle as the consumer. It receives `Mail` whenever messages wait and the last batch is done."""
 
 
 class Inject(msgspec.Struct, frozen=True):
-    """Handle a message that did not arrive over the bus; the machine answers with the `Outcome`."""
+    """Handle a message that did not arrive over the bus; the machine replies with the `Outcome`."""
 
     message: AgentMessage
 
@@ -112,7 +112,7 @@ class ReadOn(msgspec.Struct, frozen=True, tag=True):
 
 
 class Part(msgspec.Struct, frozen=True, tag=True):
-    """Send one part of the answer to a message that is being handled.
+    """Send one part of the reply to a message that is being handled.
 
     Parameters
     ----------
@@ -144,7 +144,7 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     draft : AgentMessage, optional
         The handler's return value, if that was a message.
     part : int
-        For a streamed answer, the number of the part that ends it; otherwise 0.
+        For a streamed reply, the number of the part that ends it; otherwise 0.
     """
 
     kind: str
@@ -181,7 +181,7 @@ class Done(msgspec.Struct, frozen=True, tag=True):
 
 
 OneWay: TypeAlias = Post | Refuse | Done | Cancel | ReadOn | Part
-"""The messages from a handle that need no answer."""
+"""The messages from a handle that need no reply."""
 
 
 class Outbox(msgspec.Struct, frozen=True, gc=False):

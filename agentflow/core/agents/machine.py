@@ -9,7 +9,7 @@ Invariants:
 
 The machine does not run handlers: it emits `Mail` to its handle, which reports `Done`.
 
-An answer may be streamed in parts. The requester grants a window of parts and widens it as they are read.
+A reply may be streamed in parts. The requester grants a window of parts and widens it as they are read.
 Its timeout runs only while the reader is waiting for the next part.
 """
 
@@ -60,7 +60,7 @@ from agentflow.ids import NodeId
 __all__ = ["STREAM_WINDOW", "AgentConfig", "AgentMachine", "AgentStats"]
 
 STREAM_WINDOW: Final = 64
-"""Maximum number of unread parts of a streamed answer."""
+"""Maximum number of unread parts of a streamed reply."""
 
 CONTROL_SUBJECTS: Final = frozenset((STOP, MORE))
 """The subjects of control messages about a request. They reach neither handlers nor the history."""
@@ -216,7 +216,7 @@ class AgentMachine:
         )
 
     def awaits(self, agent_id: NodeId) -> bool:
-        """Return whether this agent waits for a reply from the given agent, or is streaming an answer to it."""
+        """Return whether this agent waits for a reply from the given agent, or is streaming a reply to it."""
         return self.requests.awaits(agent_id) or any(
             item.message.part and item.message.from_ == agent_id for item in self._in_progress()
         )
@@ -352,7 +352,7 @@ class AgentMachine:
         )
 
     def _cancel(self, cancel: Cancel) -> None:
-        """Stop waiting for the answers to a message, and notify the responders."""
+        """Stop waiting for the replies to a message, and notify the responders."""
         question = cancel.id
         pending = self.requests.pop(question)
         if pending is not None:
@@ -404,7 +404,7 @@ class AgentMachine:
         return True
 
     def _take_part(self, pending: Pending, reply: AgentMessage) -> None:
-        """Accept a part of a streamed answer; parts that arrive early are buffered until it is their turn."""
+        """Accept a part of a streamed reply; parts that arrive early are buffered until it is their turn."""
         early = pending.early
         if reply.part <= pending.parts or reply.part in early:
             self._dead_letter(Reason.STALE, reply)
@@ -602,7 +602,7 @@ class AgentMachine:
             self._reply(message, MessageType.ERROR, failure("unhandled", self.id, message.msg_type))
 
     def _send_part(self, part: Part) -> None:
-        """Send a part of an answer, or cancel the handler if the requester has left."""
+        """Send a part of a reply, or cancel the handler if the requester has left."""
         question = part.question
         if part.life == self.life:
             reply_type = REPLY_TYPE.get(question.msg_type, question.msg_type)

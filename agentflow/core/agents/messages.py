@@ -99,10 +99,10 @@ class AgentMessage(msgspec.Struct, frozen=True, gc=False):
     traceparent : str
         The W3C `traceparent` header of the span in which it was sent; empty without tracing.
     part : int
-        In a streamed answer, the number of this part, from 1; the last part only marks the end. In a
+        In a streamed reply, the number of this part, from 1; the last part only marks the end. In a
         request, the initial window in parts, or 0 for a single reply.
     more : bool
-        Whether more parts of the answer follow.
+        Whether more parts of the reply follow.
     tracestate : str
         The W3C `tracestate` header: vendor data that accompanies `traceparent`.
 

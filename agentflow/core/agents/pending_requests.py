@@ -20,7 +20,7 @@ __all__ = ["Pending", "PendingRequests"]
 class Pending(msgspec.Struct, gc=False):
     """A pending request.
 
-    For a streamed answer, the first `parts` parts have arrived, `early` holds those that arrived out of
+    For a streamed reply, the first `parts` parts have arrived, `early` holds those that arrived out of
     order, and the responder may send the first `window`.
     """
 

@@ -1,6 +1,6 @@
 """The control plane: the state machine to which every master applies the Raft log.
 
-It holds runs, tasks, attempts, workers, keys and the answers to client commands. Masters that have
+It holds runs, tasks, attempts, workers, keys and the replies to client commands. Masters that have
 applied the same
 entries hold equal planes, so assigning a task needs no log entry. Start reading at `Plane.apply` in `plane.py`.
 
@@ -14,8 +14,8 @@ The path of a client command, such as `KeySet` or `SubmitRun`:
 
 1. The leader puts a `ClientOp` into a `Batch`, and `commands.encode` turns the batch into a log entry.
 2. When the entry is committed, every master calls `Plane.apply(batch)`.
-3. `Plane._execute_once` checks `sessions`: a command that was already applied returns its cached answer.
-4. Otherwise `Plane._execute` runs the command, and the answer is cached.
+3. `Plane._execute_once` checks `sessions`: a command that was already applied returns its cached reply.
+4. Otherwise `Plane._execute` runs the command, and the reply is cached.
 
 The path of a task:
 
@@ -32,8 +32,7 @@ The path of a task:
 4. `task_life.settle` gives the task its final state, and `task_life.propagate` updates its dependents:
    `triggers.decide` determines whether each one runs, waits or is skipped.
 5. A failed attempt goes to `task_life._retry_or_fail`, and the attempts of a dead worker to
-   `Plane._mark_dead`. The task
-   is queued again, at once or after its backoff, or it fails.
+   `Plane._mark_dead`. The task is queued again, at once or after its backoff, or it fails.
 
 Other modules: `gate` (tasks that need locks), `graph` (dependents and ranks), `added_tasks` (tasks added
 during a run),

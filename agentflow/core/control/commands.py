@@ -219,7 +219,7 @@ class CancelRun(msgspec.Struct, frozen=True, tag="cancel", array_like=True):
 class RetryRun(msgspec.Struct, frozen=True, tag="retry", array_like=True):
     """Run tasks again: the named ones, all that did not complete, or all of them.
 
-    The answer is the new length of the run's `changes`, the number of tasks selected, and the tasks that changed.
+    The reply is the new length of the run's `changes`, the number of tasks selected, and the tasks that changed.
 
     `lost` holds, for each named task, the attempt whose value a reader could not find. The task then
     reruns only if that is
@@ -387,7 +387,7 @@ ClientCommand: TypeAlias = LoggedCommand | KeyGet
 class ClientOp(msgspec.Struct, frozen=True, tag="client", array_like=True, gc=False):
     """A numbered client command. It takes effect once, however often it is sent (Raft thesis, section 6.3).
 
-    The client will not repeat commands numbered below `floor`, so their answers may be discarded.
+    The client will not repeat commands numbered below `floor`, so their replies may be discarded.
     """
 
     client: NodeId

@@ -64,7 +64,7 @@ RESERVE_AFTER_SECS = 2.0
 
 
 Applied: TypeAlias = tuple[NodeId, int, Any]
-"""The answer to a client command: the client, the command's number, and the result."""
+"""The reply to a client command: the client, the command's number, and the result."""
 
 
 class Plane:
@@ -112,7 +112,7 @@ class Plane:
         return min(due, tables.timeouts[0][0]) if tables.timeouts else due
 
     def apply(self, batch: Batch) -> list[Applied]:
-        """Apply one log entry and return the answers to its client commands."""
+        """Apply one log entry and return the replies to its client commands."""
         tables = self.tables
         if batch.step:
             tables.step_time(batch.step)

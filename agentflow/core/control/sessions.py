@@ -1,6 +1,6 @@
-"""Client sessions: cached answers that make a repeated command take effect only once.
+"""Client sessions: cached replies that make a repeated command take effect only once.
 
-Invariant: a client and a number identify one command. Its answer is kept until the client raises its
+Invariant: a client and a number identify one command. Its reply is kept until the client raises its
 floor above that
 number, which promises that it will not repeat the command (Raft thesis, section 6.3).
 """
@@ -23,7 +23,7 @@ class Answered(msgspec.Struct, frozen=True):
 
 
 class Session(msgspec.Struct):
-    """One client's answers by command number. Those below `floor` have been discarded."""
+    """One client's replies by command number. Those below `floor` have been discarded."""
 
     floor: int = 0
     answers: dict[int, Answered] = {}
@@ -48,18 +48,18 @@ class Sessions:
         self.of: dict[NodeId, Session] = {}
 
     def lookup(self, client: NodeId, number: int) -> tuple[bool, Any]:
-        """Return whether a command was already applied, and its answer."""
+        """Return whether a command was already applied, and its reply."""
         session = self.of.get(client)
         if session is None:
             return False, None
         if number in session.answers:
             known = session.answers[number]
             return True, known.value if known.denied is None else known.denied
-        # The client already has the answers below its floor, so this is a delayed duplicate and must not run.
+        # The client already has the replies below its floor, so this is a delayed duplicate and must not run.
         return number < session.floor, None
 
     def remember(self, client: NodeId, number: int, floor: int, answer: Any) -> None:
-        """Cache an answer and discard those below `floor`."""
+        """Cache a reply and discard those below `floor`."""
         session = self.of.get(client)
         if session is None:
             session = self.of[client] = Session()
@@ -67,6 +67,6 @@ class Sessions:
         answers[number] = Answered(denied=answer) if type(answer) is Denied else Answered(answer)
         if floor > session.floor:
             session.floor = floor
-            # Answers are in the order of application, which is close enough to the order of their numbers.
+            # Replies are in the order of application, which is close enough to the order of their numbers.
             while answers and (oldest := next(iter(answers))) < floor:
                 del answers[oldest]

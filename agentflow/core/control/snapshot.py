@@ -25,7 +25,10 @@ from agentflow.ids import AttemptId, NodeId, RunId
 VERSION = 4
 
 READABLE = (2, 3, VERSION)
-"""Format 3 lacks the identity, steps and ticks; format 2 also lacks orders, costs and batches. Defaults fill in."""
+"""The snapshot formats that can be loaded. Missing fields get their defaults.
+
+Format 3 lacks the identity, steps and ticks; format 2 also lacks orders, costs and batches.
+"""
 
 
 class PlaneImage(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""The state machines of agentflow's own nodes: `Master`, `Worker`, `Client`, and `Member` for a `RaftNode`.
+"""The state machines of the built-in nodes: `Master`, `Worker`, `Client`, and `Member` for a `RaftNode`.
 
 Each is a `core.machine.Machine`: it receives events through `handle` and returns effects from `ready`. Read
 `messages.py` first, which lists what they send to each other, then `worker.py`, then `master.py`.
@@ -7,13 +7,13 @@ The path of a client command:
 
 1. `Client._local` numbers the command and sends an `Ask` to the presumed leader. The commands of
    `set_many` are bundled
-   into `Asks`, and their answers into `Tells`.
+   into `Asks`, and their replies into `Tells`.
 2. `Master._ask` queues it as a `ClientOp`. A master that is not the leader replies with a `Redirect`.
 3. At the end of the turn, `Master.ready` calls `_propose`, which puts everything queued into one Raft log entry.
-4. Once a majority has stored the entry, `Master._apply` passes it to `Plane.apply` and sends the answer
+4. Once a majority has stored the entry, `Master._apply` passes it to `Plane.apply` and sends the reply
    as a `Tell`.
    Followers apply it too, but may defer that until the log is idle; see `backlog.py`.
-5. `Client._resolve` returns the answer to the user. If none arrives, the client resends the command under
+5. `Client._resolve` returns the reply to the user. If none arrives, the client resends the command under
    the same
    number. At the deadline, `Client._give_up` fails with `NoQuorum` (no effect) or `TimedOut` (the outcome
    is unknown).

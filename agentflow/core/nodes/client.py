@@ -1,4 +1,4 @@
-"""The client's state machine: finds the leader, numbers commands, and retries until it has an answer.
+"""The client's state machine: finds the leader, numbers commands, and retries until it has a reply.
 
 Invariant: a command keeps its number however often it is sent, so it takes effect once. It ends with its
 result, with
@@ -49,7 +49,7 @@ class Command(msgspec.Struct, frozen=True, gc=False):
 
     If `follow` is not negative, it is the number of tasks that the user already knows, and the run that
     the command starts
-    is watched under the same token. The first answer is then the run's id, and is final only if the run
+    is watched under the same token. The first reply is then the run's id, and is final only if the run
     is already watched.
     A command that `is_small` shares a message with others from the same turn.
     """
@@ -150,7 +150,7 @@ class Client:
     masters : tuple of str
         The masters to contact.
     retry : float
-        Seconds without an answer before the next master is tried.
+        Seconds without a reply before the next master is tried.
     first : int
         The number of the first command. It must exceed all numbers used under this name before a restart.
     """
@@ -253,7 +253,7 @@ class Client:
         self._times.set(watching, now + 2 * self.retry)
         self._effects.append(Send(self.leader, Follow(run, watching.have, watching.known)))
 
-    # --- answers ------------------------------------------------------------------------------------------
+    # --- replies ------------------------------------------------------------------------------------------
 
     def _receive(self, source: NodeId, message: Any, now: float) -> None:
         if source not in self.masters:
@@ -346,7 +346,7 @@ class Client:
         follows = pending.follow >= 0 and denied is None and result not in self._watching
         self._effects.append(Answer(pending.token, result, final=not follows))
         if follows:
-            # The master that answered also sends the run's progress. The timer covers the loss of that
+            # The master that replied also sends the run's progress. The timer covers the loss of that
             # message.
             self._watching[result] = watching = _Watching(now, pending.token, 0, pending.follow)
             self._times.set(watching, now + 2 * self.retry)
@@ -396,7 +396,7 @@ class Client:
                 self._give_up(number, pending)
             elif now >= pending.due:
                 if now + self.retry / 4 > pending.deadline:
-                    # The answer would come too late, and another copy could only turn a definite failure into
+                    # The reply would come too late, and another copy could only turn a definite failure into
                     # an unknown outcome.
                     self._schedule_retry(pending, math.inf)
                     continue

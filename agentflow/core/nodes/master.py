@@ -246,7 +246,7 @@ class Master:
                 assert isinstance(request, Transfer | Campaign)
                 self.raft.handle(request, self._now)
         except Refused as error:
-            # The trace retains this answer, and a traceback would keep the host and all its objects alive.
+            # The trace retains this reply, and a traceback would keep the host and all its objects alive.
             self._effects.append(Answer(event.token, error.with_traceback(None)))
         else:
             self._effects.append(Answer(event.token, None))
@@ -522,5 +522,5 @@ class Master:
 
 
 def _reply(number: int, answer: Any) -> Tell:
-    """Wrap the plane's answer in a message."""
+    """Wrap the plane's reply in a message."""
     return Tell(number, denied=answer) if type(answer) is Denied else Tell(number, answer)

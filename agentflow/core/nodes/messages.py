@@ -33,7 +33,7 @@ class Ask(msgspec.Struct, frozen=True, tag="ask", array_like=True, gc=False):
 
 
 class Tell(msgspec.Struct, frozen=True, tag="tell", array_like=True, gc=False):
-    """The answer to an applied command. `denied` is set if the plane refused it."""
+    """The reply to an applied command. `denied` is set if the plane refused it."""
 
     number: int
     result: Any = None
@@ -47,13 +47,13 @@ class Asks(msgspec.Struct, frozen=True, tag="asks", array_like=True, gc=False):
 
 
 class Tells(msgspec.Struct, frozen=True, tag="tells", array_like=True, gc=False):
-    """The answers to several commands that came in `Asks`."""
+    """The replies to several commands that came in `Asks`."""
 
     tells: tuple[Tell, ...]
 
 
 MAX_BUNDLE: Final = 250
-"""The maximum number of commands or answers per message. The receiver can work on one while the next is built."""
+"""The maximum number of commands or replies per message. The receiver can work on one while the next is built."""
 
 _One = TypeVar("_One", Ask, Tell)
 

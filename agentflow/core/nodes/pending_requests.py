@@ -1,7 +1,7 @@
 """Client requests that a master has accepted and not yet answered: commands, and reads that bypass the log.
 
 Invariant: a master reports that a command had no effect only if it cannot have appended the command. Otherwise it
-replies `Unsure` until the plane has the answer.
+replies `Unsure` until the plane has the result.
 
 Invariant: a read sees everything that was committed when it arrived. It is answered by a leader whose
 leadership was
@@ -33,7 +33,7 @@ class Taken(msgspec.Struct, frozen=True, gc=False):
     follow: int
     sending: int
     is_bundled: bool
-    """Whether it arrived in a bundle, so that its answer may be bundled too."""
+    """Whether it arrived in a bundle, so that its reply may be bundled too."""
 
 
 class OpenCommands:
@@ -94,7 +94,7 @@ class OpenCommands:
         self._taken.clear()
 
     def settle(self) -> None:
-        """Forget the doubtful commands. Every appended entry has been applied, so the plane knows their outcomes."""
+        """Forget the commands with unknown outcomes. All appended entries are applied, so the plane knows them."""
         self._doubtful.clear()
 
 
@@ -122,9 +122,9 @@ class KeyReads:
         self._take(raft, _PendingRead(client, message.number, key, message.sending), now)
 
     def deny(self, raft: RaftMachine, client: NodeId, run: RunId, now: float) -> None:
-        """Reply `Gone` for a run once leadership is confirmed.
+        """Reply `Gone` for an unknown run, once leadership is confirmed.
 
-        Without that, a newer leader might have started the run.
+        Until then, a newer leader may exist and may have started the run.
         """
         self._take(raft, _PendingRead(client, -1, "", 1, run), now)
 

@@ -52,7 +52,7 @@ class VoteRequest(msgspec.Struct, frozen=True):
 
 
 class VoteResponse(msgspec.Struct, frozen=True):
-    """The answer to a `VoteRequest`."""
+    """The reply to a `VoteRequest`."""
 
     term: Term
     vote_granted: bool
@@ -66,7 +66,7 @@ class Committed(msgspec.Struct, frozen=True, gc=False):
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """One client's commands. The answer is a tuple with the outcome of each, in order."""
+    """One client's commands. The reply is a tuple with the outcome of each, in order."""
 
     data: tuple[bytes, ...]
 
@@ -78,7 +78,7 @@ class Nudge(msgspec.Struct, frozen=True):
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """A request that does nothing. Its answer shows that the machine is running."""
+    """A request that does nothing. Its reply shows that the machine is running."""
 
 
 class Vote(msgspec.Struct, frozen=True):

@@ -30,7 +30,7 @@ ELECTION_SECS: Final = 5.0
 
 
 class Objection(msgspec.Struct, frozen=True, array_like=True):
-    """The reason why a process is excluded. `text` is a predicate that follows the name of the process."""
+    """The reason why a process is excluded. `text` completes a sentence that starts with the process's name."""
 
     cause: Literal["other_history", "lost_disk", "other_founders", "waiting_for_masters", "other_objects"]
     text: str
@@ -197,9 +197,8 @@ class Standings:
     ) -> tuple[NodeId, ...]:
         """Return the members that a starting master must still hear from, because one may have a longer log.
 
-        It stops waiting when they are overdue, unless it would found a new history although one may
-        already exist. It does not
-        wait at all once it meets a master that has been following a leader.
+        The wait ends at once if a connected master has known a leader. Otherwise it ends when the members
+        are overdue, unless this master would then found a new history although one may already exist.
         """
         if any(standing.is_led or standing.was_led for standing in self.accepted.values()):
             return ()

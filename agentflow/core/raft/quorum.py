@@ -16,7 +16,7 @@ from enum import Enum
 from agentflow.ids import Index, NodeId
 
 EVERYTHING: Index = sys.maxsize
-"""The committed index of an empty set of voters, which does not limit the other half of a joint one."""
+"""The committed index of an empty voter set. It never limits the other set of a joint configuration."""
 
 
 class VoteResult(Enum):
@@ -80,7 +80,7 @@ def majority_index(indexes: list[Index]) -> Index:
 
 
 def agreed_since(voters: Collection[NodeId], times: Mapping[NodeId, float]) -> float:
-    """Return the latest time that a majority of the voters has reached in `times`.
+    """Return the latest time t such that a majority of the voters have a time of at least t in `times`.
 
     Examples
     --------

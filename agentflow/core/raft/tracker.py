@@ -95,7 +95,7 @@ class Tracker:
         )
 
     def heard_since(self, times: dict[NodeId, float]) -> float:
-        """Return the latest time that a quorum has reached in `times`."""
+        """Return the latest time t such that a quorum has a time of at least t in `times`."""
         since = quorum.agreed_since(self.conf.voters, times)
         outgoing = self.conf.voters_outgoing
         return min(since, quorum.agreed_since(outgoing, times)) if outgoing else since

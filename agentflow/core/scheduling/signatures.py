@@ -36,7 +36,7 @@ ABOUT_RUNNING: Final = (
     "locks",
     "retry_on",
 )
-"""Options whose names are rarely function parameters, so that a near miss deserves a warning."""
+"""Options whose names are rarely function parameters, so a similar keyword is probably a misspelling."""
 
 
 MANY: Final = sys.maxsize

@@ -293,7 +293,7 @@ class TaskNode(msgspec.Struct):
     retries : int
         The maximum number of retries.
     timeout_secs : float, optional
-        The time limit of each attempt.
+        The timeout of each attempt.
     backoff : Backoff, optional
         The delay between attempts; none by default.
     when : TriggerRule or str

@@ -215,7 +215,7 @@ class Workflow(Viewable, SuggestsNames):
         retries : int
             The maximum number of retries; 0 by default.
         timeout : float, optional
-            The time limit of each attempt, in seconds.
+            The timeout of each attempt, in seconds.
         backoff : Backoff, optional
             The delay between attempts.
         when : TriggerRule or str

@@ -27,7 +27,7 @@ PORT: Final = 6767
 def next_address_delay(host: str) -> float | None:
     """Return asyncio's `happy_eyeballs_delay`: the time after which a host name's next address is tried too.
 
-    Without it, a silent IPv6 address would use up the time limit and hide a working IPv4 one (RFC 8305).
+    Without it, a silent IPv6 address would use up the timeout and hide a working IPv4 one (RFC 8305).
 
     Examples
     --------
