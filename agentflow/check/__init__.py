@@ -1,23 +1,19 @@
 """Correctness checkers: pure functions that read what happened and return a `Verdict`.
 
 A run leaves a trace (`core.record`), and clients leave a history of operations. A checker reads one of
-them and returns
-`ok`, `violated` with the first violation and its evidence, or `unknown`. Checkers never read a clock,
-draw a random number
-or do I/O. In the API a checker is called a *judge*, and the property that it checks a *promise*.
+them and returns `ok`, `violated` with the first violation and its evidence, or `unknown`. Checkers never
+read a clock, draw a random number or do I/O. In the API a checker is called a *judge*, and the property
+that it checks a *promise*.
 
 - `judge_raft`: Raft's safety properties, durability of acknowledged commands, fresh reads, and liveness
-  after faults.
-  `raft_panel` checks the same incrementally, during a run.
+  after faults. `raft_panel` checks the same incrementally, during a run.
 - `check_linearizable`: whether a history is linearizable, for registers, key-value stores and custom models.
 - `judge_once`: a retried command took effect once. `judge_tables` adds that the masters' states agree,
-  and that workers
-  ran the tasks that are recorded as completed.
+  and that workers ran the tasks that are recorded as completed.
 - `judge_running`, `judge_addresses`, `judge_links`: custom nodes raise no exception, and send only to
   existing neighbours.
 - `always`, `never`, `eventually`, `linearizable`: user-defined properties. `PropertyMonitor` evaluates
-  them on each `State`
-  of a run.
+  them on each `State` of a run.
 - `judge_decisions`: agreement and validity of the values passed to `ctx.decide`.
 - `judge_scheduling`, `judge_messaging`: tasks complete once, and agents handle their messages in order.
 - `ddmin`: shrinks a failing fault schedule.
@@ -25,21 +21,18 @@ or do I/O. In the API a checker is called a *judge*, and the property that it ch
 How `judge_raft` (in `raft.py`) checks a trace, in linear time:
 
 1. `Panel.feed` passes each record to `RaftView.update`, which reconstructs every master's disk, log and
-   role (`NodeView`,
-   `LogView`) and classifies the record as a *fact*, such as `commit` or `vote`.
+   role (`NodeView`, `LogView`) and classifies the record as a *fact*, such as `commit` or `vote`.
 2. Each `Judge` that lists this fact in `facts` receives it in `look`, and calls `blame` on a violation.
-   To add a checker,
-   write a subclass in `raft_safety.py` or `raft_service.py` and list it in `raft.SAFETY`.
+   To add a checker, write a subclass in `raft_safety.py` or `raft_service.py` and list it in `raft.SAFETY`.
 3. `Panel.finish` combines the verdicts.
 
 How `check_linearizable` checks a history:
 
 1. `history_tables.py` reads it from a table, or `node_history.py` from the requests to custom nodes.
-   `history_meaning.py`
-   translates results and errors into the model's terms, and `by_key` groups the operations.
-2. `OrderSearch` looks for a linearization of each key's operations. The searches take turns within a
-   budget of steps.
-   `key_values.py` prunes the search for registers and keys; other models use `ModelProblem`.
+   `history_meaning.py` translates results and errors into the model's terms, and `by_key` groups the
+   operations.
+2. `OrderSearch` looks for a linearization of each key's operations. The searches take turns within a budget
+   of steps. `key_values.py` prunes the search for registers and keys; other models use `ModelProblem`.
 3. If there is no linearization, `explain.explained` finds a few operations that show why.
 """
 

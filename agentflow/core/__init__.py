@@ -1,16 +1,14 @@
 """The pure state machines that make all decisions, and the events and effects that they exchange with their host.
 
 Nothing here reads a clock, uses unseeded randomness, starts a thread or opens a file or socket, so the
-simulator runs
-exactly the code that runs on a live cluster. Start with `machine.py`: it defines the `Machine` protocol,
-the events and
-the effects.
+simulator runs exactly the code that runs on a live cluster. Start with `machine.py`: it defines the
+`Machine` protocol, the events and the effects.
 
 One turn of a machine:
 
 1. The host (`agentflow.runtime`) calls `handle(event, now)`: a message was `Received`, the `deadline` has
-   passed (`Woken`),
-   the local user made a request (`Local`), a write is durable (`Persisted`), or work has `Finished`.
+   passed (`Woken`), the local user made a request (`Local`), a write is durable (`Persisted`), or work has
+   `Finished`.
 2. The machine updates its state and collects effects.
 3. The host calls `ready()` and performs the effects: `Send`, `Persist`, `Execute`, `Answer`, `Note`.
 

@@ -1,10 +1,8 @@
 """Runs a plain class with callbacks, as written in a notebook cell, as a node.
 
 A node affects the world only through `ctx`, and only `self.stable` survives a crash. Messages and replies
-that follow a
-change to `self.stable` are held until the change is durable. The same class therefore behaves the same in
-the simulator,
-in the model checker and on a live cluster.
+that follow a change to `self.stable` are held until the change is durable. The same class therefore behaves
+the same in the simulator, in the model checker and on a live cluster.
 
 ::
 
@@ -17,16 +15,12 @@ in the model checker and on a live cluster.
         def on_crash(self): ...                      # the node is crashing and cannot send any more
 
 All callbacks are optional, but every event that arrives needs a handler. Callbacks must not block: their
-effects are
-collected and performed after they return. An exception in a callback is recorded with its traceback and
-crashes only
-that node.
+effects are collected and performed after they return. An exception in a callback is recorded with its
+traceback and crashes only that node.
 
 After a crash the node is a new object without timers, and `self.stable` holds the persisted values.
-Assignments in
-`on_start` then only initialize missing keys: `self.stable = {"promised": 0}` keeps a persisted promise. A
-key that
-`on_start` has read can be overwritten, so `self.stable["starts"] += 1` works.
+Assignments in `on_start` then only initialize missing keys: `self.stable = {"promised": 0}` keeps a
+persisted promise. A key that `on_start` has read can be overwritten, so `self.stable["starts"] += 1` works.
 """
 
 from __future__ import annotations

@@ -4,8 +4,7 @@ Invariant: an effect is not performed before the write that it waits for is dura
 durability, time and finished work only through `handle`.
 
 A machine is plain data. It reads no clock and uses only seeded randomness, so it can be copied, compared
-and stored,
-and the simulator runs exactly the production code.
+and stored, and the simulator runs exactly the production code.
 
 Events, effects and messages have no subclasses and are dispatched with `type(x) is`: a failing `isinstance` on a
 `msgspec.Struct` is six times slower, and machines make many such tests per message.

@@ -1,14 +1,12 @@
 """The control plane: the state machine to which every master applies the Raft log.
 
 It holds runs, tasks, attempts, workers, keys and the replies to client commands. Masters that have
-applied the same
-entries hold equal planes, so assigning a task needs no log entry. Start reading at `Plane.apply` in `plane.py`.
+applied the same entries hold equal planes, so assigning a task needs no log entry. Start reading at
+`Plane.apply` in `plane.py`.
 
 `Plane` holds the state in one `Tables` object and applies commands to it. The modules `task_life` (state
-changes of one
-task), `poison` (tasks that may crash workers) and `lending` (slots of tasks that wait for other runs) are
-functions of
-`Tables`.
+changes of one task), `poison` (tasks that may crash workers) and `lending` (slots of tasks that wait for
+other runs) are functions of `Tables`.
 
 The path of a client command, such as `KeySet` or `SubmitRun`:
 
@@ -22,20 +20,17 @@ The path of a task:
 1. `Plane._submit` creates the run's columns with `runs.start_run`. `Tables.make_all_ready` puts the tasks without
    dependencies into the `ReadyQueue` of `placement`; the others are PENDING.
 2. After each log entry, `Plane._place` assigns ready tasks to free workers. Each becomes RUNNING with a
-   `Live` attempt,
-   and the leader collects its `Start` with `Plane.take_effects`. If the task is short,
-   `batching.BatchPlan` chooses
-   other tasks to follow it in the same slot.
+   `Live` attempt, and the leader collects its `Start` with `Plane.take_effects`. If the task is short,
+   `batching.BatchPlan` chooses other tasks to follow it in the same slot.
 3. The worker's `Report` reaches `Plane._report` through the log. `Tables.complete_all` handles ordinary
-   completions in
-   bulk, and `task_life.finish_attempt` handles all other outcomes.
+   completions in bulk, and `task_life.finish_attempt` handles all other outcomes.
 4. `task_life.settle` gives the task its final state, and `task_life.propagate` updates its dependents:
    `triggers.decide` determines whether each one runs, waits or is skipped.
 5. A failed attempt goes to `task_life._retry_or_fail`, and the attempts of a dead worker to
    `Plane._mark_dead`. The task is queued again, at once or after its backoff, or it fails.
 
 Other modules: `gate` (tasks that need locks), `graph` (dependents and ranks), `added_tasks` (tasks added
-during a run),
-`retry` (rerunning settled tasks), `retention` (releasing values), `ticks` (scheduled runs), `identity` (telling
-histories apart), `snapshot` (serialization) and `prefetch` (only for replaying logs of disk format 1).
+during a run), `retry` (rerunning settled tasks), `retention` (releasing values), `ticks` (scheduled runs),
+`identity` (telling histories apart), `snapshot` (serialization) and `prefetch` (only for replaying logs of
+disk format 1).
 """

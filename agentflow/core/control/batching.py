@@ -1,20 +1,18 @@
 """Batching: choosing short tasks that run one after another in a single slot.
 
 A batch saves a commit and a round trip per task, and a copy or a file per large value. Each task is still
-a separate
-attempt. If a batch takes much longer than expected, the worker returns the tasks that have not started.
+a separate attempt. If a batch takes much longer than expected, the worker returns the tasks that have not
+started.
 
-Invariant: a batch holds tasks of one run, in the order in which the queue would serve them if each
-finished instantly.
-A task can therefore follow its dependencies in the same batch and receive their values without the object store.
+Invariant: a batch holds tasks of one run, in the order in which the queue would serve them if each finished
+instantly. A task can therefore follow its dependencies in the same batch and receive their values without
+the object store.
 
 Invariant: a task is batched only if the cost of its function was measured in this run. A task with a
-timeout, resources
-or locks, or one that was lost before, runs alone.
+timeout, resources or locks, or one that was lost before, runs alone.
 
 Assignments are recomputed when the log is replayed. Changing a constant or a rule here therefore requires
-a new protocol
-version and a new disk format.
+a new protocol version and a new disk format.
 """
 
 from __future__ import annotations

@@ -1,12 +1,10 @@
 """The commands that the Raft log carries, and their encoding.
 
 A log entry holds one `Batch`: the operations that the leader collected in one turn of its loop. The
-batch's `at`, which
-is the leader's time, is the plane's only source of time.
+batch's `at`, which is the leader's time, is the plane's only source of time.
 
 Invariant: commands are plain data. Functions, arguments and results stay in the object store, and
-commands carry only
-references and sizes.
+commands carry only references and sizes.
 """
 
 from __future__ import annotations
@@ -222,8 +220,7 @@ class RetryRun(msgspec.Struct, frozen=True, tag="retry", array_like=True):
     The reply is the new length of the run's `changes`, the number of tasks selected, and the tasks that changed.
 
     `lost` holds, for each named task, the attempt whose value a reader could not find. The task then
-    reruns only if that is
-    still its current value, so that many readers cause only one recomputation.
+    reruns only if that is still its current value, so that many readers cause only one recomputation.
     """
 
     run: RunId
@@ -242,8 +239,7 @@ class RegisterWorker(msgspec.Struct, frozen=True, tag="register", array_like=Tru
     """Register a worker and its slots. A higher `epoch` means a restart: the old epoch's attempts are lost.
 
     `takes_batches` is whether a slot accepts several short tasks at once; see `batching`. `ahead` is set
-    only in logs of
-    disk format 1; see `prefetch`.
+    only in logs of disk format 1; see `prefetch`.
     """
 
     worker: NodeId
@@ -282,8 +278,7 @@ class Grown(msgspec.Struct, frozen=True, array_like=True):
     """The workflow that a task returned instead of a value.
 
     Positions are relative to this workflow. The value of its `ends` becomes the task's value. The other
-    fields are as in
-    `SubmitRun`.
+    fields are as in `SubmitRun`.
     """
 
     ids: tuple[TaskId, ...]
@@ -403,8 +398,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One log entry: the leader's time, and the operations collected since the previous entry.
 
     `step` is the part of the time since the previous batch that is due to a clock change or a new
-    leader's clock, rather
-    than to elapsed time. Logs of disk format 1 have no steps.
+    leader's clock, rather than to elapsed time. Logs of disk format 1 have no steps.
     """
 
     at: float
@@ -447,8 +441,7 @@ def decode(data: bytes) -> Batch:
     """Decode a log entry.
 
     Masters in one process apply the same bytes object in quick succession. Batches are immutable, so they
-    share the result
-    through a small cache.
+    share the result through a small cache.
     """
     for known, batch in tuple(_read):
         if known is data:

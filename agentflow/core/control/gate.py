@@ -1,8 +1,8 @@
 """Keeps tasks that need a held lock in the queue, so that they do not occupy slots while they wait.
 
 The gate never decides who holds a lock: the worker acquires it from the lock database around each
-attempt. The gate
-knows only which running attempts of this cluster need which locks, and which locks workers recently found held.
+attempt. The gate knows only which running attempts of this cluster need which locks, and which locks
+workers recently found held.
 """
 
 from __future__ import annotations

@@ -1,11 +1,9 @@
 """Values derived from a dependency graph alone: each task's dependents and its rank.
 
-A task's rank is its estimated duration plus that of the longest chain of its dependents (the upward rank of list
-scheduling; Topcuoglu et al. 2002). Ranks only break ties between equal scores, so they affect speed but
-not correctness.
-They are computed once per submission and shared by the masters of a process. Tasks added later derive
-their ranks from
-the task that added them, and a run without estimates has none.
+A task's rank is its estimated duration plus that of the longest chain of its dependents (the upward rank of
+list scheduling; Topcuoglu et al. 2002). Ranks only break ties between equal scores, so they affect speed
+but not correctness. They are computed once per submission and shared by the masters of a process. Tasks
+added later derive their ranks from the task that added them, and a run without estimates has none.
 """
 
 from __future__ import annotations

@@ -1,14 +1,11 @@
 """The identity of a cluster's history. It is part of the control plane, so every log and snapshot contains it.
 
 Invariant: an attempt number is never reused, even if the masters' disks are replaced by older copies. The
-number is the
-key of the attempt's value, so no task can read a value from a history that was rolled back.
+number is the key of the attempt's value, so no task can read a value from a history that was rolled back.
 
 Masters cannot detect that all disks were rolled back together. Every new leader therefore begins an
-*era*: it logs a
-random token and advances the attempt counter past any number that an earlier leader could have used. Two
-nodes whose
-eras differ at the same log index have different histories.
+*era*: it logs a random token and advances the attempt counter past any number that an earlier leader could
+have used. Two nodes whose eras differ at the same log index have different histories.
 """
 
 from __future__ import annotations
@@ -59,8 +56,7 @@ class BeginEra(msgspec.Struct, frozen=True, tag="era", array_like=True, gc=False
         """Return the number after which this era's attempts begin.
 
         The clock-based number exceeds every number in use, whatever the log has lost. If the clock was
-        set back, a large random
-        increment is used instead.
+        set back, a large random increment is used instead.
         """
         if is_founding and self.is_store_empty:
             return made

@@ -1,14 +1,12 @@
 """Slot lending: a task that waits for another run frees its slot and resources in the meantime.
 
 Invariant: a waiting task cannot block the run that it waits for. A run submitted by a task is one level
-deeper than the
-task's own run. A worker accepts a task only if fewer of its attempts than it has slots are waiting for
-deeper runs. The
-deepest tasks therefore always find a slot, and a worker's attempts are bounded by its slots times `MAX_NESTING`.
+deeper than the task's own run. A worker accepts a task only if fewer of its attempts than it has slots are
+waiting for deeper runs. The deepest tasks therefore always find a slot, and a worker's attempts are bounded
+by its slots times `MAX_NESTING`.
 
 A task resumes as soon as its wait ends, so a worker may exceed its slots and resources until another task
-finishes.
-Locks are never lent.
+finishes. Locks are never lent.
 """
 
 from __future__ import annotations

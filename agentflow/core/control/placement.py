@@ -1,24 +1,19 @@
 """The ready queue, and the choice of a worker for each task.
 
 Task order: among the tasks that some worker can take, the highest score goes first. Ties, which are tasks
-that became
-ready at the same instant, go to the highest rank and then to the first to enter. All tasks age at the
-same rate, so the
-order of two tasks is fixed when they enter. The queue therefore keeps one lane per (demand, priority,
-retries) and
-compares only the heads of the lanes.
+that became ready at the same instant, go to the highest rank and then to the first to enter. All tasks age
+at the same rate, so the order of two tasks is fixed when they enter. The queue therefore keeps one lane per
+(demand, priority, retries) and compares only the heads of the lanes.
 
 Run order: the tasks of a run that has an `order` share their queue positions. The score decides which run
-is served, and
-the order decides which of its ready tasks. A run thus finishes the work that it has started without
-delaying other runs.
+is served, and the order decides which of its ready tasks. A run thus finishes the work that it has started
+without delaying other runs.
 
 Worker choice: the least loaded eligible worker gets the task. Ties go to the fewest running tasks, then
 to the lowest id.
 
-`PriorityTaskQueue` and `WorkerRegistry` in `core.scheduling` implement the same policy for programs
-without a cluster.
-`tests/core/test_policy.py` checks that the two agree.
+`PriorityTaskQueue` and `WorkerRegistry` in `core.scheduling` implement the same policy for programs without
+a cluster. `tests/core/test_policy.py` checks that the two agree.
 """
 
 from __future__ import annotations
@@ -69,10 +64,8 @@ class WorkerState(msgspec.Struct):
     """A registered worker, as the plane sees it.
 
     `lent` maps the attempts that wait for other runs to the lowest level of task that may borrow their
-    slots. `batches`
-    counts the unfinished attempts of each batch, and `queued` counts those that wait for their turn in a
-    batch. For `ahead`
-    and `pace`, see `prefetch`.
+    slots. `batches` counts the unfinished attempts of each batch, and `queued` counts those that wait for
+    their turn in a batch. For `ahead` and `pace`, see `prefetch`.
     """
 
     id: NodeId
@@ -194,8 +187,8 @@ class Lane(msgspec.Struct):
     """Queued tasks with the same demand, priority and retries, sorted by `Waiting.place`.
 
     While a batch is being applied, the tasks that entered at its instant may be unsorted. For each run
-    with `POOLED`
-    positions in `tasks`, `pools` holds the same number of tasks as a heap of (place in the run's order, task).
+    with `POOLED` positions in `tasks`, `pools` holds the same number of tasks as a heap of (place in the
+    run's order, task).
     """
 
     priority: int

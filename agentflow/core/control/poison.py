@@ -1,9 +1,8 @@
 """Detection of poison tasks: tasks that crash the worker that runs them.
 
 Invariant: a task fails because of a worker's death only if it ran there alone. A task that was running on
-two workers
-when they died is a suspect. Suspects take turns running alone on a worker, so the next crash identifies
-the cause.
+two workers when they died is a suspect. Suspects take turns running alone on a worker, so the next crash
+identifies the cause.
 """
 
 from __future__ import annotations

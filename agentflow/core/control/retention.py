@@ -1,12 +1,10 @@
 """Reference counting of task values, to decide which ones can be released.
 
 Invariant: a value is released only if all its readers have settled, it is not in `keep`, and the run's
-unneeded values
-exceed its budget. The value that has been unneeded longest goes first.
+unneeded values exceed its budget. The value that has been unneeded longest goes first.
 
 Invariant: a task whose value was not stored keeps its own inputs alive until its readers have settled. If
-their batch is
-lost, only that batch has to be recomputed.
+their batch is lost, only that batch has to be recomputed.
 
 Counting has a cost per dependency, so it starts only when a run first exceeds its budget. Most runs never do.
 """

@@ -1,12 +1,10 @@
 """The state of one run in the control plane.
 
 Tasks are positions in parallel lists. A run of 100,000 tasks is a dozen lists rather than 100,000
-objects, and a command
-updates a few cells of each.
+objects, and a command updates a few cells of each.
 
 Invariant: `RunState.changes` is append-only. It gains a task when the task settles, when it is reset to
-run again, and
-when its value is released. Its length is the version from which clients request progress.
+run again, and when its value is released. Its length is the version from which clients request progress.
 """
 
 from __future__ import annotations
@@ -97,10 +95,9 @@ class RunState(msgspec.Struct):
     """The tables of one run.
 
     Sequences are indexed by task position. The columns that come from the submission (`ids`,
-    `dependencies`, `options`,
-    `option_of`, `offsets`, `targets`, `ranks`) are shared with the other masters of the process, so a run
-    that grows copies
-    them first; see `owned`. Fields that are not described here are as in `SubmitRun`.
+    `dependencies`, `options`, `option_of`, `offsets`, `targets`, `ranks`) are shared with the other masters
+    of the process, so a run that grows copies them first; see `owned`. Fields that are not described here
+    are as in `SubmitRun`.
 
     Attributes
     ----------
@@ -255,8 +252,7 @@ class RunState(msgspec.Struct):
         """Return whether a task may run even if the dependency `before` did not complete.
 
         This applies once the trigger rule has been evaluated: a map item then needs only its first
-        dependency, and a task that
-        returned a workflow needs only the final tasks of that workflow.
+        dependency, and a task that returned a workflow needs only the final tasks of that workflow.
         """
         if task in self.item_of:
             return self.dependencies[task][0] != before

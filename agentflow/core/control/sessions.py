@@ -1,8 +1,7 @@
 """Client sessions: cached replies that make a repeated command take effect only once.
 
 Invariant: a client and a number identify one command. Its reply is kept until the client raises its
-floor above that
-number, which promises that it will not repeat the command (Raft thesis, section 6.3).
+floor above that number, which promises that it will not repeat the command (Raft thesis, section 6.3).
 """
 
 from __future__ import annotations

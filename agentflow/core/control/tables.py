@@ -3,8 +3,7 @@
 Invariant: a bulk update leaves the tables exactly as the same updates would one at a time.
 
 Almost all tasks change state only here, so these loops are optimized: they bind a run's columns to local
-names, make few
-calls, and update the counts at the end.
+names, make few calls, and update the counts at the end.
 """
 
 from __future__ import annotations

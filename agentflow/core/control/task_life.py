@@ -1,8 +1,7 @@
 """State changes of one task at a time: completion, failure, retry, skipping and recomputation.
 
 Invariant: a task that is skipped because of an upstream failure counts as failed for its dependents, and
-records that
-failure as its root cause.
+records that failure as its root cause.
 
 `Tables.complete_all` is a faster equivalent of `finish_attempt` for ordinary completions.
 """

@@ -1,8 +1,7 @@
 """Deduplicates the submissions of a schedule, which several programs may run at once.
 
 Invariant: a schedule has at most one open run. The first submission for a due time decides whether that
-time gets a run,
-and the decision is remembered after the run is released.
+time gets a run, and the decision is remembered after the run is released.
 """
 
 from __future__ import annotations

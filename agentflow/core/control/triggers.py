@@ -1,8 +1,7 @@
 """Trigger rules: when a task may run, given the outcomes of its dependencies.
 
 A dependency has one of three outcomes: succeeded, failed or skipped. It also counts as failed if it was
-cancelled, or
-was skipped because of an upstream failure.
+cancelled, or was skipped because of an upstream failure.
 
 Invariant: a task's outcome does not depend on the order in which its dependencies settle.
 """

@@ -1,10 +1,8 @@
 """Committed entries that a follower has not applied yet.
 
 When all masters share a process, a follower that applies entries immediately takes CPU time from the
-leader, which
-clients and workers are waiting for. The follower therefore defers them until the log is idle. This is
-safe because the
-entries are already in its log.
+leader, which clients and workers are waiting for. The follower therefore defers them until the log is idle.
+This is safe because the entries are already in its log.
 
 Invariant: entries are applied in order, and before the plane is read or the master becomes leader; see
 `Master.catch_up`.

@@ -1,8 +1,8 @@
 """The client's state machine: finds the leader, numbers commands, and retries until it has a reply.
 
 Invariant: a command keeps its number however often it is sent, so it takes effect once. It ends with its
-result, with
-`Refused` if every copy is known to have had no effect, or with `Unknown` if some copy may have had one.
+result, with `Refused` if every copy is known to have had no effect, or with `Unknown` if some copy may have
+had one.
 """
 
 from __future__ import annotations
@@ -48,10 +48,9 @@ class Command(msgspec.Struct, frozen=True, gc=False):
     """A user's request to execute a command within `timeout` seconds.
 
     If `follow` is not negative, it is the number of tasks that the user already knows, and the run that
-    the command starts
-    is watched under the same token. The first reply is then the run's id, and is final only if the run
-    is already watched.
-    A command that `is_small` shares a message with others from the same turn.
+    the command starts is watched under the same token. The first reply is then the run's id, and is final
+    only if the run is already watched. A command that `is_small` shares a message with others from the same
+    turn.
     """
 
     command: ClientCommand

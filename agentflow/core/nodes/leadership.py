@@ -1,8 +1,7 @@
 """The leader's soft state: worker heartbeats, outgoing assignments, and the clients that follow runs.
 
 Invariant: this state belongs to one term of leadership. It is never replicated and is discarded when the
-term ends. A new
-leader resets every worker's heartbeat timer and asks each worker what it is running.
+term ends. A new leader resets every worker's heartbeat timer and asks each worker what it is running.
 """
 
 from __future__ import annotations
@@ -143,8 +142,8 @@ class Leadership:
         """Return the workers that have timed out, and the earliest time at which another one can.
 
         A silent worker may just be busy, so it gets `patience` seconds. One whose connection has ended
-        gets `grace` seconds to
-        reconnect. If the master `sees_connections`, a worker that has not departed is known to be connected.
+        gets `grace` seconds to reconnect. If the master `sees_connections`, a worker that has not departed
+        is known to be connected.
         """
         lost, due = [], now + patience
         for worker in workers:
@@ -304,8 +303,7 @@ class RunFollowers:
     """The clients that follow each run.
 
     A follower receives every change in order, from the position that it asked for. The leader stores only
-    that position; a
-    follower that misses a message asks again.
+    that position; a follower that misses a message asks again.
     """
 
     __slots__ = ("_of",)

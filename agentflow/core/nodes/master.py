@@ -1,8 +1,7 @@
 """The master's state machine, which combines Raft, the control plane and the leader's soft state.
 
 Invariant: no decision of the plane is sent to a worker or client before its log entry is committed, and
-only a leader
-that has applied an entry of its own term sends it.
+only a leader that has applied an entry of its own term sends it.
 """
 
 from __future__ import annotations
@@ -97,10 +96,8 @@ class MasterConfig(msgspec.Struct, frozen=True):
         Seconds for which a follower may defer committed entries while more arrive; see `backlog.py`.
     saves_members : bool
         Whether to take a snapshot and drop the first log entry as soon as the plane has an identity or
-        the membership
-        changes. The log holds only membership changes. If masters may be configured with different
-        founding members, each
-        must therefore start from a snapshot, which lists the members.
+        the membership changes. The log holds only membership changes. If masters may be configured with
+        different founding members, each must therefore start from a snapshot, which lists the members.
     sees_connections : bool
         Whether the master is notified when a worker's connection ends, and so can distinguish silence from death.
     shares_clock : bool

@@ -21,8 +21,7 @@ class Ask(msgspec.Struct, frozen=True, tag="ask", array_like=True, gc=False):
     """A client's numbered command, sent to the presumed leader.
 
     If `follow` is not negative, the client also subscribes to the run that the command starts, and
-    already knows that many
-    task ids. `sending` numbers the copies of the command.
+    already knows that many task ids. `sending` numbers the copies of the command.
     """
 
     number: int
@@ -114,9 +113,8 @@ class Progress(msgspec.Struct, frozen=True, tag="progress", array_like=True, gc=
     """The tasks of a run that changed, in order, from position `start` of its list of changes.
 
     `states` and `values` are parallel to `tasks`. `errors` and `roots` cover only failures, and
-    `released` lists the tasks
-    whose values may be deleted. `added` holds the ids of the tasks added during the run, from position
-    `known` on.
+    `released` lists the tasks whose values may be deleted. `added` holds the ids of the tasks added during
+    the run, from position `known` on.
     """
 
     run: RunId

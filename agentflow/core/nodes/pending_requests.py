@@ -4,8 +4,7 @@ Invariant: a master reports that a command had no effect only if it cannot have 
 replies `Unsure` until the plane has the result.
 
 Invariant: a read sees everything that was committed when it arrived. It is answered by a leader whose
-leadership was
-confirmed after that, or that holds a lease (Raft thesis, section 6.4).
+leadership was confirmed after that, or that holds a lease (Raft thesis, section 6.4).
 """
 
 from __future__ import annotations

@@ -1,13 +1,12 @@
 """The time that a master writes into the log when each process has its own clock.
 
 Invariant: a duration is measured by one monotonic clock at a time. A batch's time is also the timestamp
-of its events,
-so it follows the leader's wall clock. Any adjustment for that reason is marked as the batch's `step`,
-which deadlines ignore.
+of its events, so it follows the leader's wall clock. Any adjustment for that reason is marked as the
+batch's `step`, which deadlines ignore.
 
 A follower continues from the time of the last batch that it applied. This can only underestimate the
-elapsed time, so a
-deadline never fires early. To limit the delay, the leader proposes empty batches while any timer is pending.
+elapsed time, so a deadline never fires early. To limit the delay, the leader proposes empty batches while
+any timer is pending.
 """
 
 from __future__ import annotations

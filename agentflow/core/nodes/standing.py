@@ -1,12 +1,11 @@
 """Decides which processes may communicate, based on the history that each belongs to.
 
 Invariant: messages from a process with a different history are ignored. A master whose disk has lost data
-neither votes
-nor counts towards a quorum, because Raft relies on every member to remember its votes and its log.
+neither votes nor counts towards a quorum, because Raft relies on every member to remember its votes and its
+log.
 
 Each process sends its `Standing` as the first frame after the handshake, and a master resends it whenever
-it changes. A
-refused process stays connected, so that clients can ask it for the reason and shut it down.
+it changes. A refused process stays connected, so that clients can ask it for the reason and shut it down.
 """
 
 from __future__ import annotations

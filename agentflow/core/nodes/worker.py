@@ -3,8 +3,7 @@
 Invariants:
 
 * An attempt starts at most once. The leader may resend an assignment, so running, finished and
-  acknowledged attempts are
-  not started again.
+  acknowledged attempts are not started again.
 * A batch starts once and as a whole, and its completions reach the leader in order.
 * Assignments are valid for one epoch. Late ones for an earlier epoch are ignored.
 * A worker accepts messages only from its masters, and only from the highest term that it has seen.

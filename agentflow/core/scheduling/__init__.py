@@ -1,8 +1,8 @@
 """Workflows, and the scheduler components that work without a cluster: dependency graph, queue and worker registry.
 
 Nothing here starts a thread. Time comes from a `now=` argument or a `clock=`. A cluster takes its
-workflows from this
-package and schedules their tasks with `core.control`; `core.policy` holds the constants that both use.
+workflows from this package and schedules their tasks with `core.control`; `core.policy` holds the constants
+that both use.
 
 These lines run a workflow in order of priority:
 
@@ -30,11 +30,10 @@ The path from a function to a ready task:
 5. `TaskDependencyGraph.update_task_state` records that a task has finished, and `GraphStates.change` marks its
    dependents as READY or SKIPPED.
 
-Read `tasks`, `handles` and `workflow` first, then `graph`, `queue` and `registry`, which are independent
-of each other.
-`memory_order` computes the order in which a cluster starts tasks, and `map_items` reads the items of a
-map. The file
-formats are in `read_tasks` (lists and tables), `workflow_dict`, `wfformat` and `networkx_graphviz`.
+Read `tasks`, `handles` and `workflow` first, then `graph`, `queue` and `registry`, which are independent of
+each other. `memory_order` computes the order in which a cluster starts tasks, and `map_items` reads the
+items of a map. The file formats are in `read_tasks` (lists and tables), `workflow_dict`, `wfformat` and
+`networkx_graphviz`.
 """
 
 from agentflow.core.scheduling.critical_path import CriticalPath

@@ -1,8 +1,8 @@
 """A dependency graph stored as integers in flat arrays (compressed sparse rows).
 
 Tasks are numbered in order of submission, and `flat[start[i]:start[i + 1]]` holds the dependencies of
-task i. A million
-tasks with two million dependencies take a few tens of megabytes, and no algorithm here recurses.
+task i. A million tasks with two million dependencies take a few tens of megabytes, and no algorithm here
+recurses.
 
 Large, wide graphs are processed one level at a time with NumPy, and others one task at a time. Both give
 identical results.
@@ -309,8 +309,8 @@ def positions_of(ids: Sequence[str], names: Iterable[str], count: int) -> Ints |
     """Look up many names among many ids by identity. Return None unless every name is one of the id objects.
 
     A lookup in a dict of a million strings costs several cache misses. Names that come from handles, or
-    from the list of
-    ids itself, are the same objects as the ids, so their addresses can index a table instead.
+    from the list of ids itself, are the same objects as the ids, so their addresses can index a table
+    instead.
     """
     import numpy as np
 

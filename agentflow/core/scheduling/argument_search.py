@@ -1,10 +1,8 @@
 """Finds instances of given classes, such as handles, inside the arguments of tasks.
 
 The search descends to any depth into lists, tuples, sets, dicts, records (dataclasses, attrs classes,
-Structs, ...), the
-closures and defaults of functions, and instances of the user's classes. It does not enter library
-objects, which may
-refer to anything.
+Structs, ...), the closures and defaults of functions, and instances of the user's classes. It does not
+enter library objects, which may refer to anything.
 
 Invariant: a search runs no user code and consumes no iterator.
 """
@@ -48,8 +46,7 @@ class ArgumentSearch:
     """Finds instances of given classes in arguments, and caches the results for long arguments.
 
     An argument may change after it was searched. `is_unsure` is set whenever a cached result is returned,
-    and `refresh`
-    searches each long argument once more.
+    and `refresh` searches each long argument once more.
 
     Parameters
     ----------

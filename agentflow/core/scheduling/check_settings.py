@@ -1,8 +1,7 @@
 """Validates and normalizes task settings: numbers, durations and names.
 
 An error names the field, the value and what is allowed. Unlike `_util.validate`, these functions accept
-numbers written
-as text, which occur in tables and hand-written files.
+numbers written as text, which occur in tables and hand-written files.
 """
 
 from __future__ import annotations

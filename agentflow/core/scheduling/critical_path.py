@@ -1,8 +1,7 @@
 """The duration of a graph: its critical path, lower bounds, and list schedules.
 
 No schedule on identical slots is shorter than `max(critical path, work / slots)`, and a list schedule
-takes less than
-twice that (Graham 1966).
+takes less than twice that (Graham 1966).
 """
 
 from __future__ import annotations
@@ -36,8 +35,7 @@ class CriticalPath(msgspec.Struct, frozen=True):
         No schedule on these slots is shorter. Without slots, it equals `length_secs`.
     makespan_secs : float
         The duration of a list schedule on these slots that prefers the longest remaining chain. Without
-        slots, it equals
-        `length_secs`.
+        slots, it equals `length_secs`.
     """
 
     tasks: list[TaskId]

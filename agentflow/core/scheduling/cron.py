@@ -31,10 +31,8 @@ class Cron:
     """A cron expression: minute, hour, day of the month, month, day of the week.
 
     Each field is `*`, a number, a range `1-5`, a list `1,15` or a step `*/10`. Months and weekdays may be
-    given by name. If
-    both day fields are restricted, a day needs to match only one of them. `L` is the last day of the
-    month, `5L` its last
-    Friday, and `mon#2` its second Monday.
+    given by name. If both day fields are restricted, a day needs to match only one of them. `L` is the last
+    day of the month, `5L` its last Friday, and `mon#2` its second Monday.
 
     Parameters
     ----------

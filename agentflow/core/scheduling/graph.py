@@ -1,8 +1,7 @@
 """The dependency graph of a workflow: which tasks may run, in which order, and how long they take.
 
 The caller reports the states of the tasks that it runs, and `graph_states` derives which other tasks
-become READY or
-SKIPPED. A finished task never changes state.
+become READY or SKIPPED. A finished task never changes state.
 """
 
 from __future__ import annotations
@@ -353,9 +352,8 @@ class TaskDependencyGraph:
             The number of tasks that can run at once.
         policy : {"longest", "queued", "submitted"}
             Which ready task goes first. "longest" takes the one with the longest remaining chain.
-            "queued" takes the one that
-            became ready first and breaks ties by the longest chain, as a cluster does. "submitted" takes
-            the earliest submitted.
+            "queued" takes the one that became ready first and breaks ties by the longest chain, as a
+            cluster does. "submitted" takes the earliest submitted.
         measured : bool
             Use measured durations instead of estimates where they exist.
 

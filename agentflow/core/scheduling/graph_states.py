@@ -1,8 +1,7 @@
 """The states of a graph's tasks, their allowed transitions, and how a finished task affects its dependents.
 
 Invariant: a task leaves PENDING for READY when its trigger rule is met. If the rule can no longer be met,
-the task is
-SKIPPED and records the failure that caused it. A finished task never changes state.
+the task is SKIPPED and records the failure that caused it. A finished task never changes state.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Handles, which are placeholders for future results, and the calls that take them as arguments.
 
 A handle in a call's arguments is a dependency, however deeply it is nested in lists, tuples, dicts and
-sets. When the
-call runs, each handle is replaced by its value. Arguments without handles are passed unchanged.
+sets. When the call runs, each handle is replaced by its value. Arguments without handles are passed
+unchanged.
 """
 
 from __future__ import annotations
@@ -128,10 +128,8 @@ class TaskHandle(Ordered, SuggestsNames):
     """A reference to a task of a workflow. Pass it as an argument to give another task its result.
 
     `Workflow.add`, `Workflow.task` and `workflow["id"]` return handles. `handle["key"]` refers to a part
-    of the result, and
-    `first >> second` makes one task run after another. Calling a handle runs the task's function
-    immediately, outside the
-    workflow.
+    of the result, and `first >> second` makes one task run after another. Calling a handle runs the task's
+    function immediately, outside the workflow.
 
     Examples
     --------
@@ -226,8 +224,7 @@ class MapHandle(Ordered, SuggestsNames):
     """A reference to a map, which has one task per item. As an argument, it becomes the list of their results.
 
     A map over existing items is `static`: it has a length and holds a `TaskHandle` for each item. A map
-    over the result of
-    another task, its `source`, expands into tasks when that result exists.
+    over the result of another task, its `source`, expands into tasks when that result exists.
 
     Examples
     --------
@@ -349,8 +346,8 @@ class Call(msgspec.Struct, frozen=True):
     """A function and its arguments, which may contain handles.
 
     For a map over a handle, the first argument is that handle, and the function is called with each of
-    its items followed by
-    the remaining arguments. `is_async` marks a coroutine function, whose result is awaited.
+    its items followed by the remaining arguments. `is_async` marks a coroutine function, whose result is
+    awaited.
     """
 
     fn: Callable[..., Any]

@@ -1,8 +1,7 @@
 """Reads the items of a map into a list.
 
 Invariant: each item has the value that it had when the iterable yielded it, even if the iterable mutates
-it later. An
-infinite iterable is rejected before it exhausts memory.
+it later. An infinite iterable is rejected before it exhausts memory.
 """
 
 from __future__ import annotations

@@ -101,8 +101,7 @@ def _work(readers: Sequence[Sequence[int]], missing: list[int]) -> tuple[list[in
     """Estimate how many tasks each task depends on, including itself. `missing` is overwritten.
 
     An ancestor counts once per path to it. Return the estimates, capped at the size of the graph, and for
-    each task one plus
-    the sum of its dependencies' capped estimates.
+    each task one plus the sum of its dependencies' capped estimates.
     """
     size = len(readers)
     work, total = [1] * size, [1] * size

@@ -1,15 +1,14 @@
 """A priority queue of tasks, in which waiting raises a task's score and retries lower it.
 
 Order: the task with the highest unrounded score is served first, and ties go to the first enqueued. All
-tasks age at the
-same rate, so the order of two tasks is fixed when they enter.
+tasks age at the same rate, so the order of two tasks is fixed when they enter.
 
 No starvation: with equal retries, a LOW task is overtaken by URGENT tasks only if they enter less than 75
 s after it.
 
-Tasks with the same priority and retries wait in one FIFO lane, and a small heap chooses among the heads
-of the lanes.
-Operations therefore take constant time in the number of tasks, except `reprioritize`, which is logarithmic.
+Tasks with the same priority and retries wait in one FIFO lane, and a small heap chooses among the heads of
+the lanes. Operations therefore take constant time in the number of tasks, except `reprioritize`, which is
+logarithmic.
 
 A cluster serves tasks in the same order from its own queue, `core.control.placement.ReadyQueue`.
 """
@@ -47,8 +46,7 @@ class TaskQueue(Viewable):
     """A queue of tasks that serves the most urgent first.
 
     A task's score is `base + 10 * whole seconds waited - 50 * retry_count`, where the base is 250, 500,
-    750 or 1000 from LOW
-    to URGENT. The order of service uses the same score without rounding.
+    750 or 1000 from LOW to URGENT. The order of service uses the same score without rounding.
 
     Every method that depends on the time accepts `now=` in seconds, and reads the clock by default.
 

@@ -1,12 +1,10 @@
 """Reads task descriptions from hand-written lists and dicts, tables, and NetworkX graphs.
 
 Nothing is guessed or silently dropped. An error names the task, the field, the value and what is allowed.
-An empty cell
-means that the setting was not given.
+An empty cell means that the setting was not given.
 
 Spreadsheets and pandas turn ids into numbers and add rows that are not tasks. A name that equals an id
-always means that
-task, and a different spelling means a task only if no other task matches it.
+always means that task, and a different spelling means a task only if no other task matches it.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """The worker registry: tracks workers, their health and free resources, and chooses one for each task.
 
 A worker that is suspected, offline, draining or full gets no tasks, and a task with a group runs only in
-that group. The
-least loaded eligible worker is chosen. Ties go to the fewest running tasks, then to the lowest id.
-`core.control.placement.least_loaded` makes the same choice in a cluster.
+that group. The least loaded eligible worker is chosen. Ties go to the fewest running tasks, then to the
+lowest id. `core.control.placement.least_loaded` makes the same choice in a cluster.
 
 The registry has no timers: health is evaluated when a method is called.
 """
@@ -113,8 +112,7 @@ class WorkerRegistry(Viewable):
         """Record a worker's heartbeat and the resources that it reports.
 
         A heartbeat brings an offline worker back online. It does not undo `drain`, and does not restore
-        the tasks that
-        `take_lost` or `mark_unhealthy` returned.
+        the tasks that `take_lost` or `mark_unhealthy` returned.
 
         Parameters
         ----------

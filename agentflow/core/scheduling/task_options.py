@@ -1,8 +1,7 @@
 """The options of `Workflow.add` and `Workflow.map`, and the mapping that holds a workflow's tasks.
 
 An omitted option differs from one passed as None: only an option that was passed can clash with a
-parameter of the
-task's function.
+parameter of the task's function.
 """
 
 from __future__ import annotations
@@ -118,8 +117,7 @@ class Tasks(Mapping[TaskId, TaskNode]):
     """A workflow's tasks by id, in order of submission.
 
     A task with default settings is stored as a tuple of dependencies and becomes a `TaskNode` on first
-    access, so a graph of
-    a million such tasks does not need a million nodes.
+    access, so a graph of a million such tasks does not need a million nodes.
     """
 
     __slots__ = ("_nodes", "_search", "_settle")
@@ -159,8 +157,7 @@ def implemented_by(work: Callable[..., Any]) -> Callable[[F], F]:
     """Return a decorator that keeps a function's signature and docstring but replaces its body with `work`.
 
     `work` takes the options as a dict. Binding fifteen parameters and working out which ones were passed
-    would take longer
-    than the rest of adding a task.
+    would take longer than the rest of adding a task.
     """
 
     def decorate(declared: F) -> F:

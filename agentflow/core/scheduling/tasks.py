@@ -162,8 +162,7 @@ class TriggerRule(StrEnum):
     """The condition under which a task runs, given the outcomes of its dependencies.
 
     A task is skipped once its rule can no longer be met. A dependency that was skipped because of an
-    upstream failure counts
-    as failed. One that was skipped for any other reason counts as skipped.
+    upstream failure counts as failed. One that was skipped for any other reason counts as skipped.
     """
 
     ALL_SUCCESS = "all_success"

@@ -1,12 +1,10 @@
 """Reads recorded scientific workflows in WfCommons' WfFormat, schema 1.6 and earlier.
 
 Up to schema 1.4, a task is one object with both its runtime and its parents, and is referenced by name.
-Up to 1.2, tasks
-are called jobs. From 1.5 on, a task has an id and its execution is recorded separately.
+Up to 1.2, tasks are called jobs. From 1.5 on, a task has an id and its execution is recorded separately.
 
 Ids, dependencies and runtimes are taken from the file. Recorded cores, memory and priority become
-metadata rather than
-requirements, because they describe a different machine.
+metadata rather than requirements, because they describe a different machine.
 
 Ferreira da Silva et al., "WfCommons: a framework for enabling scientific workflow research and development",
 FGCS 128, 2022; https://github.com/wfcommons/WfFormat.

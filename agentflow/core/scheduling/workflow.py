@@ -1,12 +1,10 @@
 """`Workflow`: a graph of tasks, built by adding function calls.
 
 Invariant: an invalid task is rejected when it is added, and leaves the workflow unchanged. Errors of the
-whole graph,
-such as cycles and missing dependencies, are reported by `validate` before anything runs.
+whole graph, such as cycles and missing dependencies, are reported by `validate` before anything runs.
 
 Invariant: a task depends on the handles that its arguments hold when the workflow is read or submitted.
-This includes a
-handle that was appended to a list after the list was passed.
+This includes a handle that was appended to a list after the list was passed.
 
 Homes store pickled workflows, so the names of the instance attributes and of `_draw_anew` must not change.
 """
@@ -569,13 +567,11 @@ class Workflow(Viewable, SuggestsNames):
         """Load a workflow from a Python file in a git repository, at one commit.
 
         The file must define `flow`: a `Workflow`, or a function that returns one. Its imports are
-        resolved next to the file, at
-        the repository's root and in `src`, and then among the installed packages. Workers need no copy of
-        the repository.
+        resolved next to the file, at the repository's root and in `src`, and then among the installed
+        packages. Workers need no copy of the repository.
 
         The file is executed in this process, so load only code that you trust. Nothing else in the
-        repository is executed, and
-        nothing is left on disk.
+        repository is executed, and nothing is left on disk.
 
         Parameters
         ----------
@@ -619,10 +615,8 @@ class Workflow(Viewable, SuggestsNames):
         """Create a workflow from a NetworkX graph whose edges point from a task to its dependents.
 
         Node attributes named like the fields of `TaskNode`, or `duration` or `timeout`, become those
-        settings, and `label`
-        becomes the name. All others, including `weight`, become metadata. Edge attributes are dropped, as
-        is a node that
-        represents the empty cells of a table (NaN, None or "").
+        settings, and `label` becomes the name. All others, including `weight`, become metadata. Edge
+        attributes are dropped, as is a node that represents the empty cells of a table (NaN, None or "").
 
         Examples
         --------

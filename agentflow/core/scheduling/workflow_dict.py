@@ -1,9 +1,8 @@
 """Converts a workflow to and from plain data.
 
 Invariant: converting to data and back preserves the tasks, calls and maps. Tuples, sets, handles and
-importable functions
-are encoded as a dict with one key that starts with `$`, so the data can be stored as JSON. Other objects
-are unchanged.
+importable functions are encoded as a dict with one key that starts with `$`, so the data can be stored as
+JSON. Other objects are unchanged.
 """
 
 from __future__ import annotations
