@@ -34,6 +34,9 @@ How `check_linearizable` checks a history:
 2. `OrderSearch` looks for a linearization of each key's operations. The searches take turns within a budget
    of steps. `key_values.py` prunes the search for registers and keys; other models use `ModelProblem`.
 3. If there is no linearization, `explain.explained` finds a few operations that show why.
+
+User-defined properties are declared in `properties.py` and evaluated by `property_monitor.py`;
+`property_results.py` interprets their return values. `shared_state.py` detects custom nodes that share memory.
 """
 
 from agentflow.check.custom_nodes import judge_addresses, judge_links, judge_running

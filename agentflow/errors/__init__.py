@@ -19,6 +19,8 @@
     InvariantViolated    an invariant does not hold
 
 When the outcome is not certain, an operation raises `Unknown`. Retrying it with the same key is safe.
+
+`tracebacks` builds tracebacks that show only the user's frames, and `user_code` decides which frames those are.
 """
 
 from __future__ import annotations

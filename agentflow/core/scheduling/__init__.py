@@ -34,6 +34,9 @@ Read `tasks`, `handles` and `workflow` first, then `graph`, `queue` and `registr
 each other. `memory_order` computes the order in which a cluster starts tasks, and `map_items` reads the
 items of a map. The file formats are in `read_tasks` (lists and tables), `workflow_dict`, `wfformat` and
 `networkx_graphviz`.
+
+Supporting modules: `adjacency`, `graph_states` and `critical_path` for the graph, `queue_stats` for the
+queue, `workers` for the registry, and `cron` for schedules.
 """
 
 from agentflow.core.scheduling.critical_path import CriticalPath
