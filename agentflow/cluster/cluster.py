@@ -351,7 +351,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         backend.deployment.check_has_masters("workers would get no tasks")
         if (earlier := self._autoscalers.pop(group, None)) is not None:
             earlier.stop()
-        scaler = self._autoscalers[group] = Adaptive(backend, self._membership, least, most, group, idle_secs)
+        scaler = self._autoscalers[group] = Adaptive(backend, self, least, most, group, idle_secs)
         return scaler
 
     # --- Monitoring -----------------------------------------------------------------------------------------

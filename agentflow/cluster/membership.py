@@ -7,7 +7,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Any
+from typing import Any, Protocol
 
 from agentflow._util.numeric import seconds, whole
 from agentflow.cluster.commands import Commands
@@ -284,6 +284,13 @@ POLL_SECS = 0.1
 """The interval between scaling decisions."""
 
 
+class _Scalable(Protocol):
+    """The cluster's own methods. `Adaptive` calls these, so that a subclass can override them."""
+
+    def add_worker(self, group: str) -> object: ...
+    def remove_worker(self, worker: Any, *, timeout: float) -> None: ...
+
+
 class Adaptive:
     """Keeps the number of workers in a group between two limits; returned by `Cluster.adapt`.
 
@@ -300,7 +307,7 @@ class Adaptive:
     """
 
     def __init__(
-        self, backend: Backend, membership: Membership, least: int, most: int, group: str, idle_secs: float
+        self, backend: Backend, cluster: _Scalable, least: int, most: int, group: str, idle_secs: float
     ) -> None:
         low, high, idle = whole(least), whole(most), seconds(idle_secs)
         if low is None or high is None or not 0 <= low <= high or not high:
@@ -311,7 +318,7 @@ class Adaptive:
         if idle is None or not idle >= 0:
             raise InvalidConfig(f"idle_secs={idle_secs!r} is not a duration", field="idle_secs")
         self.least, self.most, self.group, self.idle_secs = low, high, group, idle
-        self._backend, self._membership = backend, membership
+        self._backend, self._cluster = backend, cluster
         self._idle_since: dict[NodeId, float] = {}
         self._end = threading.Event()
         self._thread = threading.Thread(target=self._run, name="agentflow-adapt", daemon=True)
@@ -339,7 +346,7 @@ class Adaptive:
         waiting, idle = backend.read(lambda: demand_of(backend.plane(), self.group, workers))
         if len(workers) < self.least or (waiting and len(workers) < self.most):
             _log.info("%d tasks wait for group %r: one more worker", waiting, self.group)
-            self._membership.add_worker(self.group)
+            self._cluster.add_worker(self.group)
             return
         now = time.monotonic()
         self._idle_since = {each: self._idle_since.get(each, now) for each in idle}
@@ -347,7 +354,7 @@ class Adaptive:
             return
         for worker, since in self._idle_since.items():
             if now - since >= self.idle_secs:
-                self._membership.remove_worker(worker, timeout=5.0)
+                self._cluster.remove_worker(worker, timeout=5.0)
                 return
 
 

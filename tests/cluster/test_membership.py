@@ -121,6 +121,26 @@ def test_workers_come_when_work_waits_and_go_when_there_is_none(kind, tmp_path, 
         cluster.shutdown()
 
 
+@pytest.mark.real_time
+def test_adapt_calls_the_methods_that_a_subclass_overrides():
+    calls = []
+
+    class Logged(af.Cluster):
+        def add_worker(self, group):
+            calls.append("add")
+            return super().add_worker(group)
+
+        def remove_worker(self, worker, **options):
+            super().remove_worker(worker, **options)
+            calls.append("remove")
+
+    with Logged(masters=1, workers=0) as cluster:
+        cluster.adapt(0, 1, idle_secs=0.0)
+        assert cluster.submit(pow, 2, 3).result(timeout=SOON) == 8
+        until(lambda: "remove" in calls)
+    assert calls[0] == "add"
+
+
 @pytest.mark.parametrize("limits", [(2, 1), (-1, 3), (0, 0), ("1", 2), (0, None)])
 def test_limits_that_cannot_be_are_refused(live, limits):
     with pytest.raises(af.InvalidConfig):
