@@ -37,10 +37,7 @@ def run_stop(place: str, tls: Path | None) -> int:
         )
         return 0
     from agentflow._util.text import plural
-    from agentflow.cluster.api import backend_of
     from agentflow.cluster.cluster import reach
-    from agentflow.remote.backend import RemoteBackend
-    from agentflow.remote.connected_site import ConnectedSite
 
     cluster = reach(place, tls)
     with warnings.catch_warnings(record=True) as warned:
@@ -48,10 +45,7 @@ def run_stop(place: str, tls: Path | None) -> int:
         cluster.shutdown()
     for each in warned:
         screen.print(str(each.message))
-    backend = backend_of(cluster)
-    assert isinstance(backend, RemoteBackend)
-    assert isinstance(backend.site, ConnectedSite)
-    nodes = plural(len(backend.site.stopped), "node")
+    nodes = plural(len(cluster.told_to_end), "node")
     screen.print(f"{cluster.called} was asked to stop: {nodes}. The masters' disks keep its runs")
     return int(bool(warned))
 

@@ -143,6 +143,8 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
 
     _backend: RealtimeBackend
     home: Home
+    told_to_end: Sequence[NodeId]
+    """The nodes that `shutdown` reached. Only a cluster from `connect` has this attribute."""
 
     def __init__(
         self,
@@ -215,6 +217,8 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
             runs = SharedRunManager(self, backend, commands, Retention(backend, *limits))
             if backend.site.home is not None:
                 self.home = backend.site.home
+            else:
+                self.told_to_end = backend.site.stopped
         super().__init__(backend, commands, runs)
         self._autoscalers: dict[str, Adaptive] = {}
         self._schedules: list[Schedule] = []

@@ -77,6 +77,11 @@ class Site(Protocol):
         """The folder of a home."""
         return None
 
+    @property
+    def stopped(self) -> Sequence[NodeId]:
+        """The nodes on other machines that `shut_down` reached. It fills this same sequence."""
+        return ()
+
     def why_gone(self) -> str:
         """Explain why the cluster no longer exists; empty if it does."""
         return ""

@@ -136,16 +136,10 @@ async def _discover(
 
 
 class ConnectedSite(Site):
-    """The nodes of a cluster on several machines.
-
-    Attributes
-    ----------
-    stopped : list of str
-        The nodes that `shut_down` reached.
-    """
+    """The nodes of a cluster on several machines."""
 
     def __init__(self, backend: RemoteBackend, contact: Contact, found: _Discovered) -> None:
-        self.stopped: list[NodeId] = []
+        self._stopped: list[NodeId] = []
         self._backend = backend
         self._contact = contact
         addresses = dict(sorted({**found.internal, **found.answered}.items()))
@@ -163,6 +157,10 @@ class ConnectedSite(Site):
     @property
     def deployment(self) -> ConnectedDeployment:  # noqa: D102
         return self._deployment
+
+    @property
+    def stopped(self) -> list[NodeId]:  # noqa: D102
+        return self._stopped
 
     def address_of(self, node_id: NodeId) -> Address | None:  # noqa: D102
         return self._nodes.address_of(node_id)
@@ -247,7 +245,7 @@ class ConnectedSite(Site):
         nodes = self._nodes
         alive = [node for node in nodes.ids if node in nodes.masters or nodes.state(node) == "up"]
         unreached = self._backend.run(nodes.end(*alive))
-        self.stopped = [node for node in alive if node not in unreached]
+        self._stopped.extend(node for node in alive if node not in unreached)
         if not unreached:
             return ""
         return f"{plural(len(unreached), 'node')} could not be stopped: {', '.join(unreached)}. End them on their machines"
