@@ -9,6 +9,8 @@ import pytest
 
 import agentflow
 
+pytestmark = pytest.mark.real_time
+
 ROOT = Path(agentflow.__file__).parent
 
 

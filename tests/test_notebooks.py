@@ -11,6 +11,8 @@ from types import SimpleNamespace
 import nbformat
 import pytest
 
+pytestmark = pytest.mark.real_time
+
 FOLDER = Path(__file__).resolve().parents[1] / "notebooks"
 NOTEBOOKS = sorted(FOLDER.glob("*.ipynb"))
 refreshing = SimpleNamespace(**runpy.run_path(str(FOLDER / "refresh.py")))

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from suites import EXTENDED, ROOT, TESTS, suites_of
 
+pytestmark = pytest.mark.real_time
+
 FAILS_ONCE = """
 import pytest
 

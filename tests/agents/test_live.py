@@ -9,6 +9,8 @@ import pytest
 import agentflow as af
 from agentflow import AgentMessage
 
+pytestmark = pytest.mark.real_time
+
 
 @pytest.fixture
 def pair(kernel):

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from message_mutants import MUTANTS
 
+pytestmark = pytest.mark.real_time
+
 PROGRAM = Path(__file__).resolve().parents[1] / "faults" / "messages.py"
 
 

@@ -20,6 +20,8 @@ from polling import SOON, until
 
 import agentflow as af
 
+pytestmark = pytest.mark.real_time
+
 
 def boom(value):
     raise ValueError(value)

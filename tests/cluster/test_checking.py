@@ -4,6 +4,8 @@ import pytest
 
 import agentflow as af
 
+pytestmark = pytest.mark.real_time
+
 EVERYTHING = {
     "no node fails",
     "raft",

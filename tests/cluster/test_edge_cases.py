@@ -18,6 +18,8 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.poison import POISON_DEATHS
 from agentflow.core.control.snapshot import load, save
 
+pytestmark = pytest.mark.real_time
+
 
 class Unpicklable(Exception):
     def __init__(self, a, b):

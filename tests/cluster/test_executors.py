@@ -11,6 +11,8 @@ from polling import SOON
 import agentflow as af
 from agentflow.executors import InlineRunner
 
+pytestmark = pytest.mark.real_time
+
 
 def square(x):
     return x * x

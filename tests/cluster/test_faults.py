@@ -9,6 +9,8 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.core.nodes.messages import Greet
 
+pytestmark = pytest.mark.real_time
+
 MASTERS = ("master-1", "master-2", "master-3")
 
 

@@ -15,6 +15,8 @@ from polling import SOON
 import agentflow as af
 from agentflow.cluster import local_backend
 
+pytestmark = pytest.mark.real_time
+
 EXECUTIONS = itertools.count(1)
 """A kernel counts on, from one test to the next."""
 

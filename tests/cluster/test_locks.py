@@ -11,6 +11,8 @@ from polling import SOON, until
 
 import agentflow as af
 
+pytestmark = pytest.mark.real_time
+
 
 @pytest.fixture
 def cluster(eager, request):

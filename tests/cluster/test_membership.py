@@ -9,6 +9,8 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.core.control.snapshot import save
 
+pytestmark = pytest.mark.real_time
+
 
 def voters(cluster):
     return set(cluster.read(cluster._backend.deployment.membership).voters)

@@ -9,6 +9,8 @@ from polling import SOON, until
 
 import agentflow as af
 
+pytestmark = pytest.mark.real_time
+
 
 def square(x):
     return x * x

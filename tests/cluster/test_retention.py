@@ -9,6 +9,8 @@ from polling import SOON, until
 
 import agentflow as af
 
+pytestmark = pytest.mark.real_time
+
 MB = 1_000_000
 
 

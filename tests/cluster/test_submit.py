@@ -4,12 +4,14 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from polling import SOON
 
 import agentflow as af
 from agentflow.cluster.commands import UpdateBuffer
 
 
+@pytest.mark.real_time
 def test_a_task_wakes_the_loop_twice_at_most_once_to_be_submitted_and_once_when_it_ends(live, monkeypatch):
     loop = live._backend.driver._loop
     callers = []
@@ -38,6 +40,7 @@ def test_what_is_heard_before_anybody_listens_comes_first_and_in_order():
     assert heard == [(1, False), (2, False), (3, True)]
 
 
+@pytest.mark.real_time
 def test_news_keep_their_order_while_somebody_begins_to_listen():
     for _ in range(50):
         news, heard, began = UpdateBuffer(), [], threading.Event()
@@ -56,6 +59,7 @@ def test_news_keep_their_order_while_somebody_begins_to_listen():
         assert heard == list(range(200))
 
 
+@pytest.mark.real_time
 def test_two_threads_that_submit_with_one_key_at_one_moment_hold_one_run(live, monkeypatch):
     send, both = live._commands.send, threading.Barrier(2)
 

@@ -44,6 +44,7 @@ def pictured(book, count, seconds=SOON_MS / 1000):
         time.sleep(0.2)
 
 
+@pytest.mark.real_time
 @pytest.mark.long
 def test_a_view_outlives_its_run_its_cluster_and_the_page(sheet):
     book = sheet(RUN, "run.wait()", "cluster.close()")
@@ -65,6 +66,7 @@ def test_a_view_outlives_its_run_its_cluster_and_the_page(sheet):
     assert book.page.locator(".af-live").count() == 0
 
 
+@pytest.mark.real_time
 @pytest.mark.long
 def test_dashboards_and_layouts_keep_their_pictures_when_the_kernel_restarts(sheet):
     book = sheet(
@@ -85,6 +87,7 @@ def test_dashboards_and_layouts_keep_their_pictures_when_the_kernel_restarts(she
     assert "model not found" not in book.page.content()
 
 
+@pytest.mark.real_time
 def test_an_orderly_shutdown_of_the_kernel_leaves_pictures(sheet):
     book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster")
     assert book.run()
@@ -101,6 +104,7 @@ UNKNOWN = f"""() => {{
 }}"""
 
 
+@pytest.mark.real_time
 @pytest.mark.long
 def test_a_front_end_without_our_extension_is_given_the_picture_at_the_end_of_a_run(sheet):
     book = sheet(RUN, "run.wait()")
@@ -110,6 +114,7 @@ def test_a_front_end_without_our_extension_is_given_the_picture_at_the_end_of_a_
     assert not any(WIDGET in each for each in outputs(book.save()))
 
 
+@pytest.mark.real_time
 @pytest.mark.long
 def test_a_kernel_that_died_leaves_a_clear_last_state(sheet):
     book = sheet("import agentflow as af, os\ncluster = af.Cluster(masters=3, workers=1)\ncluster")
@@ -131,6 +136,7 @@ Scene.snapshot = broken
 """
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize("dark", [False, pytest.param(True, marks=pytest.mark.long)], ids=["light", "dark"])
 def test_a_view_that_cannot_be_drawn_says_so_until_it_can(sheet, pictures, dark):
     book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster", dark=dark)
@@ -146,6 +152,7 @@ def test_a_view_that_cannot_be_drawn_says_so_until_it_can(sheet, pictures, dark)
     expect(panel.get_by_role("button", name="kill leader")).to_be_visible()
 
 
+@pytest.mark.real_time
 @pytest.mark.long
 def test_a_view_that_can_never_be_drawn_is_not_empty(sheet, pictures):
     book = sheet(
@@ -157,6 +164,7 @@ def test_a_view_that_can_never_be_drawn_is_not_empty(sheet, pictures):
     book.at("af-player").screenshot(path=pictures / "player-failed.png")
 
 
+@pytest.mark.real_time
 @pytest.mark.long
 def test_two_tabs_on_one_notebook_show_the_same(sheet, lab, chrome):
     book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster")
@@ -172,6 +180,7 @@ def test_two_tabs_on_one_notebook_show_the_same(sheet, lab, chrome):
     other.close()
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize(
     "store", [True, pytest.param(False, marks=pytest.mark.long)], ids=["with widget state", "without"]
 )

@@ -5,6 +5,8 @@ import re
 import pytest
 from playwright.sync_api import expect
 
+pytestmark = pytest.mark.real_time
+
 MANY = """
 import agentflow as af
 cluster = af.Cluster(masters=1, workers=2)

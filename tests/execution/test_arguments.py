@@ -14,6 +14,8 @@ import agentflow as af
 from agentflow.execution.compile import compile_flow
 from agentflow.objects.lending import MANY_READERS, READ_ONLY_BYTES
 
+pytestmark = pytest.mark.real_time
+
 
 @dataclasses.dataclass
 class Job:

@@ -11,6 +11,8 @@ import pytest
 from agentflow.errors import PeerDown, TaskCancelled, Unpicklable
 from agentflow.executors import ExecutorRunner
 
+pytestmark = pytest.mark.real_time
+
 
 class ByHand(Executor):
     """An executor whose calls run when the test says so."""

@@ -13,6 +13,8 @@ import pytest
 from agentflow.executors import ExecutorRunner, ProcessRunner, log_records
 from agentflow.monitoring.logs import TaskRecords
 
+pytestmark = pytest.mark.real_time
+
 
 class Keep(logging.Handler):
     def __init__(self):

@@ -9,6 +9,8 @@ import pytest
 
 from agentflow.executors import ProcessRunner
 
+pytestmark = pytest.mark.real_time
+
 PROGRAM = """
 from concurrent.futures import ProcessPoolExecutor
 import multiprocessing

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.real_time
+
 HERE = Path(__file__).resolve().parent
 SCRIPT = HERE / "etcd_raft.py"
 DATA = HERE.parents[1] / ".." / "shared" / "data" / "etcd_raft"

@@ -8,6 +8,8 @@ from pathlib import Path
 import porcupine
 import pytest
 
+pytestmark = pytest.mark.real_time
+
 HERE = Path(__file__).resolve()
 DATA = HERE.parents[2] / ".." / "shared" / "data" / "porcupine"
 

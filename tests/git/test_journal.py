@@ -9,6 +9,8 @@ from agentflow.errors import InvalidConfig, StorageFailed
 from agentflow.git.journal import Journal
 from agentflow.git.ledger import Ledger, Start
 
+pytestmark = pytest.mark.real_time
+
 
 def ledger(records=()):
     return Ledger(lambda *_: ["etl"], [], 60.0, 10, records)

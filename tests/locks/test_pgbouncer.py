@@ -7,6 +7,8 @@ import pytest
 
 from agentflow.locks import AutoRenewLock, DistributedLock
 
+pytestmark = pytest.mark.real_time
+
 
 @pytest.fixture
 def pool(servers):

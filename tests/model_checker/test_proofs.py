@@ -16,6 +16,8 @@ import pytest
 
 import agentflow as af
 
+pytestmark = pytest.mark.real_time
+
 TWICE = [("a", 1), ("a", 2)]
 BOTH = [("a", 1), ("b", 1)]
 

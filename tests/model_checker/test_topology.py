@@ -1,6 +1,10 @@
 """The model checker keeps to a topology as the simulator does."""
 
+import pytest
+
 import agentflow as af
+
+pytestmark = pytest.mark.real_time
 
 
 class Rumour:

@@ -17,6 +17,8 @@ from agentflow.errors import InvalidConfig
 from agentflow.execution.current_task import CurrentTask, InTask
 from agentflow.monitoring.log_lines import JsonFormatter
 
+pytestmark = pytest.mark.real_time
+
 ETL = logging.getLogger("etl")
 
 

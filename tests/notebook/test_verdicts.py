@@ -2,8 +2,12 @@
 
 import re
 
+import pytest
+
 import agentflow as af
 from agentflow.check.glossary import MEANINGS
+
+pytestmark = pytest.mark.real_time
 
 
 class Voter:

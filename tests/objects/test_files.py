@@ -14,6 +14,8 @@ from hypothesis import strategies as st
 from agentflow.errors import InvalidConfig, MissingExtra, ObjectLost
 from agentflow.objects import DividedStore, FileStore, MemoryStore, ObjectStore
 
+pytestmark = pytest.mark.real_time
+
 KEY = ("value", 7)
 
 

@@ -54,6 +54,7 @@ def store():
     store.close()
 
 
+@pytest.mark.real_time
 def test_a_spilled_value_comes_back_whole_and_as_each_readers_own(store):
     class Local:
         pass
@@ -67,6 +68,7 @@ def test_a_spilled_value_comes_back_whole_and_as_each_readers_own(store):
     assert (found["array"].min(), found["lock"], type(found["local"])) == (1, lock, Local)
 
 
+@pytest.mark.real_time
 def test_a_spilled_value_whose_file_is_gone_counts_as_lost(store):
     store.put(KEY, Result(np.ones(1 << 20)))
     Path(store.stored(KEY).path).unlink()
@@ -75,6 +77,7 @@ def test_a_spilled_value_whose_file_is_gone_counts_as_lost(store):
     assert KEY not in store
 
 
+@pytest.mark.real_time
 def test_deleting_a_spilled_value_deletes_its_file(store):
     store.put(KEY, Result(np.ones(1 << 20)))
     path = Path(store.stored(KEY).path)
@@ -104,6 +107,7 @@ def full(spilled, **settings):
     return throttle
 
 
+@pytest.mark.real_time
 def test_a_slot_without_room_waits_until_another_leaves(spilled):
     throttle = full(spilled, patience_secs=60)
     (third := threading.Thread(target=throttle.enter, args=(3,))).start()
@@ -114,6 +118,7 @@ def test_a_slot_without_room_waits_until_another_leaves(spilled):
     assert not third.is_alive()
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize("why", ["the spilled value is gone", "no slot ends"])
 def test_a_slot_starts_all_the_same(spilled, why):
     throttle = full(spilled, patience_secs=0.01 if why == "no slot ends" else 60)

@@ -12,6 +12,8 @@ from polling import SOON
 import agentflow as af
 from agentflow.server.restarts import Backoff, is_wanted
 
+pytestmark = pytest.mark.real_time
+
 
 def die_once(mark):
     """Take the worker's process down at the first call, as the system does for want of memory."""

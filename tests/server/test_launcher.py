@@ -14,10 +14,13 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from polling import SOON
 
 import agentflow as af
 from agentflow.errors import ObjectLost, ResultTooLarge, TaskFailed, Unpicklable
+
+pytestmark = pytest.mark.real_time
+
+SOON = 60.0  # not imported from `polling`: workers import this module, and cannot find that one
 
 
 class Spoilt(Exception):

@@ -192,7 +192,7 @@ def test_a_lease_on_a_clock_that_all_but_stands_still_serves_what_is_old(elected
     assert [part.promise for part in verdict.violations()] == ["linearizable"]
     fewer = repr(verdict.shrink())
     assert f"skew('{old}', rate=0.05)" in fewer
-    assert "wires like Network(latency_ms=(1.0, 10.0), partition=[[" in fewer
+    assert "network like Network(latency_ms=(1.0, 10.0), partition=[[" in fewer
     sim.rewind(to=verdict.first_bad)
     assert sim.check(), "the answer had not come yet"
 

@@ -10,6 +10,8 @@ from agentflow.core.raft.messages import ConfState, Entry, EntryKind, HardState,
 from agentflow.errors import InvalidConfig, InvariantViolated
 from agentflow.storage import Disk
 
+pytestmark = pytest.mark.real_time
+
 relaxed = settings(
     deadline=None,
     max_examples=40,

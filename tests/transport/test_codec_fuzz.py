@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tracemalloc
 
+import pytest
 from hypothesis import given, reject, settings
 from hypothesis import strategies as st
 
@@ -12,6 +13,8 @@ from agentflow.core.control.commands import KeySet
 from agentflow.core.nodes.messages import Ask, Asks, Tell, Tells
 from agentflow.core.raft.messages import Message
 from agentflow.transport.codec import TYPES, VERSION, MessageCodec, Undecodable
+
+pytestmark = pytest.mark.real_time
 
 CODEC = MessageCodec()
 

@@ -11,6 +11,8 @@ import pytest
 
 import agentflow as af
 
+pytestmark = pytest.mark.real_time
+
 
 def functions(call):
     """The functions that the traceback of an error leads through, from the caller on."""
@@ -46,5 +48,5 @@ def test_development_mode_keeps_agentflows_own_frames():
         subprocess.run([sys.executable, *mode, "-c", code], capture_output=True, text=True).stderr
         for mode in ([], ["-X", "dev"])
     )
-    assert "workflow_base.py" not in plain
-    assert "workflow_base.py" in dev
+    assert "workflow.py" not in plain
+    assert "workflow.py" in dev

@@ -31,6 +31,7 @@ def shown(view):
     return json.loads(view.snapshot or b"{}")
 
 
+@pytest.mark.real_time
 def test_ten_views_of_one_cluster_cost_one_feed(cluster):
     views = [cluster.watch() for _ in range(10)]
     assert len(set(map(id, views))) == 1, "one model serves all displays"
@@ -38,6 +39,7 @@ def test_ten_views_of_one_cluster_cost_one_feed(cluster):
     assert len(threads("agentflow-views")) == 1
 
 
+@pytest.mark.real_time
 def test_what_nobody_sees_costs_no_thread_and_comes_back_when_it_is_seen(cluster):
     view, feed = cluster.watch(), feeds.feed_of(cluster)
     until(lambda: view.snapshot)
@@ -49,6 +51,7 @@ def test_what_nobody_sees_costs_no_thread_and_comes_back_when_it_is_seen(cluster
     until(lambda: feed.ticks > before)
 
 
+@pytest.mark.real_time
 def test_a_simulation_at_rest_answers_each_call_with_a_snapshot_though_nothing_moves():
     sim = af.Simulation(masters=3, seed=1)
     view = sim.watch()
@@ -63,6 +66,7 @@ def test_a_simulation_at_rest_answers_each_call_with_a_snapshot_though_nothing_m
     assert {each["now"] for each in sent} == {0}
 
 
+@pytest.mark.real_time
 def test_at_most_ten_updates_a_second(cluster):
     view, feed = cluster.watch(), feeds.feed_of(cluster)
     until(lambda: view.snapshot)
@@ -71,6 +75,7 @@ def test_at_most_ten_updates_a_second(cluster):
     assert feed.ticks - before <= 10 * (time.monotonic() - began) + 1
 
 
+@pytest.mark.real_time
 def test_a_snapshot_tells_what_the_cluster_is(cluster):
     view = cluster.watch()
     until(lambda: shown(view).get("leader"))
@@ -85,6 +90,7 @@ def said_by(view):
     return said
 
 
+@pytest.mark.real_time
 def test_a_control_does_what_its_line_of_python_says(cluster):
     view = cluster.watch()
     said = said_by(view)
@@ -95,6 +101,7 @@ def test_a_control_does_what_its_line_of_python_says(cluster):
     assert cluster.masters["master-2"].state == "down"
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize(
     "content",
     [
@@ -118,6 +125,7 @@ def test_what_makes_no_sense_is_refused_in_the_view(cluster, content):
     assert cluster.masters["master-1"].state == "up"
 
 
+@pytest.mark.real_time
 def test_a_run_that_has_ended_can_be_asked_about_until_it_is_gone():
     with af.Cluster(masters=1, workers=1) as cluster:
         run = cluster.submit(abs, -1)
@@ -138,11 +146,13 @@ def test_a_run_that_has_ended_can_be_asked_about_until_it_is_gone():
     assert said[1]["error"] == "Closed: the run that this view shows is gone: no variable refers to it"
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize("content", [None, 7, [], "do", {}, {"what": None}])
 def test_noise_from_a_browser_is_no_error(cluster, content):
     cluster.watch()._heard(None, content, [])
 
 
+@pytest.mark.real_time
 def test_closing_ends_the_feed_and_shows_the_last_of_it():
     cluster = af.Cluster(masters=3, workers=1)
     view = cluster.watch()
@@ -224,6 +234,7 @@ def tried_again(view):
     until(lambda: feed.ticks >= before + 2)
 
 
+@pytest.mark.real_time
 def test_a_view_that_cannot_be_drawn_says_so_and_follows_again_when_it_can(cluster, caplog):
     view = widget_of(Fragile, cluster)
     until(lambda: shown(view).get("leader"))
@@ -243,6 +254,7 @@ def test_a_view_that_cannot_be_drawn_says_so_and_follows_again_when_it_can(clust
     assert told[0].exc_info[1].args == ("no such state",)
 
 
+@pytest.mark.real_time
 def test_a_view_that_cannot_be_drawn_leaves_the_others_alone(cluster, caplog):
     broken, whole = widget_of(Fragile, cluster), cluster.watch()
     broken.scene.wrong = ValueError("no such state")
@@ -253,6 +265,7 @@ def test_a_view_that_cannot_be_drawn_leaves_the_others_alone(cluster, caplog):
     assert broken.failed
 
 
+@pytest.mark.real_time
 def test_a_trace_that_cannot_be_read_is_told_in_every_view(cluster, caplog):
     feed = feeds.feed_of(cluster)
     views = [cluster.watch(), cluster.watch("queue")]
@@ -264,6 +277,7 @@ def test_a_trace_that_cannot_be_read_is_told_in_every_view(cluster, caplog):
     assert len([each for each in caplog.records if each.name == "agentflow"]) == 1
 
 
+@pytest.mark.real_time
 def test_a_view_that_cannot_be_drawn_does_not_keep_its_cluster_from_closing(caplog):
     cluster = af.Cluster(masters=1, workers=0)
     view = widget_of(Fragile, cluster)
@@ -273,6 +287,7 @@ def test_a_view_that_cannot_be_drawn_does_not_keep_its_cluster_from_closing(capl
     until(lambda: not threads("agentflow-views"))
 
 
+@pytest.mark.real_time
 def test_a_dashboard_can_be_shown_again_when_a_part_of_it_is_gone():
     kept, gone = (af.Simulation(masters=3, seed=seed) for seed in (1, 2))
     board = af.dashboard(kept, gone)

@@ -1,6 +1,10 @@
 """What a request costs: time, message delays and messages."""
 
+import pytest
+
 import agentflow as af
+
+pytestmark = pytest.mark.real_time
 
 
 class Leader:

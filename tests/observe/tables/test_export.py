@@ -27,6 +27,8 @@ from agentflow.observe.tables.export import (
     schemas_of,
 )
 
+pytestmark = pytest.mark.real_time
+
 
 def fail():
     raise ValueError("=cmd|' /C calc'!A0 \ud800 <b>bold</b> \x01")

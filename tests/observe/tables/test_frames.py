@@ -10,6 +10,8 @@ from agentflow.observe.status import cluster_status
 from agentflow.observe.tables import schemas
 from agentflow.storage.memory import MemoryDisk
 
+pytestmark = pytest.mark.real_time
+
 PROMISED = {
     "tasks": "run task name state priority group worker attempts submitted_s ready_s started_s finished_s wait_s run_s "
     "result_bytes error",

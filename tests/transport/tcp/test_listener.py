@@ -9,6 +9,8 @@ import pytest
 
 from agentflow.transport.tcp.listener import RETRY_S, Listener, ShortageLog
 
+pytestmark = pytest.mark.real_time
+
 resource = pytest.importorskip("resource")
 CALLERS = 20
 

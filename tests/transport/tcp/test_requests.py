@@ -15,6 +15,8 @@ from agentflow.errors import (
 )
 from agentflow.transport.tcp import Limits
 
+pytestmark = pytest.mark.real_time
+
 
 class Answering:
     """Answers in capitals, unless the words ask for something else."""
