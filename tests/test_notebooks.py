@@ -52,7 +52,7 @@ TOLD = {
         "dough and rise first: 125",
         "strict: +0 of 20",
         "with ageing: +20 of 20 newsletters delivered after 75 to",
-        "pizza delivered · .* at try 4",
+        "pizza delivered · .* attempt 4",
         "the root of it: bake",
         "> · generated",
         "'recorded-diamond': 4 tasks> · recorded",

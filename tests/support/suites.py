@@ -237,4 +237,4 @@ def pytest_xdist_make_scheduler(config, log):
             path = super()._split_scope(nodeid)
             return SHARED_BROWSER if Path(path).parent.name == SHARED_BROWSER else path
 
-    return Scheduling(config, log) if config.getoption("dist") == "loadfile" else None
+    return Scheduling(config, log) if config.getoption("dist") in ("load", "loadfile") else None
