@@ -73,7 +73,6 @@ EXTENDED = {
     "core/scheduling/test_queue.py",
     "core/scheduling/test_workflow_dict.py",
     "e2e",
-    "e2e_live",
     "execution/test_fingerprint.py",
     "executors/test_contract.py",
     "executors/test_engines.py",
@@ -105,7 +104,6 @@ EXTENDED = {
     "manifests/test_pods.py",
     "model_checker/test_against_the_simulator.py",
     "model_checker/test_explore.py",
-    "monitoring",
     "monitoring/test_alerts.py",
     "monitoring/test_traces.py",
     "notebook/live/test_home.py",
@@ -190,7 +188,9 @@ def pytest_configure(config):
 
 def pytest_ignore_collect(collection_path, config):
     """Skip the files of other suites without importing them: their packages may not be installed."""
-    if collection_path.is_file() and collection_path.is_relative_to(ROOT):
+    # A folder may hold files of several suites, unless it is extended as a whole. Then its conftest must not be imported.
+    is_whole = collection_path.is_file() or collection_path in {TESTS / name for name in EXTENDED}
+    if is_whole and collection_path.is_relative_to(ROOT):
         # False would also override pytest's own reasons to ignore a file.
         return config.getoption("--suite") not in suites_of(collection_path.relative_to(ROOT)) or None
     return None
