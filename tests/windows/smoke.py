@@ -87,7 +87,7 @@ def a_home_survives_its_nodes_and_its_clients(folder):
             [sys.executable, "-c", code], input="", capture_output=True, text=True, timeout=SOON
         )
         assert other.stdout.strip() == repr(NOT_TEXT), other.stderr
-        assert "master-1 leads" in command("status", home)[1]
+        assert "master-1 is the leader" in command("status", home)[1]
         assert 'agentflow_node_up{node="master-1",role="master"} 1.0' in command("metrics", home)[1]
     finally:
         cluster.close()
