@@ -22,6 +22,7 @@ from .core.raft import RaftStatus as RaftStatus
 from .core.scheduling import Backoff as Backoff
 from .core.scheduling import HealthCheckConfig as HealthCheckConfig
 from .core.scheduling import MapHandle as MapHandle
+from .core.scheduling import Option as Option
 from .core.scheduling import QueueStats as QueueStats
 from .core.scheduling import TaskDependencyGraph as TaskDependencyGraph
 from .core.scheduling import TaskHandle as TaskHandle

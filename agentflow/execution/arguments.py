@@ -17,6 +17,7 @@ import msgspec
 from agentflow._util.late_annotations import signature_of
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow
+from agentflow.core.scheduling.signatures import PassesKeywords
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
@@ -146,7 +147,7 @@ class _OneShotCopier:
 _DATA: Final = ("numpy", "pandas")
 
 
-class Wrapper:
+class Wrapper(PassesKeywords):
     """A base class for callables that wrap the user's function `fn` and have its name and signature.
 
     Wrapping does not change which parts of the function are copied for a call and which are shared.

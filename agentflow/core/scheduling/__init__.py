@@ -48,6 +48,7 @@ from agentflow.core.scheduling.queue_stats import DeadLetter, Failure, QueueStat
 from agentflow.core.scheduling.registry import WorkerRegistry
 from agentflow.core.scheduling.tasks import (
     Backoff,
+    Option,
     TaskNode,
     TaskPriority,
     TaskState,
@@ -70,6 +71,7 @@ __all__ = [
     "Failure",
     "HealthCheckConfig",
     "MapHandle",
+    "Option",
     "PriorityTaskQueue",
     "Progress",
     "QueueStats",

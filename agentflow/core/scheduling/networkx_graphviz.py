@@ -10,13 +10,16 @@ from typing import TYPE_CHECKING, Final
 from agentflow.core.scheduling.check_graph import link
 from agentflow.core.scheduling.critical_path import critical_path
 from agentflow.core.scheduling.handles import WorkflowLike
-from agentflow.core.scheduling.tasks import TaskNode, TaskPriority
+from agentflow.core.scheduling.tasks import YIELDING_OPTIONS, Option, TaskNode, TaskPriority
 
 if TYPE_CHECKING:
     import graphviz
     import networkx as nx
 
-_FIELDS: Final = tuple(name for name in TaskNode.__struct_fields__ if name not in ("id", "dependencies"))
+_FIELDS: Final = tuple(
+    name for name in TaskNode.__struct_fields__ if name not in {"id", "dependencies", *YIELDING_OPTIONS}
+)
+_DEFAULTS: Final = TaskNode("default")
 
 
 def to_networkx(flow: WorkflowLike) -> nx.DiGraph[str]:
@@ -35,6 +38,9 @@ def to_networkx(flow: WorkflowLike) -> nx.DiGraph[str]:
     graph: nx.DiGraph[str] = nx.DiGraph(name=flow.name)
     for task, node in flow.tasks.items():
         graph.add_node(task, **{field: getattr(node, field) for field in _FIELDS})
+        for option in sorted(YIELDING_OPTIONS):
+            if getattr(node, option) != getattr(_DEFAULTS, option):
+                graph.nodes[task][option] = Option(getattr(node, option))
     for task, node in flow.tasks.items():
         graph.add_edges_from((before, task) for before in node.dependencies)
     return graph

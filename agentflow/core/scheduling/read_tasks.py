@@ -29,7 +29,7 @@ from agentflow.core.scheduling.check_settings import (
     parse_number,
     with_alias,
 )
-from agentflow.core.scheduling.tasks import Backoff, TaskNode
+from agentflow.core.scheduling.tasks import YIELDING_OPTIONS, Backoff, Option, TaskNode
 from agentflow.errors import DuplicateTask, InvalidConfig
 from agentflow.ids import TaskId
 from agentflow.user_files.grids import grid_of, grid_of_records
@@ -566,7 +566,9 @@ def _node(task: TaskId, attributes: Mapping[Any, Any], before: list[TaskId]) -> 
         field = words.get(key, key)
         if key == "metadata" and isinstance(value, Mapping):
             metadata.update(value)
-        elif field in FIELDS and field not in ("id", "dependencies", "metadata"):
+        elif field in YIELDING_OPTIONS and type(value) is Option:
+            settings[field] = value.value
+        elif field in FIELDS and field not in {"id", "dependencies", "metadata", *YIELDING_OPTIONS}:
             if not is_blank(value):
                 settings[field] = value
         else:

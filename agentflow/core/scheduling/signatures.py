@@ -10,7 +10,7 @@ import functools
 import inspect
 import sys
 import warnings
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from types import CodeType, FunctionType
 from typing import Any, Final
 
@@ -47,6 +47,12 @@ CACHE_SIZE: Final = 1000
 
 class MisspeltOption(UserWarning):
     """Warns that a keyword argument passed to a function looks like a misspelt task option."""
+
+
+class PassesKeywords:
+    """A callable of ours that passes its keyword arguments on to the user's function `fn`."""
+
+    fn: Callable[..., Any]
 
 
 class FunctionInfo(msgspec.Struct, frozen=True):
@@ -188,6 +194,20 @@ def _inspect(fn: Any) -> FunctionInfo:
         elif each.kind is inspect.Parameter.KEYWORD_ONLY and each.default is each.empty:
             least = MANY
     return FunctionInfo(names, is_async, least, most, takes_any, signature)
+
+
+def takes_keyword(fn: Any, word: str) -> bool:
+    """Return whether a function may accept a keyword: it names it, has `**kwargs`, or its signature is unknown.
+
+    Examples
+    --------
+    >>> [takes_keyword(fn, "cache") for fn in (lambda cache: 0, lambda **kwargs: 0, lambda x: 0)]
+    [True, True, False]
+    """
+    while isinstance(fn, PassesKeywords):
+        fn = fn.fn
+    about = inspect_function(fn)
+    return about.takes_any or word in about.names
 
 
 def name_of(fn: Any) -> str:

@@ -1,7 +1,10 @@
 """The options of `Workflow.add` and `Workflow.map`, and the mapping that holds a workflow's tasks.
 
 An omitted option differs from one passed as None: only an option that was passed can clash with a
-parameter of the task's function.
+parameter of the task's function. Such a clash is an error, except for `YIELDING_OPTIONS`.
+
+To add an option: give `TaskNode` a field at its end, name it in `YIELDING_OPTIONS`, and declare it in `Workflow.add`
+and `Workflow.map`.
 """
 
 from __future__ import annotations
@@ -13,8 +16,8 @@ from typing import Any, Final, TypeVar, cast
 from agentflow.core.scheduling.argument_search import ArgumentSearch
 from agentflow.core.scheduling.check_settings import with_alias
 from agentflow.core.scheduling.handles import Handle, MapHandle
-from agentflow.core.scheduling.signatures import keywords_of, name_of
-from agentflow.core.scheduling.tasks import TaskNode
+from agentflow.core.scheduling.signatures import keywords_of, name_of, takes_keyword
+from agentflow.core.scheduling.tasks import YIELDING_OPTIONS, Option, TaskNode
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
 
@@ -46,6 +49,7 @@ OPTIONS: Final = {
     "locks": "locks",
     "retry_on": "retry_on",
     "kwargs": "kwargs",
+    **{option: option for option in sorted(YIELDING_OPTIONS)},
 }
 """The field of `TaskNode` that each option sets."""
 
@@ -60,6 +64,8 @@ class GivenOptions:
     ----------
     words : dict
         All keywords of the call.
+    fn : callable, optional
+        The function of the task. Without one, no option yields to it.
 
     Attributes
     ----------
@@ -75,14 +81,23 @@ class GivenOptions:
 
     __slots__ = ("after", "given", "id", "keyword_args", "kwargs")
 
-    def __init__(self, words: dict[str, Any]) -> None:
+    def __init__(self, words: dict[str, Any], fn: Any = None) -> None:
         self.given: dict[str, Any] = {}
         self.keyword_args: dict[str, Any] = {}
         for word, value in words.items():
-            if word in OPTIONS:
-                self.given[word] = value
-            else:
+            if word not in OPTIONS:
                 self.keyword_args[word] = value
+            elif word not in YIELDING_OPTIONS:
+                self.given[word] = value
+            elif type(value) is Option:
+                self.given[word] = value.value
+            elif _goes_to(fn, word, words.get("kwargs")):
+                self.keyword_args[word] = value
+                # Whichever cache the caller meant, the function is expected to be called.
+                if word == "cache" and value is False:
+                    self.given[word] = value
+            else:
+                self.given[word] = value
         self.kwargs: Any = self.given.pop("kwargs", None) or {}
         self.id: Any = self.given.get("id")
         self.after: Any = self.given.get("after")
@@ -111,6 +126,11 @@ class GivenOptions:
             field = getattr(error, "field", None)
             word = next((option for option in self.given if OPTIONS[option] == field), "")
             raise InvalidConfig(with_alias(error, word), **vars(error)) from None
+
+
+def _goes_to(fn: Any, word: str, kwargs: Any) -> bool:
+    """Return whether a yielding option is an argument of the function, which `kwargs=` does not already give it."""
+    return fn is not None and not (isinstance(kwargs, Mapping) and word in kwargs) and takes_keyword(fn, word)
 
 
 class Tasks(Mapping[TaskId, TaskNode]):

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Attribute",
     "Backoff",
+    "Option",
     "PriorityLike",
     "RetryOn",
     "TaskNode",
@@ -268,6 +269,36 @@ class Backoff(msgspec.Struct, frozen=True):
         return wait * (1.0 - self.jitter * rng.random()) if rng is not None else float(wait)
 
 
+class Option(msgspec.Struct, frozen=True):
+    """Marks a keyword as an option of the task, where the function would otherwise receive it.
+
+    A keyword such as `cache=` goes to the function if the function can take it: if it has a parameter of that name or
+    `**kwargs`, or if its signature is unknown. A value that is wrapped in `Option` never goes to the function.
+
+    Parameters
+    ----------
+    value : Any
+        The value of the option.
+
+    Examples
+    --------
+    >>> from agentflow import Workflow
+    >>> def notify(text, **headers): ...
+    >>> flow = Workflow("mail")
+    >>> flow.add(notify, "done", cache=Option(False)).node.cache, flow.calls["notify"].kwargs
+    (False, {})
+    """
+
+    value: Any
+
+
+YIELDING_OPTIONS: Final = frozenset({"cache"})
+"""The options that go to the function if it can take them. Each has the name of its field of `TaskNode`.
+
+Every new option belongs here, because existing programs may pass that keyword to their functions.
+"""
+
+
 class TaskNode(msgspec.Struct):
     """A task of a workflow, with its dependencies and settings.
 
@@ -309,6 +340,8 @@ class TaskNode(msgspec.Struct):
         Its state.
     metadata : dict
         Arbitrary data to keep with the task.
+    cache : bool
+        Whether its result may come from the cluster's cache, or from an earlier run with `reuse=`.
 
     Raises
     ------
@@ -339,6 +372,7 @@ class TaskNode(msgspec.Struct):
     retry_count: int = 0
     state: TaskState = TaskState.PENDING
     metadata: dict[str, Any] = {}
+    cache: bool = True
 
     if TYPE_CHECKING:
         # More types are accepted than stored.
@@ -361,6 +395,7 @@ class TaskNode(msgspec.Struct):
             retry_count: int = 0,
             state: TaskState | str = TaskState.PENDING,
             metadata: Mapping[str, Any] = ...,
+            cache: bool = True,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -409,6 +444,8 @@ class TaskNode(msgspec.Struct):
             self._settle_retries()
         if type(self.metadata) is not dict and not isinstance(self.metadata, Mapping):
             refuse("metadata", self.metadata, "must be a dict")
+        if self.cache is not True and self.cache is not False:
+            refuse("cache", self.cache, "must be True or False; the folder is given to af.Cluster(cache=...)")
 
     def _settle_demands(self) -> None:
         for field, example in (("resources", {"gpu": 1}), ("requires", {"arch": "x86_64"})):

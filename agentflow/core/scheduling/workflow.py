@@ -51,6 +51,7 @@ from agentflow.core.scheduling.task_options import (
 )
 from agentflow.core.scheduling.tasks import (
     DEFAULT_DURATION_SECS,
+    YIELDING_OPTIONS,
     Attribute,
     Backoff,
     PriorityLike,
@@ -162,7 +163,7 @@ class Workflow(Viewable, SuggestsNames):
 
     def _add(self, fn: Callable[..., Any], /, *args: Any, **words: Any) -> TaskHandle:
         """Implement `add`."""
-        options = GivenOptions(words)
+        options = GivenOptions(words, fn)
         call, dependencies = self._call(fn, args, options)
         task = self._insert(fn, options, dependencies)
         self.calls[task] = call
@@ -188,6 +189,7 @@ class Workflow(Viewable, SuggestsNames):
         duration: float = DEFAULT_DURATION_SECS,
         locks: Iterable[str] | str = (),
         retry_on: RetryOn | None = None,
+        cache: Any = True,
         kwargs: Mapping[str, Any] | None = None,
         **keyword_args: Any,
     ) -> TaskHandle:
@@ -232,6 +234,9 @@ class Workflow(Viewable, SuggestsNames):
         retry_on : exception type, tuple of types, or callable, optional
             The exceptions that trigger a retry; every `Exception` by default. A timeout counts as `TimedOut`. A
             callable is called with a `TimedOut` at submission, to decide whether timeouts are retried.
+        cache : bool
+            False for a task with effects: it runs every time, whatever the cluster's cache or `reuse=` hold. A function
+            that can take the keyword receives it as well, unless the value is wrapped: `cache=af.Option(False)`.
         kwargs : dict, optional
             Further keyword arguments of the function, for names that are also options.
 
@@ -272,7 +277,7 @@ class Workflow(Viewable, SuggestsNames):
         self, fn: Callable[..., Any], items: Iterable[Any] | Handle, /, *args: Any, **words: Any
     ) -> MapHandle:
         """Implement `map`."""
-        options = GivenOptions(words)
+        options = GivenOptions(words, fn)
         items = replace_outputs(items, self._source) if isinstance(items, HasOutput | RunOutput) else items
         if isinstance(items, TaskHandle) or (isinstance(items, MapHandle) and not items.static):
             call, dependencies = self._call(fn, (items, *args), options)
@@ -307,6 +312,7 @@ class Workflow(Viewable, SuggestsNames):
         duration: float = DEFAULT_DURATION_SECS,
         locks: Iterable[str] | str = (),
         retry_on: RetryOn | None = None,
+        cache: Any = True,
         kwargs: Mapping[str, Any] | None = None,
         **keyword_args: Any,
     ) -> MapHandle:
@@ -831,7 +837,12 @@ class Workflow(Viewable, SuggestsNames):
     ) -> None:
         """Reject an option that has the same name as a parameter of the function."""
         for option in OPTIONS:
-            if option in given and option in parameters and option not in extra:
+            if (
+                option in given
+                and option in parameters
+                and option not in extra
+                and option not in YIELDING_OPTIONS
+            ):
                 raise InvalidConfig(
                     f"{name_of(fn)} has a parameter {option!r}, and {option}= is an option of its task too; "
                     f"give the function's as kwargs={{{option!r}: {given[option]!r}}}",
