@@ -3,12 +3,27 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from typing import Any, Final
 
-__all__ = ["a_kind", "plural", "short_repr", "shorten", "visible", "visible_lines"]
+__all__ = [
+    "a_kind",
+    "distinguished",
+    "local_time",
+    "plural",
+    "short_repr",
+    "shorten",
+    "visible",
+    "visible_lines",
+]
 
 _CONTROL: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 """Control characters, line separators, marks that change the direction of text, and lone surrogates."""
+
+_WORD: Final = re.compile(r"(?:[^\W_]+|.)[\W_]?", re.DOTALL)
+"""A word or number, with the separator that follows it."""
 
 
 def shorten(text: str, limit: int, *, placeholder: str = "…", keep_end: bool = False) -> str:
@@ -24,6 +39,58 @@ def shorten(text: str, limit: int, *, placeholder: str = "…", keep_end: bool =
     kept = max(limit - len(placeholder), 0)
     tail = kept // 2 if keep_end else 0
     return text[: kept - tail] + placeholder + text[len(text) - tail :]
+
+
+def distinguished(names: Sequence[str], fits: Callable[[str], bool]) -> list[str]:
+    """Shorten the names that do not fit, keeping the words in which they differ from the others.
+
+    Examples
+    --------
+    >>> names = [f"s3://lake/sales/month={month}/part.parquet" for month in ("01", "02")]
+    >>> distinguished([*names, "report"], lambda text: len(text) <= 20)
+    ['s3://…month=01/…', 's3://…month=02/…', 'report']
+    """
+    words = {name: _WORD.findall(name) for name in names if not fits(name)}
+    tree: dict[str, Any] = {}
+    for each in words.values():
+        node = tree
+        for word in (*each, ""):
+            node = node.setdefault(word, {})
+    return [_abridged(words[name], tree, fits) if name in words else name for name in names]
+
+
+def _abridged(words: Sequence[str], tree: dict[str, Any], fits: Callable[[str], bool]) -> str:
+    """Keep the words at which the tree of all names forks, then their context, then the start of the name."""
+    forks, node = [], tree
+    for at, word in enumerate(words):
+        if len(node) > 1:
+            forks.append(at)
+        node = node[word]
+
+    def text(kept: set[int]) -> str:
+        return "".join(
+            word if at in kept else "…" * (at == 0 or at - 1 in kept) for at, word in enumerate(words)
+        )
+
+    kept = set(forks)
+    context = [range(at - 1, max(-1, at - 2), -1) for at in reversed(forks)]
+    for stretch in (*context, range(len(words))):
+        for at in stretch:
+            if not fits(text(kept | {at})):
+                break
+            kept.add(at)
+    found = text(kept)
+    if fits(found) and kept:
+        return found
+    # A single word is too long, such as a hash. Its two ends are the best guess.
+    found = found if kept else "".join(words)
+    limit = bisect_left(range(1, len(found)), True, key=lambda n: not fits(shorten(found, n, keep_end=True)))
+    return shorten(found, limit, keep_end=True)
+
+
+def local_time(unix: float) -> str:
+    """Format a Unix time in this machine's time zone, as in `2024-03-01 14:05:09+01:00`."""
+    return datetime.fromtimestamp(unix).astimezone().isoformat(" ", "seconds")
 
 
 def short_repr(value: object, limit: int = 60, *, keep_end: bool = False) -> str:

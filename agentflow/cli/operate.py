@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from rich.markup import escape
 
-from agentflow._util.text import visible, visible_lines
+from agentflow._util.text import distinguished, local_time, visible, visible_lines
 from agentflow.cli.output import TextConsole, table_of
 from agentflow.cli.signals import StopSignal
 from agentflow.cli.stop import not_running_message, open_home, running_nodes
@@ -25,6 +25,7 @@ from agentflow.remote.home import Home
 __all__ = ["run_metrics", "run_runs", "run_status", "run_watch"]
 
 NOT_RUNNING: Final = 1
+NAME_CHARS: Final = 40
 
 TOKEN: Final = "AGENTFLOW_TOKEN"
 """The environment variable for a fixed access token. Other users of the machine could read a command-line option."""
@@ -76,16 +77,11 @@ def run_runs(place: str, tls: Path | None, *, as_json: bool) -> int:
     """List the runs, newest last."""
 
     def show(cluster: Cluster) -> int:
-        rows = list(_runs(cluster_status(backend_of(cluster))))
+        rows = list(_runs(cluster_status(backend_of(cluster)), cluster.began))
         if as_json:
             _print_json(rows)
         elif rows:
-            is_from_git = any(row["commit"] for row in rows)
-            TextConsole(highlight=False).print(
-                table_of(
-                    [{name: row[name] for name in row if is_from_git or name != "commit"} for row in rows]
-                )
-            )
+            TextConsole(highlight=False).print(table_of(_for_reading(rows)))
         else:
             TextConsole(highlight=False, markup=False).print(f"{cluster.called} has no runs")
         return 0
@@ -190,7 +186,7 @@ def _worker(status: Any) -> dict[str, Any]:
     }
 
 
-def _runs(status: ClusterStatus) -> Iterable[dict[str, Any]]:
+def _runs(status: ClusterStatus, began: float) -> Iterable[dict[str, Any]]:
     for run in status.runs:
         counts = {
             code.name.lower(): count for code, count in zip(StateCode, run.counts, strict=True) if count
@@ -203,7 +199,21 @@ def _runs(status: ClusterStatus) -> Iterable[dict[str, Any]]:
             "done": run.finished is not None,
             "seconds": round(end - run.submitted, 3),
             "commit": run.origin.commit[:12] if run.origin else "",
+            "state": run.state.lower(),
+            "submitted": local_time(began + run.submitted),
         }
+
+
+def _for_reading(runs: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Select and shorten the columns of the runs for a terminal."""
+    columns = ["run", "name", "state", "submitted", "tasks", "seconds"]
+    columns += ["commit"] if any(run["commit"] for run in runs) else []
+    names = distinguished([run["name"] for run in runs], lambda name: len(name) <= NAME_CHARS)
+    shown = (
+        run | {"name": name, "submitted": run["submitted"][: len("2024-03-01 14:05")]}
+        for run, name in zip(runs, names, strict=True)
+    )
+    return [{column: run[column] for column in columns} for run in shown]
 
 
 def _print_json(found: Any) -> None:

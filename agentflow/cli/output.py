@@ -6,7 +6,7 @@ from typing import Any
 
 from rich.box import SIMPLE_HEAD
 from rich.console import Console
-from rich.table import Table
+from rich.table import Column, Table
 from rich.text import Text
 
 from agentflow._util.text import visible, visible_lines
@@ -28,7 +28,8 @@ class TextConsole(Console):
 
 def table_of(rows: list[dict[str, Any]]) -> Table:
     """Build a table from a non-empty list of dicts with the same keys."""
-    table = Table(*rows[0], box=SIMPLE_HEAD)
+    # Long text wraps: cutting it would hide the end of a name, which is often the part that differs.
+    table = Table(*(Column(name, overflow="fold") for name in rows[0]), box=SIMPLE_HEAD)
     for row in rows:
         table.add_row(*(Text(visible(str(value))) for value in row.values()))
     return table

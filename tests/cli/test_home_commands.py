@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
+import time
+from datetime import datetime
 
 import pytest
 
@@ -22,7 +25,11 @@ def test_commands_show_and_end_a_cluster_at_a_home_and_never_start_it(tmp_path, 
     shown = json.loads(capsys.readouterr().out)
     assert (shown["cluster"], shown["leader"]) == ("etl", "master-1")
     assert run_runs(home, None, as_json=False) == 0
-    assert run.id in capsys.readouterr().out
+    assert re.search(rf"{run.id} +pow +completed +\d{{4}}-\d\d-\d\d \d\d:\d\d ", capsys.readouterr().out)
+    assert run_runs(home, None, as_json=True) == 0
+    (row,) = json.loads(capsys.readouterr().out)
+    assert (row["state"], row["done"]) == ("completed", True)
+    assert cluster.began - 1 <= datetime.fromisoformat(row["submitted"]).timestamp() <= time.time()
     assert run_metrics(home, None, listen=None) == 0
     assert "agentflow_runs_submitted_total 1.0" in capsys.readouterr().out
     assert run_stop(home, None) == 0

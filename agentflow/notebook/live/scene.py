@@ -149,8 +149,8 @@ def name_of(subject: Any, default: str) -> str:
 
 
 def short(text: str) -> str:
-    """Truncate a user-supplied name."""
-    return shorten(text, LONGEST)
+    """Cut the middle out of a long user-supplied name."""
+    return shorten(text, LONGEST, keep_end=True)
 
 
 def word(given: Mapping[str, Any], key: str) -> str:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final
 
+from agentflow._util.text import distinguished, local_time
 from agentflow.cluster.api import backend_of
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling.tasks import TaskPriority
@@ -13,6 +15,7 @@ from agentflow.errors import AgentflowError
 from agentflow.notebook.html import block, shown, table
 from agentflow.notebook.live.scene import ClusterReading, Scene, short
 from agentflow.notebook.live.tail import Tail
+from agentflow.notebook.pictures.theme import WORDS
 from agentflow.observe.status import RunSummary
 from agentflow.observe.status.details import leases, mailboxes, waiting_in_cluster
 
@@ -22,6 +25,7 @@ LINES: Final = 24
 
 MESSAGES: Final = 200
 RUNS: Final = 500
+NAME_CHARS: Final = 60
 LOCK_QUERY_SECS: Final = 1.0
 """The minimum interval between queries of the lock database."""
 
@@ -96,7 +100,7 @@ class RunsScene(TableScene):
     """The runs that the masters know, the newest first."""
 
     title = "runs"
-    columns = ("run", "name", "state", "tasks", "done", "failed", "took, s")
+    columns = ("run", "name", "state", "submitted", "tasks", "done", "failed", "took, s")
     names = "run"
 
     def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
@@ -105,18 +109,26 @@ class RunsScene(TableScene):
         masters = reading.facts["masters"]
         if not found and masters and all(master.state == "down" for master in masters):
             return "unknown while all masters are down", ()
-        under_way = sum(run.finished is None for run in found)
+        under_way = sum(run.state == "RUNNING" for run in found)
         text = f"{under_way:,} of {len(found):,} running" if found else "none yet"
-        return text, [_run_row(run, reading.facts["now"]) for run in found[-RUNS:][::-1]]
+        text += f", the newest {RUNS} shown" if len(found) > RUNS else ""
+        newest = found[-RUNS:][::-1]
+        names = _run_names(frozenset(run.name for run in newest))
+        return text, [_run_row(run, names[run.name], reading) for run in newest]
 
 
-def _run_row(run: RunSummary, now: float) -> tuple[Any, ...]:
-    done, failed = run.counts[StateCode.COMPLETED], run.counts[StateCode.FAILED]
-    state = "running" if run.finished is None else "failed" if failed else "ended"
-    if done == sum(run.counts) and run.finished is not None:
-        state = "done"
-    took = round((now if run.finished is None else run.finished) - run.submitted, 1)
-    return run.id, short(run.name), state, sum(run.counts), done, failed, took
+@functools.lru_cache(maxsize=8)
+def _run_names(names: frozenset[str]) -> dict[str, str]:
+    whole = [short(name) for name in names]
+    return dict(zip(names, distinguished(whole, lambda name: len(name) <= NAME_CHARS), strict=True))
+
+
+def _run_row(run: RunSummary, name: str, reading: ClusterReading) -> tuple[Any, ...]:
+    took = round((reading.facts["now"] if run.finished is None else run.finished) - run.submitted, 1)
+    return (
+        *(run.id, name, WORDS[run.state], local_time(reading.cluster.began + run.submitted)),
+        *(sum(run.counts), run.counts[StateCode.COMPLETED], run.counts[StateCode.FAILED], took),
+    )
 
 
 class WorkersScene(TableScene):
@@ -131,7 +143,7 @@ class WorkersScene(TableScene):
         up = sum(not worker.absent for worker in found)
         return f"{up} of {len(found)} up", [
             (
-                *(short(w.id), short(w.group), w.status.lower(), w.running, w.slots, _short(w.load)),
+                *(short(w.id), short(w.group), w.activity, w.running, w.slots, _short(w.load)),
                 _short(w.heartbeat_age_s),
             )
             for w in found[:ROWS]

@@ -309,9 +309,9 @@ def workers(found: Sequence[WorkerStatus], width: float, singly: int = MAX_UNGRO
 
 def _single(worker: WorkerStatus, grouped: bool) -> tuple[str, str, float, str, str]:
     share = worker.running / worker.slots if worker.slots else 0.0
-    word = worker.status.lower()
+    word = worker.activity
     gone = worker.status in GONE
-    words = word if worker.absent else f"{worker.running}/{worker.slots} {word}"
+    words = word if worker.absent or not worker.running else f"{worker.running}/{worker.slots} {word}"
     tip = f"{worker.id}, group {worker.group}: {word}, {worker.running} of {worker.slots} slots, load {worker.load:.2f}"
     tip += f" ({worker.reason})" if worker.reason else ""
     return (

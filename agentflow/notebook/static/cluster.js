@@ -3,7 +3,7 @@
 // The queue, the elections and the logs are drawn here although `pictures` also draws them. As SVG they would triple the
 // size of a snapshot, fit only one browser's width, and lose their tooltips each time they are replaced.
 
-import { h, patch, button, caption, count, fit, seconds } from "./dom.js";
+import { h, patch, button, caption, count, fit, many, seconds } from "./dom.js";
 import { foot, view } from "./kernel.js";
 import { line } from "./line.js";
 import { violations, propertyList, verdicts } from "./verdicts.js";
@@ -43,11 +43,12 @@ function queue(data) {
   const text = `${count(waits)} waiting${data.oldest ? `, oldest ${seconds(data.oldest)}` : ""}`;
   return h("div", { key: "queue", class: "af-part" }, caption("queue", text),
     top ? [
+      h("div", { key: "peak", class: "af-peak" }, `peak: ${many(top, "task")}`),
       h("svg", { key: "curve", viewBox: `0 0 ${width} ${height}`, class: "af-queue", preserveAspectRatio: "none", role: "img", "aria-label": `queue depth over the last ${seconds(span)}, at most ${count(top)}: ${text}` },
         h("line", { x1: 0, y1: height, x2: width, y2: height, class: "af-axis" }),
         vacancies(data).filter(([, until]) => until > from).map(([since, until]) => h("rect", { key: `gap${since}`, x: x(Math.max(since, from)), y: 0, width: Math.max(1.5, x(until) - x(Math.max(since, from))), height, class: "af-vacant" }, h("title", null, `no leader for ${seconds(until - since)}`))),
         LAYERS.map((name, layer) => h("path", { key: name, d: steps(layer), style: `fill:var(--af-p${layer + 1})` }))),
-      h("div", { key: "axis", class: "af-ends" }, h("span", null, `${seconds(span)} ago`), h("span", null, `at most ${count(top)}`), h("span", null, "now")),
+      h("div", { key: "axis", class: "af-ends" }, h("span", null, `${seconds(span)} ago`), h("span", null, "now")),
       h("div", { key: "legend", class: "af-legend" }, LAYERS.map((name, i) => h("span", { key: name }, h("i", { style: `background:var(--af-p${i + 1})` }), `${name} ${count(data.waiting[i])}`))),
     ] : h("div", { key: "none", class: "af-soft" }, "no task has waited"));
 }
@@ -76,13 +77,13 @@ function workers(state, ui, act) {
 function workerRow(each, ui, act) {
   const share = each.room && !each.gone ? Math.min(1, each.busy / each.room) : 0;
   const kind = each.gone ? "off" : share === 1 ? "busy" : each.status === "ACTIVE" ? "ok" : "idle";
-  const word = each.status.toLowerCase();
+  const word = ["ACTIVE", "BUSY"].includes(each.status) ? (each.busy ? "busy" : "idle") : each.status.toLowerCase();
   const remedy = REVIVE[each.status];
   const does = remedy || (each.gone ? "" : "kill");
   return h("div", { key: each.key, class: "af-worker" },
     h("span", { title: each.name }, fit(each.name, 22)),
     h("span", { class: `af-meter af-${kind}`, role: "meter", "aria-label": each.name, "aria-valuenow": each.busy, "aria-valuemin": 0, "aria-valuemax": each.room }, h("i", { style: `width:${share * 100}%` })),
-    h("small", { class: remedy === "restart" ? "af-bad" : "" }, each.gone ? `${remedy ? "✕ " : ""}${word}` : `${each.busy}/${each.room}${each.text || ` ${word}`}`),
+    h("small", { class: remedy === "restart" ? "af-bad" : "" }, each.gone ? `${remedy ? "✕ " : ""}${word}` : each.text ? `${each.busy}/${each.room}${each.text}` : each.busy ? `${each.busy}/${each.room} ${word}` : word),
     each.node && ui.act && does ? button(does, { key: "b", class: "af-mini", "aria-label": `${does} ${each.node}`, onClick: () => act(does, { node: each.node }) }) : null);
 }
 

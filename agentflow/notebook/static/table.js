@@ -1,32 +1,40 @@
-// The table views, with a row filter.
+// The table views, with a row filter and headers that sort.
 
 import { h, patch, caption, count, fit } from "./dom.js";
 import { foot, view } from "./kernel.js";
+import { filterField, sortableTable, sortedRows } from "./sorting.js";
 
 const SHOWN = 60;
+
+/** Convert a timestamp of the kernel to the browser's time zone. */
+function localTime(stamp) {
+  const at = new Date(stamp.replace(" ", "T"));
+  return new Date(at - at.getTimezoneOffset() * 60000).toISOString().slice(0, 19).replace("T", " ");
+}
 
 function draw(state) {
   const { root, data, ui } = state;
   if (!state.fixed) return;
   const { link } = state.page;
-  const { names } = state.fixed;
+  const { names, columns, title } = state.fixed;
   const wanted = ui.filter.trim().toLowerCase();
-  const rows = wanted ? data.rows.filter((row) => wanted.split(/\s+/).every((word) => row.some((cell) => String(cell).toLowerCase().includes(word)))) : data.rows;
-  root.setAttribute("aria-label", state.fixed.title);
+  const dated = columns.indexOf("submitted");
+  const all = sortedRows(dated < 0 ? data.rows : data.rows.map((row) => row.map((value, k) => (k === dated ? localTime(value) : value))), ui.order);
+  const rows = wanted ? all.filter((row) => wanted.split(/\s+/).every((word) => row.some((cell) => String(cell).toLowerCase().includes(word)))) : all;
+  const cell = (value, column) => {
+    if (column === columns[0] && names && link) return h("a", { href: link(names, value) }, value);
+    if (typeof value === "number") return count(value);
+    return h("span", { class: column !== "name" && /^(down|offline|lost|failed)/.test(value) ? "af-bad" : "" }, fit(value, 60));
+  };
+  root.setAttribute("aria-label", title);
   root.classList.toggle("af-stale", Boolean(state.stale));
   patch(root, [
-    h("div", { key: "head", class: "af-head" }, caption(state.fixed.title, data.text), h("span", { class: "af-push" }),
-      data.rows.length > 5 || wanted ? h("input", {
-        key: "filter", class: "af-input", type: "search", placeholder: "filter…", "aria-label": `filter the ${state.fixed.title}`, "data-testid": "af-filter", value: ui.filter,
-        onInput: (event) => { ui.filter = event.target.value; state.paint(); },
-        onKeydown: (event) => event.stopPropagation(),
-      }) : null),
-    h("div", { key: "body", class: "af-tablebox", tabindex: 0, "aria-label": `${state.fixed.title}, scrollable` },
-      h("table", { class: "af-table" },
-        h("thead", null, h("tr", null, state.fixed.columns.map((name) => h("th", { key: name, scope: "col" }, name)))),
-        h("tbody", null, rows.slice(0, SHOWN).map((row, i) => h("tr", { key: i }, row.map((cell, k) =>
-          h("td", { key: k, class: /^(down|offline|lost|failed)/.test(String(cell)) ? "af-bad" : "" }, cell === null ? "–" : k === 0 && names && link ? h("a", { href: link(names, cell) }, cell) : typeof cell === "number" ? count(cell) : fit(cell, 60))))))),
-      rows.length ? null : h("div", { key: "none", class: "af-soft af-none" }, wanted ? "nothing matches" : "nothing yet")),
+    h("div", { key: "head", class: "af-head" }, caption(title, data.text), h("span", { class: "af-push" }),
+      data.rows.length > 5 || wanted ? filterField(title, ui.filter, (text) => { ui.filter = text; state.paint(); }) : null),
+    sortableTable({
+      label: title, columns, rows: rows.slice(0, SHOWN), order: ui.order, cell, empty: wanted ? "nothing matches" : "nothing yet",
+      sort: (order) => { ui.order = order; state.paint(); },
+    }),
     rows.length > SHOWN ? h("div", { key: "more", class: "af-soft af-none" }, `and ${count(rows.length - SHOWN)} more`) : null,
     state.stale ? foot(state) : null,
   ]);
@@ -34,7 +42,7 @@ function draw(state) {
 
 export default {
   render({ model, el }) {
-    const ui = { filter: "" };
+    const ui = { filter: "", order: null };
     return view(model, el, { name: "tables", draw: (state) => { state.ui = ui; draw(state); } });
   },
 };

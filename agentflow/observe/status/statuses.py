@@ -10,6 +10,7 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.origin import Origin
 from agentflow.observe.status.milestones import Milestone, leaderless
 from agentflow.observe.tables.elections import Candidacy, Reign
+from agentflow.observe.tables.rows import state_of_run
 
 
 class MasterStatus(msgspec.Struct, frozen=True):
@@ -48,6 +49,13 @@ class WorkerStatus(msgspec.Struct, frozen=True):
         """Whether the worker is unavailable for tasks."""
         return self.status in ("OFFLINE", "DOWN", "PAUSED", "STARTING", "UNKNOWN")
 
+    @property
+    def activity(self) -> str:
+        """`idle` or `busy` for a worker that accepts tasks; otherwise its status in lower case."""
+        if self.status in ("ACTIVE", "BUSY"):
+            return "busy" if self.running else "idle"
+        return self.status.lower()
+
 
 class QueuePoint(msgspec.Struct, frozen=True):
     """The number of waiting tasks at one moment, by priority."""
@@ -74,6 +82,11 @@ class RunSummary(msgspec.Struct, frozen=True):
     submitted: float = 0.0
     finished: float | None = None
     origin: Origin | None = None
+
+    @property
+    def state(self) -> str:
+        """The run's state, as in the `runs` table."""
+        return state_of_run(self.counts)
 
 
 class ClusterStatus(msgspec.Struct, frozen=True):

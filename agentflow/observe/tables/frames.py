@@ -29,6 +29,7 @@ from agentflow.observe.tables.rows import (
     node_rows,
     queue_rows,
     refused_rows,
+    run_rows,
     task_rows,
     worker_rows,
 )
@@ -148,6 +149,19 @@ class ClusterFrames(Frames, SuggestsNames):
         dtypes = Rows(schema, []).to_pandas().dtypes
         rows = [(column.name, str(dtypes[column.name]), column.kind, column.doc) for column in schema.columns]
         return pd.DataFrame(rows, columns=["column", "dtype", "kind", "meaning"])
+
+    def runs(self) -> pd.DataFrame:
+        """Return one row for each run that has not been released, with its state and dates.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> sim = Simulation(masters=1, workers=1)
+        >>> _ = sim.map(int, ["1", "two"]).wait()
+        >>> sim.frames.runs()[["run", "state", "tasks", "failed"]].values.tolist()
+        [['run-1', 'FAILED', 2, 1]]
+        """
+        return self._frame(schemas.RUNS, lambda: run_rows(self._source))
 
     def tasks(self) -> pd.DataFrame:
         """Return one row for each task of every run that has not been released.

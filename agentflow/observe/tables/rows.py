@@ -25,7 +25,7 @@ from agentflow.core.control.commands import (
 from agentflow.core.control.identity import BeginEra, DiskSeen
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.runs import RunState, StateCode
+from agentflow.core.control.runs import SETTLED, RunState, StateCode
 from agentflow.core.nodes.leadership import QueueSample
 from agentflow.core.nodes.master import Master
 from agentflow.core.raft.messages import Entry, EntryKind, Stored
@@ -116,6 +116,33 @@ def _runs(plane: Plane, only: RunId | None) -> list[RunState]:
     if only is None:
         return list(plane.runs.values())
     return [plane.runs[only]] if only in plane.runs else []
+
+
+def state_of_run(counts: Sequence[int]) -> str:
+    """Return a run's state, given the number of its tasks in each state.
+
+    Examples
+    --------
+    >>> state_of_run((0, 0, 1, 5, 1, 0, 0, 0)), state_of_run((0, 0, 0, 6, 1, 0, 0, 0))
+    ('RUNNING', 'FAILED')
+    """
+    if sum(counts[state] for state in SETTLED) < sum(counts):
+        return "RUNNING"
+    worst = (state for state in (StateCode.FAILED, StateCode.CANCELLED) if counts[state])
+    return next(worst, StateCode.COMPLETED).name
+
+
+def run_rows(source: Source) -> Iterator[tuple[Any, ...]]:
+    """Yield the rows of the `runs` table."""
+    outcomes = (StateCode.COMPLETED, StateCode.FAILED, StateCode.CANCELLED, StateCode.SKIPPED)
+    for run in source.plane().runs.values():
+        finished = max(run.finished_at, run.submitted_at) if run.done else None
+        took = max(0.0, (source.now if finished is None else finished) - run.submitted_at)
+        yield (
+            *(run.id, run.name, state_of_run(run.counts), run.submitted_at, finished, took),
+            *(len(run.ids), *(run.counts[state] for state in outcomes)),
+            *(run.submitted_at, finished, run.origin.commit if run.origin else None),
+        )
 
 
 def task_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]]:

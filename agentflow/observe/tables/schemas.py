@@ -16,10 +16,32 @@ from agentflow.core.control.runs import StateCode
 
 TASK_STATES: Final = tuple(state.name for state in StateCode)
 ATTEMPT_STATES: Final = tuple(state.name for state in AttemptState)
+RUN_STATES: Final = ("RUNNING", "COMPLETED", "FAILED", "CANCELLED")
 PRIORITIES: Final = ("LOW", "MEDIUM", "HIGH", "URGENT")
 ROLES: Final = ("follower", "pre-candidate", "candidate", "leader")
 WORKER_STATUSES: Final = ("ACTIVE", "BUSY", "OFFLINE", "DRAINING")
 OUTCOMES: Final = ("won", "lost", "undecided")
+
+RUNS: Final = Schema(
+    "runs",
+    "one row for each run",
+    (
+        Column("run", TEXT, "id of the run"),
+        Column("name", TEXT, "name of the workflow"),
+        Column("state", TEXT, "RUNNING until every task has settled, then the worst outcome", RUN_STATES),
+        Column("submitted_at", INSTANT, "when the masters accepted the run"),
+        Column("finished_at", INSTANT, "when the last task settled"),
+        Column("run_s", SECONDS, "time from submission until the last task settled, or until now"),
+        Column("tasks", COUNT, "number of tasks"),
+        Column("completed", COUNT, "number of tasks that completed"),
+        Column("failed", COUNT, "number of tasks that failed"),
+        Column("cancelled", COUNT, "number of tasks that were cancelled"),
+        Column("skipped", COUNT, "number of tasks that were skipped"),
+        Column("submitted_s", SECONDS, "when the masters accepted the run, in seconds since the start"),
+        Column("finished_s", SECONDS, "when the last task settled, in seconds since the start"),
+        Column("commit", TEXT, "git commit that the workflow was read from, if any"),
+    ),
+)
 
 TASKS: Final = Schema(
     "tasks",

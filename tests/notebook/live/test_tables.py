@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from datetime import datetime
 
 import pytest
 from ipywidgets.embed import embed_data
@@ -33,6 +34,19 @@ def test_every_part_shows_itself_with_a_cell_a_column(part):
     json.dumps(data)
     assert data["rows"] or part == "refused", "within one process nobody connects"
     assert all(len(row) == len(columns) for row in data["rows"])
+
+
+def test_runs_have_a_state_and_a_date_and_their_names_stay_apart():
+    sim = af.Simulation(masters=1, workers=1)
+    for region in ("north", "south"):
+        flow = af.Workflow(f"{'monthly revenue ' * 5}of the {region} {'and all its shops ' * 3}")
+        flow.add(int, "1" if region == "north" else "one")
+        sim.submit(flow).wait()
+    _, (south, north) = TABLES["runs"](sim).rows(ClusterReading(sim, Tail()))
+    assert ("south" in south[1], south[2], "north" in north[1], north[2]) == (True, "failed", True, "done")
+    assert datetime.fromisoformat(south[3]) == sim.frames.runs().submitted_at[1].floor("s")
+    _, (worker,) = TABLES["workers"](sim).rows(ClusterReading(sim, Tail()))
+    assert worker[2] == "idle"
 
 
 def test_a_terminal_is_shown_the_whole_table():

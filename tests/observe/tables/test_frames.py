@@ -13,6 +13,7 @@ from agentflow.storage.memory import MemoryDisk
 pytestmark = pytest.mark.real_time
 
 PROMISED = {
+    "runs": "run name state submitted_at finished_at run_s tasks completed failed",
     "tasks": "run task name state priority group worker attempts submitted_s ready_s started_s finished_s wait_s run_s "
     "result_bytes error",
     "attempts": "run task attempt worker state started_s finished_s run_s cpu_s error stdout",
@@ -361,3 +362,19 @@ def test_nodes_of_ones_own_keep_their_rows_when_the_cluster_closes():
         before = cluster.frames.nodes()
     assert before.set_index("id").alive.to_dict() == {"a": False, "b": True}
     assert cluster.frames.nodes().equals(before)
+
+
+def test_runs_have_a_state_and_dates_that_agree_with_their_tasks():
+    sim = af.Simulation(masters=1, workers=1)
+    sim.submit(af.Workflow("empty")).wait()
+    sim.map(int, ["1", "two"]).wait()
+    sim.submit(abs, 1, group="nowhere").cancel()
+    sim.submit(abs, 1, duration=3).wait()
+    sim.submit(abs, 1, group="nowhere")
+    sim.run_for(5)
+    runs, tasks = sim.frames.runs().set_index("run"), sim.frames.tasks().groupby("run")
+    assert list(runs.state) == ["COMPLETED", "FAILED", "CANCELLED", "COMPLETED", "RUNNING"]
+    assert list(runs.finished_at.isna()) == [False] * 4 + [True]
+    assert list(runs.run_s.round()[-2:]) == [3, 5]
+    assert list(runs.tasks[1:]) == list(tasks.size())
+    assert list(runs.submitted_at[1:]) == list(tasks.submitted_at.first())
