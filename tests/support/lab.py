@@ -63,8 +63,9 @@ STATE = """() => {
 
 
 def chromium():
-    """Return the path of Chromium, from PATH or from Debian's location."""
-    found = shutil.which("chromium", path=os.pathsep.join([os.environ.get("PATH", ""), "/usr/bin"]))
+    """Return the path of Chromium. Its headless shell is preferred, because it uses less CPU time."""
+    path = os.pathsep.join([os.environ.get("PATH", ""), "/usr/bin"])
+    found = shutil.which("chromium-headless-shell", path=path) or shutil.which("chromium", path=path)
     if found is None:
         raise FileNotFoundError("chromium is not installed; apt-get install chromium")
     return found

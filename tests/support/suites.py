@@ -3,6 +3,7 @@
 `standard` and `extended` are disjoint, and together they are `full`, the default. `quick` is a sample of `standard`.
 """
 
+import gc
 from pathlib import Path
 
 import pytest
@@ -205,6 +206,16 @@ def suites_of(path):
 
 def is_pure(path):
     return len(path.parts) > 2 and path.parts[1] in PURE
+
+
+@pytest.fixture(scope="module", autouse=True)
+def rare_collections(request):
+    """Collect garbage less often in tests of pure code, which allocate many small objects. It saves a tenth of their time."""
+    before = gc.get_threshold()
+    if is_pure(request.path.relative_to(ROOT)):
+        gc.set_threshold(30_000, *before[1:])
+    yield
+    gc.set_threshold(*before)
 
 
 def pytest_collection_modifyitems(config, items):
