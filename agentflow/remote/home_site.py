@@ -246,7 +246,7 @@ class HomeSite(Site):
                 backend.read(self._check_disks)
             if time.monotonic() > deadline or (is_starting and backend.read(self._nodes.has_failed_to_start)):
                 # Running masters that cannot elect a leader are no error: the user may be opening the cluster to repair it.
-                if self._observe_only or (not is_starting and backend.masters_up()):
+                if self._observe_only or not is_starting:
                     return
                 raise TimedOut(
                     f"no leader was elected; {diagnose_cluster(backend)} The nodes' logs are in {self._home.folder}/nodes"
