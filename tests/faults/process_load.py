@@ -208,6 +208,18 @@ def unfinished(notes):
     return begun
 
 
+def connect(addresses, tls, patience_s):
+    """Connect to the masters, and retry while all are down: a fault may strike as this client starts."""
+    deadline = time.monotonic() + patience_s
+    while True:
+        try:
+            return af.connect(addresses, tls=tls)
+        except (af.NoResponders, af.TimedOut):
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.2)
+
+
 def main(arguments=None):
     parser = argparse.ArgumentParser(description="Clients of a cluster of processes.")
     parser.add_argument("place", help="a home, or with --tls the addresses of masters")
@@ -217,7 +229,10 @@ def main(arguments=None):
     parser.add_argument("--seed", required=True)
     parser.add_argument("--patience", type=float, default=60.0)
     options = parser.parse_args(arguments)
-    cluster = af.connect(options.place, tls=options.tls) if options.tls else af.Cluster(home=options.place)
+    if options.tls:
+        cluster = connect(options.place, options.tls, options.patience)
+    else:
+        cluster = af.Cluster(home=options.place)
     # moto takes seconds for the arrays of one workflow on data.
     load = Load(cluster, options.folder, options.name, options.seed, data_every=20 if options.tls else 3)
     load.begin()
