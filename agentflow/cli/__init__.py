@@ -4,7 +4,7 @@ Errors are reported in one line, without a traceback. The exit status is 0 on su
 failed, 2 if the command could not be carried out, 130 after an interrupt and 141 if the output pipe was
 closed. `lock run` exits with the status of its command.
 
-`commands` declares the commands and `exit_status` turns their errors into a status.
+`commands` declares the commands, `help` formats their help, and `exit_status` turns their errors into a status.
 
 Most commands are implemented in the module of the same name. `operate` has those that inspect a running cluster, and
 `backups` has backup, restore and recovery. `output` prints text and tables, `signals` waits for a signal to stop, and

@@ -13,6 +13,7 @@ import typer
 from agentflow import __version__
 from agentflow.cli.deploy import deploy, monitoring
 from agentflow.cli.exit_status import exits_with_status
+from agentflow.cli.help import RootGroup
 from agentflow.cli.lock import lock
 from agentflow.errors import InvalidConfig
 
@@ -20,6 +21,7 @@ __all__ = ["app"]
 
 app = typer.Typer(
     name="agentflow",
+    cls=RootGroup,
     help="A cluster you can hold in a notebook.",
     no_args_is_help=True,
     add_completion=False,

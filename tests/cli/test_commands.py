@@ -239,3 +239,11 @@ def test_a_report_that_cannot_be_written_is_refused_before_the_work(tmp_path, ca
     status = run_demo(faults=False, seed=5, masters=1, workers=2, as_json=True, report=tmp_path / name)
     assert status == 2
     assert "InvalidConfig" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("words", [[], ["demo"], ["lock", "run"]])
+def test_help_lists_flags_without_a_type(words):
+    shown = CliRunner().invoke(app, [*words, "--help"], env={"COLUMNS": "200"}).output
+    assert "Show this message" in shown
+    assert "bool" not in shown.lower()
+    assert words or "Commands to operate a cluster" in shown

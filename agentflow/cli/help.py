@@ -1,0 +1,26 @@
+"""Formats `--help`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from typer.core import TyperGroup
+
+__all__ = ["RootGroup"]
+
+
+class RootGroup(TyperGroup):
+    """The top-level command. It lists flags without a type: Typer would print `--json <bool>`, as if they took a value."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Hide the types of all flags, then parse the arguments, which may print the help."""
+        _hide_flag_types(self, ctx)
+        return super().parse_args(ctx, args)
+
+
+def _hide_flag_types(command: Any, ctx: Any) -> None:
+    for parameter in command.get_params(ctx):
+        if getattr(parameter, "is_flag", False):
+            parameter.metavar = ""
+    for subcommand in getattr(command, "commands", {}).values():
+        _hide_flag_types(subcommand, ctx)
