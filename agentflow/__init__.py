@@ -21,6 +21,9 @@ _load, _, _public = _lazy_loader.attach_stub(__name__, __file__)
 
 __all__ = ["__version__", *_public]
 
+if "IPython" in _sys.modules:
+    _importlib.import_module("agentflow._util.inspection").install()
+
 
 def __getattr__(name: str) -> object:
     if name not in _public:

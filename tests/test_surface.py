@@ -62,7 +62,7 @@ def test_a_cluster_shows_its_parameters_with_defaults_and_all_are_explained():
 @pytest.mark.parametrize("jedi", [False, True])
 def test_ipython_completes_the_keywords_of_a_cluster_and_no_internal_name(jedi, things):
     completer = pytest.importorskip("IPython.core.completer")
-    names = {"af": af, "sim": things["Simulation"]}
+    names = {"af": af, "sim": things["Simulation"], "run": things["Run"]}
     tab = completer.IPCompleter(namespace=names, global_namespace={}, use_jedi=jedi)
 
     def offered(text):
@@ -75,6 +75,29 @@ def test_ipython_completes_the_keywords_of_a_cluster_and_no_internal_name(jedi, 
     assert {"submit", "kill", "run_for"} <= offered("sim.")
     if jedi:  # IPython's default; without it, it looks at the class as well
         assert not {"value_of", "why_gone", "perform_here", "moves_time"} & offered("sim.")
+        assert {"elections", "panel"} <= offered("sim.plot.")
+        assert {"gantt", "graph"} <= offered("run.plot.")
+
+
+def test_shift_tab_shows_a_summary_above_a_long_signature_of_ours_only():
+    if not hasattr(pytest.importorskip("IPython.core.oinspect"), "InspectorHookData"):
+        pytest.skip("IPython has this hook from version 8.22")
+    code = (
+        "from IPython import InteractiveShell; shell = InteractiveShell.instance(colors='nocolor')\n"
+        "shell.run_cell('import agentflow as af, subprocess')\n"
+        "for name in ('af.Cluster', 'af.diff', 'subprocess.Popen'):\n"
+        "    print(shell.object_inspect_mime(name)['text/plain'], end='\\0')"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    cluster, diff, popen, _ = done.stdout.split("\0")
+    assert re.match(r"Summary: +A cluster of masters.*\nSignature: *\naf.Cluster\(\n +masters", cluster)
+    assert "max_tasks : int" in cluster
+    assert diff.startswith("Signature:")
+    assert popen.startswith("Init signature:")
+
+
+def test_help_on_submit_has_an_example():
+    assert re.search(r"Examples\n-+\n(>>> .*\n)*>>> cluster.submit\(", inspect.getdoc(af.Cluster.submit))
 
 
 def test_what_an_object_offers_is_documented_and_no_private_helper(things):

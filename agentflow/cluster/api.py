@@ -866,8 +866,9 @@ class ClusterAPI(Watchable, SuggestsNames):
         """Return the connections that each process has refused; empty if all nodes are in this process."""
         return self._backend.refusals()
 
+    # No return annotation: given `Any`, Jedi offers no completions, and the real type is in a higher layer.
     @property
-    def plot(self) -> Any:
+    def plot(self):  # type: ignore[no-untyped-def]  # noqa: ANN201
         """Pictures with a `.save()` method: `panel()`, `elections(ax=)`, `logs()`, `queue(ax=)`, `workers()`, `node(id)`."""
         return draw("plot", self)
 

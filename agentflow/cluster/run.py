@@ -654,8 +654,9 @@ class Run(HasOutput, Watchable, SuggestsNames):
         """The run's tables as DataFrames: `tasks()`, `attempts()`, `results()` and `errors()`."""
         return RunFrames(self._manager.cluster, self.id, self.values_so_far)
 
+    # No return annotation: given `Any`, Jedi offers no completions, and the real type is in a higher layer.
     @property
-    def plot(self) -> Any:
+    def plot(self):  # type: ignore[no-untyped-def]  # noqa: ANN201
         """Pictures of the run: `view()`, `graph()`, `gantt()`, `utilisation()` and `task(id)`.
 
         Each picture displays itself and has `.save(path)` for SVG, HTML and PNG. `gantt` and `utilisation` draw on a
