@@ -1138,7 +1138,8 @@ class Simulation(ClusterAPI):
         """
         with self.turn:
             names = checked_decisions(decisions)
-            wanted = (*self.properties, *checked_properties(properties))
+            extra = [each for each in checked_properties(properties) if each not in self.properties]
+            wanted = (*self.properties, *extra)
             self._backend.recorder.journal.record_network()
             warn_of_sharing(self._backend.deployment.custom.common.values())
             verdict = self._checker.check_all(steps, within, names, self._timeline.check_properties(wanted))

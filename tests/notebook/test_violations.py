@@ -171,3 +171,10 @@ def test_the_picture_of_an_exercise_has_the_clock_values_although_its_nodes_are_
     report = exercises.get("lamport_clock").check(Clock, test="a message arrives after it was sent")
     assert {f"time={time}" for time in range(7)} <= {*texts_in(report._repr_html_())}
     assert "request b" in texts_in(report.outcomes[0].sim.diagram(state=True, by="events").html())
+
+
+def test_a_property_that_the_simulation_already_has_is_reported_once():
+    found = af.explore({"a": Register, "b": Register}, do=[("a", 1), ("b", 2)], properties=[copies_agree])
+    verdict = found.sim.again().check(copies_agree)
+    assert [each.promise for each in verdict.violations()] == ["copies agree"]
+    assert texts_in(page_of(verdict)).count("violated: copies agree") == 1
