@@ -36,6 +36,8 @@ STYLE = (
     ".agentflow{font-family:var(--jp-content-font-family,system-ui,sans-serif);font-size:13px;"
     "color:var(--jp-content-font-color1,inherit);line-height:1.45;max-width:960px;overflow-x:auto}"
     ".agentflow h4{margin:0 0 2px;font-size:14px;font-weight:600}"
+    ".agentflow h4.good{color:var(--jp-success-color0,#1b7a4a)}"
+    ".agentflow h4.bad{color:var(--jp-error-color0,#c0311e)}"
     ".agentflow .sub{color:var(--jp-content-font-color2,inherit);margin:0 0 6px}"
     ".agentflow table{border-collapse:collapse;margin:4px 0 8px;font-variant-numeric:tabular-nums}"
     ".agentflow caption{text-align:left;font-variant:small-caps;color:var(--jp-content-font-color2,inherit)}"

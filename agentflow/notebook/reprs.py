@@ -331,14 +331,25 @@ def verdict_text(verdict: Verdict) -> str:
 
 @view("html", Verdict)
 def verdict_html(verdict: Verdict) -> str:
-    """Return the text, a table of the properties, and a diagram if one was violated."""
-    words = f"<pre>{escape(verdict_text(verdict))}</pre>"
+    """Return the outcome, the properties that were checked, and a diagram if one was violated."""
     if verdict.parts:
-        words += _properties_table(verdict)
+        words = block(_outcome_html(verdict), _properties_table(verdict))
+    else:
+        words = f"<pre>{escape(verdict_text(verdict))}</pre>"
     known = verdict.reproduction
     if not verdict.is_violated or known is None or known.draw is None:
         return words
     return words + str(verdict.diagram().html())
+
+
+def _outcome_html(verdict: Verdict) -> str:
+    """Return a headline, followed by the names of the properties if all hold, or else by the explanation."""
+    if verdict:
+        names = " · ".join(dict.fromkeys(each.promise for each in verdict.promises()))
+        return f"<h4 class='good'>✓ No violations</h4><p class='sub'>Checked: {escape(names)}</p>"
+    first, _, rest = verdict.explanation.partition("\n")
+    start = "<h4 class='bad'>✗ violated: " if verdict.is_violated else "<h4>? unknown: "
+    return f"{start}{escape(first)}</h4>" + (f"<pre><code>{escape(rest)}</code></pre>" if rest else "")
 
 
 def _properties_table(verdict: Verdict) -> str:
@@ -352,8 +363,7 @@ def _properties_table(verdict: Verdict) -> str:
         if counts[each]
     )
     rows = [(each.promise, OUTCOME_LABELS[each.outcome], verdict_summary(each)) for each in single]
-    promises = table("properties", ("property", "outcome", ""), rows, len(rows))
-    return block(folded(summary, promises))
+    return folded(summary, table("properties", ("property", "outcome", ""), rows, len(rows)))
 
 
 # --- explorations -------------------------------------------------------------------------------------------

@@ -5,6 +5,7 @@ import re
 import pytest
 
 import agentflow as af
+from agentflow.check import Outcome, Verdict
 from agentflow.check.glossary import MEANINGS
 
 pytestmark = pytest.mark.real_time
@@ -53,3 +54,19 @@ def test_a_notebook_shows_what_was_broken_first_and_says_what_the_others_mean():
     assert rows[0][:2] == ("agreement", "violated")
     assert "&lt;blue&gt;" in rows[0][2]
     assert ("election safety", "satisfied", "At most one leader is elected in a term.") in rows
+
+
+def test_a_notebook_shows_the_outcome_and_what_was_checked_without_a_click():
+    def visible(verdict):
+        return verdict._repr_mimebundle_()["text/html"].partition("</style>")[2].partition("<details>")[0]
+
+    kept = visible(af.Simulation(masters=1).run_for(6).check())
+    assert re.search("✓ No violations.*election safety.*linearizable", kept)
+    for outcome, headline in (
+        (Outcome.VIOLATED, "✗ violated: &lt;b&gt;: too &amp; few"),
+        (Outcome.UNKNOWN, "? unknown: &lt;b&gt;: too &amp; few"),
+    ):
+        shown = visible(Verdict.combine([Verdict("a"), Verdict("<b>", outcome, "too & few\n<i>")], "all"))
+        assert headline in shown
+        assert "&lt;i&gt;" in shown
+        assert "✓" not in shown
