@@ -59,7 +59,8 @@ def _late_receiver(node: Any, seed: int) -> None:
     sim.run_for(1)
     time = sim.node("b").time
     assert time >= sent, (
-        f"a sent a message at time {sent}, but b received it at time {time}: the message should carry the sender's time"
+        f"a sent a message at time {sent}, but b received it at time {time}: "
+        "the message should carry the sender's time, and the receiver should continue from it"
     )
     assert time > sent, f"sending and arrival both have the time {time}: the arrival is a separate event"
 
