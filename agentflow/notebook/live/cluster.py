@@ -20,6 +20,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.notebook.live.scene import Action, ClusterReading, Scene, number, short, word, words
 from agentflow.notebook.pictures.queue_depth import recent, thinned
 from agentflow.observe.status import MasterStatus, RunSummary, WorkerStatus, cut_off
+from agentflow.observe.status.message_labels import brief
 
 REIGNS: Final = 8
 POINTS: Final = 150
@@ -84,7 +85,8 @@ class ClusterScene(Scene):
             "loss": network.loss,
             "latency": list(network.latency_ms),
             "alerts": [
-                alert.replace("cluster.", f"{self.variable_name}.")[:300] for alert in facts["alerts"][:5]
+                brief(alert.replace("cluster.", f"{self.variable_name}."), 300)
+                for alert in facts["alerts"][:5]
             ],
             "flights": flights_of(reading),
         }
@@ -249,7 +251,7 @@ def verdict_rows(single: Iterable[Verdict]) -> list[list[Any]]:
         [
             part.promise,
             str(part.outcome),
-            part.explanation.partition("\nTraceback")[0][:300] or MEANINGS.get(part.promise, ""),
+            brief(part.explanation.partition("\nTraceback")[0], 300) or MEANINGS.get(part.promise, ""),
             getattr(part.first_bad, "time", None),
         ]
         for part in single

@@ -90,7 +90,7 @@ def cell(each: Cell, x: float, y: float) -> str:
     """Draw one entry."""
     colour = term_class(each.term)
     state = "committed" if each.committed else "not known to be committed"
-    number = f"{each.term}" if each.term < 1000 else "…"
+    number = svg.term(each.term)
     if each.committed:
         box, ink = svg.rect(x, y, 22, 21, f"t{colour}", 3), f"k{colour}"
     else:

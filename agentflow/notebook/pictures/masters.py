@@ -207,7 +207,7 @@ def _log_row(
         at = x + (index - first) * cell
         colour = term_class(term)
         done = index <= master.commit
-        text = str(term) if term < 1000 else "…"
+        text = svg.term(term)
         if done:
             box = svg.rect(at, y + 4, 22, 20, f"t{colour}", 3)
             number = svg.text(at + 11, y + 18, text, f"k{colour}", 10.5, "middle", 21)

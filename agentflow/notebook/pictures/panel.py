@@ -205,11 +205,7 @@ def master_svg(master: MasterStatus, width: float = 420, theme: str = "auto") ->
         colour = term_class(term)
         done = index <= master.commit
         parts.append(svg.rect(x, 134, 22, 20, f"t{colour}" if done else f"a{colour} dash", 3))
-        parts.append(
-            svg.text(
-                x + 11, 148, term if term < 1000 else "…", f"k{colour}" if done else "t", 10.5, "middle", 21
-            )
-        )
+        parts.append(svg.text(x + 11, 148, svg.term(term), f"k{colour}" if done else "t", 10.5, "middle", 21))
         x += 25
     label = f"{master.id}: {masters.role_label(master)}, term {master.term}, commit {master.commit} of {master.last}"
     return svg.document(width, 166, "".join(parts), label, theme)

@@ -44,7 +44,7 @@ def describe(chart: SpaceTime) -> str:
     return (
         f"{chart.title or 'space-time'}: {plural(len(chart.hops), 'message')} between "
         f"{plural(len(chart.nodes), 'node')}, {chart.lost} lost, "
-        f"from {chart.when(chart.start):.3g} s to {chart.when(chart.end):.3g} s"
+        f"from {_instant(chart.when(chart.start), 3)} to {_instant(chart.when(chart.end), 3)}"
     )
 
 
@@ -66,8 +66,12 @@ def spacetime_svg(chart: SpaceTime, width: float = WIDE, theme: str = "auto") ->
     True
     """
     inner = width - 2 * PAD
-    parts = [svg.group(PAD, PAD, svg.caption(0, 11, "space-time", _caption(chart), inner))]
-    y = PAD + 20
+    caption, below = _caption(chart), []
+    if svg.measure(caption, 11) > inner - svg.measure("SPACE-TIME", 11.6) - 12:
+        caption, below = "", svg.wrapped(caption, inner, 11, MAX_LINES + 1)
+    parts = [svg.group(PAD, PAD, svg.caption(0, 11, "space-time", caption, inner))]
+    parts += [svg.text(PAD, PAD + 27 + 15 * i, line, "m", 11) for i, line in enumerate(below)]
+    y = PAD + 20 + 15 * len(below)
     summary = _lines(headline(chart), inner)
     parts += [svg.text(PAD, y + 13 + 17 * i, line, "t", 12, width=inner) for i, line in enumerate(summary)]
     y += 17 * len(summary) + 4
@@ -127,7 +131,11 @@ def _caption(chart: SpaceTime) -> str:
     text = [svg.fit(chart.title, TITLE_PX, 11)] if chart.title else []
     lost = f", {chart.lost:,} lost" if chart.lost else ""
     start, end = chart.when(chart.start), chart.when(chart.end)
-    span = f"{start:.4g} s to {end:.4g} s" if end > start or not chart.clock else f"all at {start:.4g} s"
+    span = (
+        f"{_instant(start)} to {_instant(end)}"
+        if end > start or not chart.clock
+        else f"all at {_instant(start)}"
+    )
     events = f"{plural(len(chart.clock), 'event')} in order, " if chart.clock else ""
     text.append(f"{events}{span}, {plural(len(chart.hops), 'message')}{lost}")
     if chart.hidden:
@@ -136,6 +144,11 @@ def _caption(chart: SpaceTime) -> str:
             f"no room for {hidden}: narrow with start= or end=" if chart.thinned else f"not shown: {hidden}"
         )
     return " · ".join(text)
+
+
+def _instant(at: float, digits: int = 4) -> str:
+    """Format a time with few digits, but without an exponent, and to the millisecond late in a run."""
+    return f"{at:.{digits}g} s" if at < 100 else f"{round(at, 3):.12g} s"
 
 
 def _bands(chart: SpaceTime, rows: Sequence[str], room: float) -> list[Band]:

@@ -12,10 +12,13 @@ from typing import Final
 from agentflow.notebook.html import clean as clean
 from agentflow.notebook.html import escape
 from agentflow.notebook.pictures.theme import style
-from agentflow.observe.status.message_labels import before_number
+from agentflow.observe.status.message_labels import truncated
 
 _NARROW: Final = frozenset("iljtfrI.,:;'|!()[]{}/\\ \"-·")
 _WIDE: Final = frozenset("mwMW@%—…×✓✗↻▸⊘<>+=~#&→�")
+
+MIN_FONT_SIZE: Final = 8.0
+"""The size down to which a text shrinks in order to keep its numbers."""
 
 
 def advance(char: str) -> float:
@@ -61,7 +64,7 @@ def fit(text: str, width: float, size: float) -> str:
         if room < 0:
             break
         kept.append(char)
-    return before_number(text, len(kept)).rstrip() + "…"
+    return truncated(text, len(kept))
 
 
 def wrapped(text: str, width: float, size: float, most: int = 3) -> list[str]:
@@ -98,8 +101,14 @@ def text(
     anchor: str = "",
     width: float = math.inf,
 ) -> str:
-    """Draw a line of text, truncated to `width`."""
-    shown = fit(str(content), width, size) if width < math.inf else clean(content)
+    """Draw a line of text, truncated to `width`. If that would lose a number, it shrinks instead while it is legible."""
+    whole = shown = clean(content)
+    if width < math.inf:
+        shown = fit(whole, width, size)
+        if shown.endswith("…") and any(map(str.isdigit, whole[len(shown) - 1 : 400])):
+            smaller = min(size, math.floor(10 * width / measure(whole[:400], 1)) / 10)
+            if smaller >= MIN_FONT_SIZE:
+                shown, size = fit(whole, width, smaller), smaller
     at = f" text-anchor='{anchor}'" if anchor else ""
     return f"<text x='{n(x)}' y='{n(y)}' class='{cls}' font-size='{n(size)}'{at}>{escape(shown)}</text>"
 
@@ -181,6 +190,17 @@ def brief(number: int) -> str:
     if number < 10_000:
         return f"{number:,}"
     return f"{number / 1e3:.3g}k" if number < 999_500 else f"{number / 1e6:.3g}M"
+
+
+def term(number: int) -> str:
+    """Format a term in at most four characters, for the cell of a log entry.
+
+    Examples
+    --------
+    >>> term(1_234), term(12_345), term(1_234_567)
+    ('1234', '12k', '1M')
+    """
+    return str(number) if number < 10_000 else f"{number // 1000}k" if number < 1e6 else f"{number // 10**6}M"
 
 
 def seconds(value: float) -> str:

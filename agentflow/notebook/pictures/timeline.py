@@ -166,9 +166,10 @@ def _timeline_reign(reign: Reign, row: dict[str, float], side: float, scale: flo
     wide = max(2.0, ((reign.ended or now) - reign.started) * scale)
     colour = term_class(reign.term)
     label = f"term {reign.term}"
+    inside = [each for each in (label, str(reign.term)) if svg.measure(each, 10.5) + 12 <= wide]
     shown = (
-        svg.text(x + 6, y + 13, label if wide > 58 else reign.term, f"k{colour}", 10.5, width=wide - 8)
-        if wide > 18
+        svg.text(x + 6, y + 13, inside[0], f"k{colour}", 10.5)
+        if inside
         else svg.text(x - 5, y + 13, label, "m halo", 10.5, "end")
         if x - side > 60
         else ""

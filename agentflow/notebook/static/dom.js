@@ -127,10 +127,12 @@ export function ticks(end, most) {
 export function fit(value, most) {
   const text = String(value);
   if (text.length <= most) return text;
-  // A truncated number would be misread, so omit it entirely.
-  const end = Math.max(1, most - 1);
-  const split = [...text.slice(0, end + 32).matchAll(/\d+(?:[.,]\d+)*/g)].find((each) => each.index < end && end < each.index + each[0].length && each[0].length <= 15);
-  return `${text.slice(0, split ? split.index : end)}…`;
+  // A number is kept whole, with its unit, or left out, as by `truncated` in `message_labels.py`.
+  let end = Math.max(1, most - 1);
+  for (const each of [...text.slice(0, end + 32).matchAll(/(\d+(?:[.,]\d+)*)(?:e[+-]?\d+)?(?: ?(?:%|(?:[kM]|m?s|min|h|[kKMGT]i?B)\b))?/g)].reverse()) {
+    if (each.index < end && end <= each.index + each[0].length && each[1].length <= 15) end = each.index;
+  }
+  return `${text.slice(0, end)}…`;
 }
 
 export function term(number) {

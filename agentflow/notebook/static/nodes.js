@@ -231,10 +231,10 @@ export function fly(state, ui) {
   while (ui.flown.size > 2000) ui.flown.delete(ui.flown.keys().next().value);
 }
 
-function brief(number) {
-  if (number >= 999500) return `${(number / 1e6).toPrecision(3)}M`;
-  if (number >= 1e3) return `${(number / 1e3).toPrecision(3)}k`;
-  return String(number);
+function brief(number, digits = 3) {
+  const rounded = Number(number.toPrecision(digits));
+  if (rounded >= 1e6) return `${rounded / 1e6}M`;
+  return number >= 1e3 ? `${rounded / 1e3}k` : String(number);
 }
 
 const MARK = { leader: "●", follower: "○", candidate: "◌", "pre-candidate": "◌", crashed: "✕", paused: "‖", learner: "◇" };
@@ -263,7 +263,7 @@ export function logs({ data, root }) {
             key: index, title: `entry ${index} of term ${t}${index <= each.commit ? ", committed" : ", not committed"}`,
             class: index <= each.commit ? "af-cell" : "af-cell af-open",
             style: index <= each.commit ? `background:var(--af-t${term(t)});color:var(--af-k${term(t)})` : `border-color:var(--af-a${term(t)})`,
-          }, t < 1000 ? t : "…")) : null),
+          }, t < 1000 ? t : h("span", { class: "af-long" }, t < 1e4 ? t : brief(t, 2)))) : null),
         h("div", { class: "af-numbers", role: "cell", title: "commit / last index" }, word === "crashed" ? "–" : `${count(each.commit)} / ${count(each.last)}`,
           data.peers && data.peers[each.id] ? h("small", { title: `${data.leader} knows that this log matches its own up to index ${data.peers[each.id][0]}, and sends index ${data.peers[each.id][1]} next` }, `match ${count(data.peers[each.id][0])} · next ${count(data.peers[each.id][1])}`) : null));
     })));

@@ -39,14 +39,16 @@ NAMES: Final[dict[str, str]] = {
     Raft.READ_INDEX: "read request",
     Raft.READ_INDEX_RESP: "read reply",
     "Ask": "request",
-    "Asks": "requests",
+    "Asks": "batch of requests",
     "Tell": "reply",
-    "Tells": "replies",
+    "Tells": "batch of replies",
     "Unsure": "uncertain reply",
     "Redirect": "redirect",
     "Follow": "follow request",
     "Unfollow": "unfollow request",
-    "Progress": "progress",
+    "Progress": "progress update",
+    "Gone": "notice of an unknown run",
+    "Stranger": "notice of an unknown worker",
     "Enrol": "registration",
     "Greet": "greeting",
     "Orders": "task assignment",
@@ -82,7 +84,8 @@ _CLIENT: Final = (
 _ANSWERS: Final = frozenset({Raft.VOTE_RESP, Raft.PRE_VOTE_RESP, Raft.APP_RESP, Raft.HEARTBEAT_RESP})
 _WORK: Final = (talk.Orders, commands.Report, talk.Enrol, talk.Greet, talk.Stranger)
 _PLAIN: Final = (str, int, float, bool, bytes, tuple, list, set, frozenset, type(None))
-_NUMBER: Final = re.compile(r"\d+(?:[.,]\d+)*")
+_QUANTITY: Final = re.compile(r"(\d+(?:[.,]\d+)*)(?:e[+-]?\d+)?(?: ?(?:%|(?:[kM]|m?s|min|h|[kKMGT]i?B)\b))?")
+"""A number with its exponent and unit. `fit` in `static/dom.js` uses the same pattern."""
 
 MAX_LABEL_CHARS: Final = 28
 
@@ -294,20 +297,22 @@ def brief(words: str, most: int = MAX_LABEL_CHARS) -> str:
     >>> brief("abcdef", 4)
     'abc…'
     """
-    return words if len(words) <= most else before_number(words, most - 1) + "…"
+    return words if len(words) <= most else truncated(words, most - 1)
 
 
-def before_number(words: str, end: int) -> str:
-    """Return `words[:end]`, or less if that would split a number, which would then be misread.
+def truncated(words: str, end: int) -> str:
+    """Return at most `end` characters of a text, followed by an ellipsis.
 
-    A sequence of more than 15 digits is cut like any other word.
+    A number is kept whole, with its unit, or left out. The ellipsis never touches it, because "1…" reads as the start
+    of a longer number. A sequence of more than 15 digits is cut like any other word.
 
     Examples
     --------
-    >>> before_number("at 1,495.5 s", 6), before_number("at 12 s", 5)
-    ('at ', 'at 12')
+    >>> truncated("at 1,495.5 s", 6), truncated("at 196 ms", 8), truncated("with 3 of 5 votes", 7)
+    ('at…', 'at…', 'with 3 …')
     """
-    for number in _NUMBER.finditer(words, 0, end + 32):
-        if number.start() < end < number.end() and len(number[0]) <= 15:
-            return words[: number.start()]
-    return words[:end]
+    for found in reversed(list(_QUANTITY.finditer(words, 0, end + 32))):
+        if found.start() < end <= found.end() and len(found[1]) <= 15:
+            end = found.start()
+    kept = words[:end].rstrip()
+    return f"{kept} …" if kept[-1:].isdigit() and len(kept) < end else f"{kept}…"
