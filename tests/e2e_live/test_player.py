@@ -103,3 +103,27 @@ def test_two_leaders_are_both_filled_and_the_saved_picture_is_that_of_its_cell(s
     assert book.save().cells[0].outputs[0].data["text/html"] == before
     view.get_by_test_id("af-tick").first.click()
     expect(view.get_by_test_id("af-now")).to_have_text("4.000 s")
+
+
+CLIPPED = """root => [...root.querySelectorAll('*')]
+    .filter(each => each instanceof HTMLElement && /\\d/.test(each.textContent))
+    .filter(each => getComputedStyle(each).overflowX === 'hidden' && each.scrollWidth > each.clientWidth + 1)
+    .map(each => each.textContent)"""
+
+
+def test_a_narrow_player_lists_the_tasks_of_a_crashed_worker_and_clips_no_number(sheet, pictures):
+    book = sheet(
+        "import agentflow as af\n"
+        "sim = af.Simulation(masters=3, workers=2, seed=1).run_for(10)\n"
+        "tasks = [af.TaskNode(f'{name} 1,000,000 rows in 196 ms', estimated_duration_secs=60) for name in ('read', 'write')]\n"
+        "run = sim.submit(af.Workflow('nightly import of the 1,234 files of 2024', tasks=tasks))\n"
+        "sim.run_for(5).kill('worker-2')\n"
+        "sim.run_for(1)",
+        width=480,
+    )
+    assert book.run()
+    expect(book.at("af-tasks")).to_contain_text("crashed, but the masters have not noticed yet")
+    expect(book.at("af-tasks")).to_contain_text("write 1,000,000 rows in …")
+    player = book.page.locator(".af-live").first
+    player.screenshot(path=pictures / "narrow_player.png")
+    assert player.evaluate(CLIPPED) == []

@@ -26,7 +26,7 @@ from agentflow.notebook.live.scene import Action, ClusterReading, number, short
 from agentflow.notebook.live.tail import CATEGORIES, Tail
 from agentflow.notebook.pictures.marks import TONES
 from agentflow.observe.status import MasterStatus
-from agentflow.observe.status.message_labels import message_label, name_of
+from agentflow.observe.status.message_labels import brief, message_label, name_of
 from agentflow.observe.status.milestones import WORDS, sentence
 from agentflow.observe.status.narration import partition_events
 from agentflow.observe.status.record_labels import describe_record, fields_of
@@ -38,6 +38,8 @@ from agentflow.transport.network import NO_NEIGHBOUR
 PENDING: Final = 60
 MAX_CUSTOM_NODES: Final = 24
 CLIENTS: Final = 4
+WORKERS: Final = 8
+TASKS_PER_WORKER: Final = 6
 
 PATIENCE_SECS: Final = 0.05
 """How long to wait for a cell that is running the simulation before showing the player as busy."""
@@ -151,6 +153,7 @@ class PlayerScene(ClusterScene):
             "story": step_at(steps, at),
             "peers": peers_of(shown, data["leader"]),
             "clients": clients_of(shown),
+            "tasks": task_rows(shown, [worker[0] for worker in data["workers"][:WORKERS]], at),
             **({"own": [], "more_own": 0} if shown.masters else self._own(shown, tail, at)),
         }
 
@@ -276,6 +279,16 @@ def peers_of(shown: Any, leader: str | None) -> dict[str, list[int]]:
     return {peer: [known.match, known.next] for peer, known in status.peers.items() if peer != leader}
 
 
+def task_rows(shown: Any, workers: Sequence[str], at: float) -> list[list[list[Any]]]:
+    """Encode the first tasks that the masters have assigned to each worker, as [id, attempt, seconds since then]."""
+    rows: dict[str, list[list[Any]]] = {worker: [] for worker in workers}
+    for live in backend_of(shown).plane().live.values():
+        row = rows.get(short(live.worker.id))
+        if row is not None and len(row) < TASKS_PER_WORKER:
+            row.append([short(live.run.ids[live.task]), live.number, round(max(0.0, at - live.assigned), 3)])
+    return [rows[worker] for worker in workers]
+
+
 def clients_of(shown: Any) -> list[str]:
     """Return the clients that the user created."""
     return [node for node in backend_of(shown).deployment.client_ids if node != CLIENT][:CLIENTS]
@@ -311,7 +324,7 @@ class VerdictCache:
             self.verdicts = verdict_rows(single)
         except AgentflowError as error:
             self.broken = []
-            self.verdicts = [["check", "unknown", str(error)[:300], None]]
+            self.verdicts = [["check", "unknown", brief(str(error), 300), None]]
         self._checked = key
         self._due = now + (time.perf_counter() - began) / CHECK_SHARE
 

@@ -1,6 +1,6 @@
 // The simulation player.
 
-import { h, patch, button, caption, count, fit, many } from "./dom.js";
+import { h, patch, button, caption, count, fit, many, seconds } from "./dom.js";
 import { listen } from "./keys.js";
 import { foot, view } from "./kernel.js";
 import { alerts, elections, controls, logs, messageMark, ring, runs } from "./nodes.js";
@@ -88,6 +88,27 @@ function pendingPart(state, ui, act) {
       button("drop", { class: "af-mini", "aria-label": `drop ${type} to ${destination}`, onClick: () => act("drop", { message: number }) }, "drop this message"),
       ui.message === number && ui.fields ? facts(ui.fields) : null))),
     data.under_way > rows.length ? h("div", { class: "af-soft" }, `and ${count(data.under_way - rows.length)} more`) : null);
+}
+
+// --- tasks -----------------------------------------------------------------------------------------
+
+const ABSENT = { DOWN: "✕ crashed", OFFLINE: "✕ offline", PAUSED: "‖ paused" };
+
+/** Draw the tasks of each worker as the masters know them. Those of a crashed worker stay until the masters notice. */
+function tasksPart({ data }) {
+  const waiting = data.waiting.reduce((a, b) => a + b, 0);
+  const more = data.workers.length + data.more_workers - data.tasks.length;
+  return h("div", { key: "tasks", class: "af-part", "data-testid": "af-tasks" }, caption("tasks by worker", `${count(waiting)} in the queue`),
+    data.tasks.map((tasks, i) => {
+      const [id, , status, running] = data.workers[i];
+      const absent = ABSENT[status];
+      return h("div", { key: id, class: "af-assigned" }, h("span", null, fit(id, 18)), h("div", { class: "af-facts" },
+        absent ? h("span", { key: "absent", class: "af-bad" }, tasks.length ? `${absent}, but the masters have not noticed yet:` : absent) : null,
+        tasks.map(([task, attempt, took], at) => h("span", { key: at, title: task }, fit(task, 28), h("span", { class: "af-soft" }, ` (${attempt > 1 ? `attempt ${attempt}, ` : ""}${seconds(took)})`))),
+        running > tasks.length ? h("span", { key: "more", class: "af-soft" }, `and ${count(running - tasks.length)} more`) : null,
+        absent || tasks.length ? null : h("span", { key: "idle", class: "af-soft" }, status === "ACTIVE" ? "idle" : status.toLowerCase())));
+    }),
+    more ? h("div", { key: "more", class: "af-soft" }, `and ${many(more, "more worker")}`) : null);
 }
 
 // --- the whole view -----------------------------------------------------------------------------------------------------
@@ -180,7 +201,7 @@ function draw(state) {
         free ? h("div", { key: "more", class: "af-knobs" }, killKey(data, ui, act), button("heal", { disabled: !data.cuts.length, onClick: () => act("heal") }, "remove all partitions"),
           data.nodes ? [...ui.picked].slice(0, 1).map((node) => requestInput(node, ui, act)) : [...ui.picked].slice(0, 1).map((node) => button(`time out ${node}`, { key: node, onClick: () => act("timeout", { node }) }, "fire its timer now")),
           button("script", { onClick: () => act("script") }, "show all manual actions as Python")) : null),
-      h("div", { key: "right", class: "af-right" }, masters ? logs(state) : null, data.runs.length ? runs(state) : null, data.nodes ? nodeStates(data, free, act) : null, free ? pendingPart(state, ui, act) : null, masters ? elections(state, 0.62) : null)),
+      h("div", { key: "right", class: "af-right" }, masters ? logs(state) : null, data.runs.length ? [runs(state), tasksPart(state)] : null, data.nodes ? nodeStates(data, free, act) : null, free ? pendingPart(state, ui, act) : null, masters ? elections(state, 0.62) : null)),
     ui.script ? h("div", { key: "script", class: "af-part af-pad" }, h("div", { class: "af-row" }, caption("script", "reproduces this run"), h("span", { class: "af-push" }),
       button(ui.copied ? "copied" : "copy", { class: "af-mini", onClick: () => { navigator.clipboard && navigator.clipboard.writeText(ui.script); ui.copied = true; state.paint(); } }),
       button("✕", { class: "af-mini", "aria-label": "close", onClick: () => { ui.script = ""; state.paint(); } })),

@@ -9,6 +9,7 @@ import msgspec
 
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.control.commands import ClientCommand, describe_command
+from agentflow.core.nodes.messages import Progress
 from agentflow.core.raft.messages import Message
 from agentflow.core.raft.messages import RaftMessageType as Raft
 from agentflow.core.record import Record
@@ -116,7 +117,10 @@ def fields_of(record: Record) -> list[tuple[str, str]]:
         return _of_message(fact)
     if isinstance(fact, AgentMessage):
         return [("says", message_label(record).text)]
-    if isinstance(fact, msgspec.Struct):
+    found: list[tuple[str, Any]]
+    if isinstance(fact, Progress):
+        found = [("run", fact.run), ("tasks_finished", len(fact.tasks)), ("run_finished", fact.done)]
+    elif isinstance(fact, msgspec.Struct):
         found = [(name, getattr(fact, name)) for name in fact.__struct_fields__]
     elif isinstance(fact, dict):
         return [(str(name), _value(value) or repr(value)) for name, value in fact.items()][:MAX_FIELDS]

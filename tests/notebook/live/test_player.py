@@ -397,3 +397,26 @@ def test_a_play_that_meets_an_error_stops_and_tells_it(sim, player):
     data = player.look()
     assert data["playing"]
     assert not data["alerts"]
+
+
+def test_the_tasks_of_a_killed_worker_are_shown_on_it_and_later_on_the_other():
+    sim = af.Simulation(masters=1, workers=2, seed=1).run_for(10)
+    flow = af.Workflow("long", tasks=[af.TaskNode(f"t{n}", estimated_duration_secs=100) for n in range(2)])
+    sim.submit(flow)
+    sim.run_for(5).kill("worker-2")
+    killed = sim.now
+    player = Player(sim.run_for(60))
+    first, second = player.look()["tasks"]
+    assert (sorted(attempt for _, attempt, _ in first), second) == ([1, 2], [])
+    (retried,) = (task for task, attempt, _ in first if attempt == 2)
+    player.do("seek", value=killed + 0.5)
+    ((task, attempt, took),) = player.look()["tasks"][1]
+    assert (task, attempt, took) == (retried, 1, pytest.approx(5.5, abs=0.1))
+
+
+def test_the_end_of_a_run_is_told_in_plain_words():
+    sim = af.Simulation(masters=1, workers=1, seed=1).run_for(10)
+    sim.submit(abs, -1).wait()
+    event = Player(sim).look()["event"]
+    assert event["cause"] == "notebook receives a progress update from master-1"
+    assert event["fields"] == [("run", "run-1"), ("tasks finished", "1"), ("run finished", "yes")]
