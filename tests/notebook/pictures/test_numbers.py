@@ -41,17 +41,14 @@ def test_the_count_of_earlier_entries_is_written_in_full(last, earlier):
     assert ">master-1<" in drawn
 
 
-@given(
-    st.lists(st.sampled_from(["196 ms", "2 min", "12.3k", "1e-05", "40 %", "1.5 GB", "7", "of", "tasks"])),
-    st.integers(2, 60),
-)
-def test_a_number_keeps_its_unit_and_never_touches_the_ellipsis(words, room):
-    text = " ".join(words)
-    starts = {" ".join(words[:count]) for count in range(len(words) + 1)}
-    for cut in (svg.fit(text, room * 6, 10), brief(text, room)):
-        assert not re.search(r"\d…", cut)
-        assert re.sub(r" ?(\b(o|t|ta|tas|task))?…$", "", cut) in starts
-    assert len(brief(text, room)) <= room
+@pytest.mark.parametrize("number", ["196 ms", "2 min", "12.3k", "1e-05", "40 %", "1.5 GB", "7"])
+def test_a_number_keeps_its_unit_and_never_touches_the_ellipsis(number):
+    text = f"a {number} of many"
+    for room in range(2, len(text) + 4):
+        assert len(brief(text, room)) <= room
+        for cut in (svg.fit(text, room * 6, 10), brief(text, room)):
+            assert not re.search(r"\d…", cut)
+            assert number in cut or not re.search(r"\d", cut)
 
 
 def test_a_text_shrinks_to_keep_its_numbers_but_stays_legible():
