@@ -32,6 +32,7 @@ The other modules:
   cell is rerun.
 - `retention`, `reuse`, `shared_runs`: freeing results, reusing those of an earlier run, and the runs of other programs.
 - `as_executor`, `schedule`: submitting work through a `ClusterExecutor`, or periodically.
+- `as_joblib`, `joblib_runs`: the backend for joblib, and the runs that it makes of one call of joblib's Parallel.
 - `membership`, `handles`, `keyvalue`: nodes and autoscaling, their handles, and the key-value client.
 - `checking`: `Cluster.check`, and the diagram of a violation.
 - `raftnode`, `queue`: a Raft node and a priority queue that are used without a cluster.

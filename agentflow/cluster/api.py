@@ -6,6 +6,7 @@ import contextlib
 import copy
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -218,6 +219,38 @@ class ClusterAPI(Watchable, SuggestsNames):
         return self._runs.submit(
             flow, own["idempotency_key"], own["commit_timeout"], keep=own["keep"], reuse=own["reuse"]
         )
+
+    def as_joblib(self, *, n_jobs: int | None = -1, **options: Any) -> AbstractContextManager[Any]:
+        """Make this cluster joblib's backend in the calling thread, and thus scikit-learn's.
+
+        Parameters
+        ----------
+        n_jobs : int or None
+            The default for code that gives no `n_jobs`; -1 means all slots. With None, such code runs in the caller.
+        **options
+            Options for every call's task, as for `Workflow.add`: `retries`, `timeout`, `group`, `cache`, ...
+
+        Returns
+        -------
+        joblib.parallel_config
+            Leaving its `with` block restores the previous backend, and leaves the cluster running.
+
+        Raises
+        ------
+        MissingExtra
+            If joblib is not installed.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> from joblib import Parallel, delayed
+        >>> with af.Cluster(masters=1, workers=1) as cluster, cluster.as_joblib():
+        ...     Parallel(n_jobs=-1)(delayed(pow)(2, n) for n in range(4))
+        [1, 2, 4, 8]
+        """
+        from agentflow.cluster.as_joblib import joblib_config
+
+        return joblib_config(self._runs, n_jobs, options)
 
     def attach(self, run_id: RunId) -> Run:
         """Return an existing run. At a home or on several machines, another program may have submitted it.

@@ -24,13 +24,14 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeVar
 
 from agentflow._util.forks import ForkGuard, free_in_children, in_children
-from agentflow.cluster.results import ResultReader
+from agentflow.cluster.results import ResultReader, raised_by
 from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.submit import Spread
 from agentflow.core.control.runs import AttemptRow
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import OPTIONS, GivenOptions, name_of
+from agentflow.deploy.backend import Backend
 from agentflow.errors import Closed, InvalidConfig, NoQuorum, TaskFailed, Unknown, Unpicklable
 from agentflow.execution.batches import InBatches, as_yielded
 from agentflow.execution.caller_settings import CallerSettings
@@ -39,7 +40,7 @@ from agentflow.execution.tracing import spans_here
 from agentflow.executors.processes import close_at_exit
 from agentflow.ids import TaskId
 
-__all__ = ["ClusterExecutor"]
+__all__ = ["ClusterExecutor", "common_settings", "count_slots"]
 
 T = TypeVar("T")
 
@@ -208,17 +209,9 @@ class ClusterExecutor(Executor):
     """
 
     def __init__(self, runs: RunManager, options: dict[str, Any], is_autoscaled: Callable[[], bool]) -> None:
-        for option in options:
-            if option not in OPTIONS or option in ("id", "after", "when", "kwargs"):
-                raise InvalidConfig(
-                    f"{option!r} is not a setting of all calls; retries=, timeout=, group= and priority= are",
-                    field=option,
-                )
+        self._settings = common_settings(options)
         self._runs, self._backend = runs, runs.backend
         self._is_autoscaled = is_autoscaled
-        node = GivenOptions(options).node("call", ())
-        self._group = node.group
-        self._settings = {OPTIONS[option]: getattr(node, OPTIONS[option]) for option in options}
         self._fork_guard = ForkGuard("an executor", "call as_executor() of a cluster that was opened there")
         self._condition = free_in_children(threading.Condition())
         self._waiting: deque[_Call] = deque()
@@ -239,8 +232,7 @@ class ClusterExecutor(Executor):
         return self._backend.read(self._count_slots)
 
     def _count_slots(self) -> int:
-        workers = self._backend.plane().workers.values()
-        return max(1, sum(each.slots for each in workers if each.alive and self._group in (None, each.group)))
+        return count_slots(self._backend, self._settings.get("group"))
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         """Schedule a call on the cluster and return its future.
@@ -531,15 +523,30 @@ class ClusterExecutor(Executor):
                 call.future.set_exception(error)
 
 
+def common_settings(options: dict[str, Any]) -> dict[str, Any]:
+    """Validate options that apply to every call, and return them as fields of `TaskNode`."""
+    for option in options:
+        if option not in OPTIONS or option in ("id", "after", "when", "kwargs"):
+            raise InvalidConfig(
+                f"{option!r} is not a setting of all calls; retries=, timeout=, group= and priority= are",
+                field=option,
+            )
+    node = GivenOptions(options).node("call", ())
+    return {OPTIONS[option]: getattr(node, OPTIONS[option]) for option in options}
+
+
+def count_slots(backend: Backend, group: str | None) -> int:
+    """Return the slots of the live workers of a group, or of all; at least 1. Call it inside `backend.read`."""
+    workers = backend.plane().workers.values()
+    return max(1, sum(each.slots for each in workers if each.alive and group in (None, each.group)))
+
+
 def _completer(future: Future[Any], reader: ResultReader, at: int) -> Callable[[], None]:
     """Return a function that completes a future with its task's result, or with the exception that the call raised."""
     try:
         return functools.partial(future.set_result, reader.read(at))
     except TaskFailed as error:
-        raised = error.__cause__
-        return functools.partial(
-            future.set_exception, error if raised is None else raised.with_traceback(error.__traceback__)
-        )
+        return functools.partial(future.set_exception, raised_by(error))
     except Exception as error:
         return functools.partial(future.set_exception, error)
 

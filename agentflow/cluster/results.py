@@ -31,7 +31,7 @@ from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.waiting import Watcher
 
-__all__ = ["COMPLETED", "ResultReader", "ResultSource", "wait_for"]
+__all__ = ["COMPLETED", "ResultReader", "ResultSource", "raised_by", "wait_for"]
 
 COMPLETED: Final = int(StateCode.COMPLETED)
 """A plain integer, because it is compared once for every result of a map."""
@@ -285,6 +285,12 @@ class ResultReader:
         wait_for(run, lambda: run.done or has_settled_again(), left, what)
         if run.lost is not None and not has_settled_again():
             raise run.lost
+
+
+def raised_by(failure: TaskFailed) -> BaseException:
+    """Return the exception that a task raised, with its traceback, or the failure itself if that is not stored."""
+    raised = failure.__cause__
+    return failure if raised is None else raised.with_traceback(failure.__traceback__)
 
 
 def _reason(failure: TaskFailure | None) -> str:

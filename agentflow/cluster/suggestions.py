@@ -21,6 +21,7 @@ __all__ = [
 _OF_BOTH: Final = suggestion_table(
     {
         "add_worker()": "scale scale_up",
+        "as_joblib()": "joblib joblib_backend parallel_backend parallel_config register_joblib",
         "attach(run_id)": "AsyncResult get_future get_job get_run get_task",
         "diagnose()": "health info scheduler_info status",
         "frames.tasks()": "tasks",

@@ -17,7 +17,8 @@ What happens after a worker calls `Runner.start(key, call, done)`:
 
 Read `base` first, then `threads`, `remote` and `futures`. `pickling`, `packing`, `exceptions` and
 `log_records` serialize what passes between processes. `spawning` sets up new processes, `nested_processes`
-lets tasks start their own, and `own_modules` detects edits to the user's modules.
+lets tasks start their own, and `own_modules` detects edits to the user's modules. `thread_pools` limits
+BLAS and OpenMP for tasks that share a process.
 """
 
 from agentflow.executors.base import CallOutcome, InlineRunner, Runner, perform

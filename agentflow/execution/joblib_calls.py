@@ -1,0 +1,162 @@
+"""Turns the calls of a `joblib.Parallel` into the functions and arguments of tasks.
+
+Invariant: the fingerprint of a call depends on its function, its arguments and the settings that can change its result.
+It does not depend on the call's position, on the other calls or on the number of jobs.
+
+The user's function is an argument of the task. Each task therefore gets its own copy of a bound method or a callable
+object, as it does in joblib's processes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple, TypeAlias
+
+from agentflow.executors.log_records import process_id
+from agentflow.executors.thread_pools import sharing_cores
+
+__all__ = ["Delayed", "JoblibTask", "SklearnSettings", "batch_arguments", "is_estimator", "unwrap"]
+
+Delayed: TypeAlias = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
+"""A function and its arguments, as `joblib.delayed` returns them."""
+
+
+class SklearnSettings(NamedTuple):
+    """What scikit-learn's `Parallel` attaches to each function: its configuration and the warning filters."""
+
+    wrapper: type
+    config: dict[str, Any]
+    filters: Sequence[tuple[Any, ...]] | None
+    """None before scikit-learn 1.7."""
+
+
+class JoblibTask:
+    """The function of a task that makes one call, or a batch of calls. Stored runs refer to this class by name.
+
+    Parameters
+    ----------
+    name : str
+        The name of the user's function.
+    is_batch : bool
+        Whether the task receives the result of `batch_arguments`, and not a function followed by its arguments.
+    level : int
+        joblib's nesting level in the caller.
+    at_once : int
+        The number of tasks that share the cores.
+    sklearn : SklearnSettings or None
+        The settings of calls that scikit-learn makes.
+    """
+
+    def __init__(
+        self, name: str, *, is_batch: bool, level: int, at_once: int, sklearn: SklearnSettings | None
+    ) -> None:
+        self.__name__ = name
+        self._is_batch = is_batch
+        self._level = level
+        self._at_once = at_once
+        self._sklearn = sklearn
+        if sklearn is not None and sklearn.filters is not None:
+            self._sklearn = sklearn._replace(filters=tuple(sklearn.filters))
+        self._process = process_id()
+
+    def __call__(self, fn: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Make the call, or the calls of the batch."""
+        with self._context():
+            return self._wrap(_call_each if self._is_batch else _call)(fn, args, kwargs)
+
+    def parts(self) -> tuple[Any, ...]:
+        """Return what the result can depend on, for the fingerprint."""
+        if self._sklearn is None:
+            return (self._is_batch,)
+        # Libraries add filters when they are imported, so the list varies. It matters only if a warning can raise.
+        filters = list(self._sklearn.filters or ())
+        while filters and filters[-1][0] != "error":
+            filters.pop()
+        return self._is_batch, tuple(self._sklearn.config.items()), tuple(filters)
+
+    @contextlib.contextmanager
+    def _context(self) -> Iterator[None]:
+        from joblib.parallel import SequentialBackend, ThreadingBackend, parallel_config
+
+        # As under joblib's own backends, a nested `Parallel` uses threads, and one that is nested deeper uses none.
+        nested = (SequentialBackend if self._level else ThreadingBackend)(nesting_level=self._level + 1)
+        with parallel_config(nested, n_jobs=None), sharing_cores(self._at_once):
+            yield
+
+    def _wrap(self, fn: Callable[..., Any]) -> Callable[..., Any]:
+        settings = self._sklearn
+        if settings is None:
+            return fn
+        wrapper: Callable[..., Any]
+        if self._process == process_id():
+            # The caller's filters are in force here. scikit-learn's wrapper would clear them for all threads.
+            wrapper = sys.modules["sklearn"].config_context(**settings.config)(fn)
+        else:
+            wrapper = settings.wrapper(fn)
+            vars(wrapper).update(config=settings.config, warning_filters=settings.filters)
+        return wrapper
+
+
+def _call(fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    return fn(*args, **kwargs)
+
+
+def _call_each(functions: Sequence[Callable[..., Any]], columns: tuple[Any, ...], _: object) -> list[Any]:
+    positional, keywords = columns
+    if keywords is None:
+        return [fn(*args) for fn, args in zip(functions, positional, strict=True)]
+    return [fn(*args, **kwargs) for fn, args, kwargs in zip(functions, positional, keywords, strict=True)]
+
+
+def batch_arguments(calls: Sequence[Delayed]) -> tuple[Any, ...]:
+    """Return the arguments of a task that makes these calls. Columns are copied and pickled faster than rows."""
+    functions, positional, keywords = zip(*calls, strict=True)
+    return functions, positional, keywords if any(keywords) else None
+
+
+# --- scikit-learn -------------------------------------------------------------------------------------------
+
+
+def unwrap(call: Delayed) -> tuple[Delayed, SklearnSettings | None]:
+    """Separate a call from the settings that scikit-learn has attached to it, if there are any."""
+    fn, args, kwargs = call
+    kind = type(fn)
+    if kind.__module__ != "sklearn.utils.parallel" or not {"function", "config"} <= vars(fn).keys():
+        return call, None
+    state = vars(fn)
+    fn = state["function"]
+    if fn is getattr(sys.modules.get("sklearn.model_selection._validation"), "_fit_and_score", None):
+        kwargs = _without_search(args, kwargs)
+    return (fn, args, kwargs), SklearnSettings(kind, state["config"], state.get("warning_filters"))
+
+
+def _without_search(args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+    """Drop the arguments of a fit that describe the whole search, if only messages and callbacks would read them.
+
+    They hold a random id, a time, and a tree with a node for every fit. With them, no fit would ever be found in the
+    cache, and copying them for each task would take quadratic time.
+    """
+    unread = ["candidate_progress"] if kwargs.get("verbose", 10) < 10 else []
+    if "callback_ctx" in kwargs and not _has_callbacks(
+        [kwargs.get("caller"), args[:1], kwargs.get("parameters")]
+    ):
+        unread += ["caller", "callback_ctx"]
+    return {name: value for name, value in kwargs.items() if name not in unread}
+
+
+def _has_callbacks(value: Any) -> bool:
+    """Return whether a value is or contains an estimator with callbacks."""
+    if is_estimator(value):
+        # The grid of a search is left out: each fit has its own candidate.
+        state = {name: each for name, each in vars(value).items() if not name.startswith("param_")}
+        return bool(state.get("_skl_callbacks")) or _has_callbacks(state)
+    if type(value) is dict:
+        return any(map(_has_callbacks, value.values()))
+    return type(value) in (list, tuple) and any(map(_has_callbacks, value))
+
+
+def is_estimator(value: Any) -> bool:
+    """Return whether a value is an estimator of scikit-learn, without importing that."""
+    return isinstance(value, getattr(sys.modules.get("sklearn.base"), "BaseEstimator", ()))

@@ -1,0 +1,91 @@
+"""scikit-learn on `cluster.as_joblib()`."""
+
+import time
+import warnings
+
+import numpy as np
+import pytest
+import sklearn
+from sklearn.datasets import make_classification
+from sklearn.ensemble import RandomForestClassifier
+from sklearn.exceptions import ConvergenceWarning
+from sklearn.linear_model import LogisticRegression
+from sklearn.model_selection import GridSearchCV, cross_val_score
+from sklearn.tree import DecisionTreeClassifier
+from sklearn.utils.parallel import Parallel, delayed
+
+import agentflow as af
+
+pytestmark = pytest.mark.real_time
+
+X, Y = make_classification(60, 5, random_state=0)
+
+
+def search(depths=(1, 2, 3), data=X, **options):
+    found = GridSearchCV(DecisionTreeClassifier(random_state=0), {"max_depth": depths}, cv=3, **options)
+    return found.fit(data, Y).cv_results_["mean_test_score"].tolist()
+
+
+@pytest.fixture(scope="module", params=["threads", "processes"])
+def cluster(request):
+    slots = 2 if request.param == "threads" else 1
+    with af.Cluster(masters=1, workers=1, max_tasks=slots, executor=request.param) as cluster:
+        cluster.map(time.sleep, [0.01] * slots).wait()
+        yield cluster
+
+
+def test_a_search_is_one_run_with_a_task_for_each_fit(cluster):
+    before = len(cluster.runs)
+    with cluster.as_joblib():
+        found = search(n_jobs=-1)
+    assert found == search()
+    (run,) = list(cluster.runs.values())[before:]
+    assert run.flow.name == "joblib _fit_and_score(DecisionTreeClassifier)"
+    assert list(run.flow) == [f"_fit_and_score[{at}]" for at in range(9)]
+
+
+def test_a_forest_is_fitted_on_the_cluster_and_predicts_in_the_caller(cluster):
+    def predict():
+        return RandomForestClassifier(4, random_state=0, n_jobs=2).fit(X, Y).predict_proba(X)
+
+    before = len(cluster.runs)
+    with cluster.as_joblib():
+        found = predict()
+    assert np.allclose(found, predict())
+    assert sum(map(len, list(cluster.runs.values())[before:])) == 4
+
+
+def test_calls_get_the_configuration_and_the_warning_filters(cluster):
+    with cluster.as_joblib(), sklearn.config_context(working_memory=7):
+        assert Parallel()([delayed(sklearn.get_config)()])[0]["working_memory"] == 7
+        with warnings.catch_warnings(action="error"), pytest.raises(ConvergenceWarning):
+            Parallel()([delayed(LogisticRegression(max_iter=1).fit)(X, Y)])
+
+
+def test_a_search_survives_a_killed_worker(sim):
+    sim.at(sim.now + 0.5, lambda sim: sim.kill("worker-1"))
+    with sim.as_joblib(duration=1.0):
+        found = search(n_jobs=-1)
+    assert found == search()
+    assert "LOST" in set(sim.frames.attempts().state)
+
+
+def test_an_error_of_a_fit_keeps_its_type(sim):
+    with sim.as_joblib(), pytest.raises(ValueError, match="max_depth"):
+        cross_val_score(DecisionTreeClassifier(max_depth=-1), X, Y, error_score="raise")
+
+
+@pytest.mark.skipif(not hasattr(GridSearchCV, "set_callbacks"), reason="callbacks came with scikit-learn 1.9")
+def test_the_callbacks_of_a_search_see_every_fit(sim):
+    seen = []
+
+    class Record:
+        def setup(self, estimator, context): ...
+        def teardown(self, estimator, context): ...
+        def on_fit_task_begin(self, estimator, context): ...
+        def on_fit_task_end(self, estimator, context):
+            seen.append(context.task_name)
+
+    with sim.as_joblib():
+        GridSearchCV(DecisionTreeClassifier(), {"max_depth": [1, 2]}, cv=2).set_callbacks(Record()).fit(X, Y)
+    assert seen.count("candidate-split-evaluation") == 4
