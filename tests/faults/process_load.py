@@ -151,13 +151,22 @@ class Load:
         """Find a run of an earlier process again: by its name, or by its key."""
         if random.Random(key).random() < 0.5:
             return self.submitted(notes, key)
-        try:
-            run = self.cluster.attach(run_id)
-        except af.NoSuchTask as error:
-            notes.note("failed", key=key, run=run_id, error=f"{type(error).__name__}: {error}")
-            return None
-        notes.note("attached", key=key, run=run_id)
-        return run
+        while not self.is_given_up.is_set():
+            try:
+                run = self.cluster.attach(run_id)
+            except af.NoSuchTask as error:
+                notes.note("failed", key=key, run=run_id, error=f"{type(error).__name__}: {error}")
+                return None
+            except (
+                af.Refused,
+                af.Unknown,
+            ) as error:  # for example, no worker has registered since a recovery
+                notes.note("not attached", key=key, error=f"{type(error).__name__}: {error}")
+                self.is_given_up.wait(0.05)
+            else:
+                notes.note("attached", key=key, run=run_id)
+                return run
+        return None
 
     def notebook(self, who):
         return Notebook(self.folder / f"{who}.notes")
