@@ -352,7 +352,7 @@ def watch(
         ),
     ] = None,
     control: Annotated[
-        bool, typer.Option("--control", help="Allow browsers to kill nodes and cancel runs.")
+        bool, typer.Option("--control", help="Allow browsers to kill nodes and cancel or retry runs.")
     ] = False,
     public_host: Annotated[
         str | None,

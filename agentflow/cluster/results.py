@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final, Protocol
 
+from agentflow._util.cells import with_cell_names
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.control.commands import ErrorReport
 from agentflow.core.control.retry import LINEAGE_LIMIT
@@ -233,7 +234,7 @@ class ResultReader:
         report, raised = failure.report, self._source.error_of(failure.attempt)
         # The message leaves out the attempt id: ids count across all runs, and would be mistaken for a retry count.
         where = f" on {failure.worker}" if failure.attempt >= 0 else ""
-        details = f"\n\n{report.traceback}" if report.traceback and raised is None else ""
+        details = f"\n\n{with_cell_names(report.traceback)}" if report.traceback and raised is None else ""
         error = TaskFailed(
             f"{name!r} of {run.id} failed{where}: {_reason(failure)}{details}",
             task=name,

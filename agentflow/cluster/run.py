@@ -664,8 +664,13 @@ class Run(HasOutput, Watchable, SuggestsNames):
         """
         return draw("plot", self)
 
-    def gantt(self) -> Any:
-        """Return a Gantt chart of all attempts, by worker and time.
+    def gantt(self, *, start: float | None = None, end: float | None = None) -> Any:
+        """Return a Gantt chart of the attempts by worker and time, coloured by function.
+
+        Parameters
+        ----------
+        start, end : float, optional
+            The interval to show, in seconds since the submission; by default the whole run.
 
         Examples
         --------
@@ -674,7 +679,7 @@ class Run(HasOutput, Watchable, SuggestsNames):
         >>> run.gantt().svg().startswith("<svg")
         True
         """
-        return self.plot.gantt()
+        return self.plot.gantt(start=start, end=end)
 
     def graph(self) -> Any:
         """Return a picture of the task graph, coloured by state, with the critical path marked."""

@@ -56,6 +56,7 @@ from agentflow.notebook.terminal import cluster_rich, role_of, run_rich
 from agentflow.notebook.waiting import waiting_line
 from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
 from agentflow.observe.status.details import held, member, registered, waiting_in_queue
+from agentflow.observe.status.failures import failure_lines
 from agentflow.observe.tables.frames import ClusterFrames, RunFrames
 from agentflow.simulation.determinism import Difference, describe_record
 from agentflow.simulation.simulation import Simulation
@@ -64,6 +65,7 @@ LINES: Final = 24
 """The maximum number of rows in a text display."""
 
 TABLE_ROWS: Final = 20
+TEXT_CAUSES: Final = 5
 
 
 def _some(lines: Iterable[str], limit: int) -> list[str]:
@@ -175,10 +177,10 @@ def difference_html(found: Difference) -> str:
 
 @view("text", Run)
 def run_text(run: Run) -> str:
-    """Return a summary line, followed by the failed, running and retrying tasks."""
+    """Return a summary line, followed by the causes of failures and the running and retrying tasks."""
     status = published_run(progress_of(run))
     lines = [runs.describe(status) + (f" ({status.note})" if status.note else "")]
-    lines += _some((f"  ✗ {task}: {kind}: {message}" for task, kind, message in status.errors), 6)
+    lines += [f"  {line}" for line in failure_lines(status.causes[:TEXT_CAUSES], len(status.errors))]
     lines += _some(
         (
             f"  {MARKS[row[1]]} {row[0]}: {row[2]}"
@@ -187,7 +189,7 @@ def run_text(run: Run) -> str:
         ),
         8,
     )
-    return "\n".join(clean(line)[:300] for line in lines)
+    return "\n".join(clean(line)[:700] for line in lines)
 
 
 def task_rows(status: RunStatus) -> list[tuple[str, str, str]]:
@@ -202,9 +204,8 @@ def task_rows(status: RunStatus) -> list[tuple[str, str, str]]:
 def run_html(run: Run) -> str:
     """Return the progress bar, graph and Gantt chart, and a table of the tasks."""
     status = published_run(progress_of(run))
-    tables = []
-    if status.errors:
-        tables.append(table("errors", ("task", "exception", "message"), status.errors, 10))
+    tables = [report.failures_table(status)] if status.causes else []
+    tables += [report.functions_table(status)] if status.tries else []
     rows = (
         (row[0], row[2], ", ".join(status.ids[n] for n in status.needs[i][:6]))
         for i, row in enumerate(task_rows(status))

@@ -17,6 +17,7 @@ from agentflow.notebook.pictures import run as runs
 from agentflow.notebook.pictures.masters import role_label
 from agentflow.notebook.pictures.theme import BAR_ORDER, MARKS, STATES, WORDS
 from agentflow.observe.status import ClusterStatus, MasterStatus, RunStatus, published, published_run
+from agentflow.observe.status.failures import failure_lines
 
 MAX_ROWS: Final = 16
 BAR: Final = 60
@@ -70,12 +71,12 @@ def role_of(master: MasterStatus, status: ClusterStatus) -> str:
 
 
 def run_rich(run: Run) -> RenderableType:
-    """Return a summary, a progress bar and the failed tasks."""
+    """Return a summary, a progress bar and the causes of failures."""
     status = published_run(progress_of(run))
     parts: list[RenderableType] = [Text(clean(runs.describe(status)), style="bold"), bar(status)]
     parts += [
-        Text(clean(f"✗ {task}: {kind}: {message}")[:300], style="red")
-        for task, kind, message in status.errors[:6]
+        Text(clean(line), style="" if line.startswith(" ") else "red")
+        for line in failure_lines(status.causes, len(status.errors))
     ]
     return Group(*parts)
 

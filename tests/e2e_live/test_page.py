@@ -57,7 +57,9 @@ def test_links_lead_from_the_cluster_to_a_traceback_and_back_there_on_a_phone(vi
         page = visit(url)
         panel = page.get_by_test_id("af-cluster")
         expect(panel).to_contain_text("quorum 3 of 3")
-        expect(page.get_by_role("button")).to_have_count(3)  # the masters: nothing here changes anything
+        expect(page.locator(":is(button, [role=button]):not(.af-sort)")).to_have_count(
+            3
+        )  # the masters: nothing here changes anything
         page.screenshot(path=pictures / "page-light.png", full_page=True)
         page.get_by_role("link", name="run-1", exact=True).click()
         expect(page.get_by_test_id("af-run")).to_contain_text("50 done")

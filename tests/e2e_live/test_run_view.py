@@ -29,7 +29,7 @@ def test_the_one_that_failed_stands_out_and_can_be_clicked_long_after_the_end(sh
     few, many = views.nth(0), views.nth(1)
 
     expect(few.locator("[data-box]")).to_have_count(1)
-    expect(few.locator("[data-box]")).to_contain_text("price×40✗ 1 failed")
+    expect(few.locator("[data-box]")).to_contain_text("price39 of 40✗ 1 failed")
     tiles = few.locator("[data-task]")
     expect(tiles).to_have_count(40)
     room, first, last = few.bounding_box(), tiles.first.bounding_box(), tiles.last.bounding_box()

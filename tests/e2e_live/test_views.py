@@ -71,7 +71,7 @@ def test_the_view_of_a_run_in_both_themes(sheet, pictures, dark):
     book.at("af-failure").click()
     expect(book.at("af-traceback")).to_contain_text("ValueError: no such file")
     expect(book.at("af-line")).to_have_text("run.explain('validate')")
-    view.locator("[data-box]").filter(has_text="×300").click()
+    view.locator("[data-box]").filter(has_text="300 of 300").click()
     expect(book.at("af-detail")).to_contain_text("scan[")
     book.at("af-find").fill("report")
     book.at("af-find").press("Enter")
@@ -231,7 +231,7 @@ run"""
     assert book.run()
     view = book.at("af-run")
     expect(view).to_contain_text("10,000 done")
-    view.locator("[data-box]").filter(has_text="×10,000").click()
+    view.locator("[data-box]").filter(has_text="10,000 of 10,000").click()
     cells = book.at("af-cells")
     expect(cells).to_be_visible()
     cells.click(position={"x": 30, "y": 5})
@@ -334,7 +334,7 @@ ipywidgets.VBox([ipywidgets.HBox(parts[:2]), *parts[2:]])""",
 @pytest.mark.real_time
 @pytest.mark.parametrize("width", [770, 900])
 def test_the_buttons_of_workers_are_whole_beside_two_other_parts(chrome, width):
-    row = "<div class='af-worker'><span>worker-1</span><span class='af-meter'></span><small>0/4 active</small><button>kill</button></div>"
+    row = "<div class='af-worker'><span>worker-1</span><span class='af-meter'></span><small>2/4 busy</small><button>kill</button></div>"
     parts = f"<div class='af-part'></div><div class='af-part'></div><div class='af-part'>{row}</div>"
     page = chrome.new_page()
     page.set_content(

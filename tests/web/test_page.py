@@ -108,7 +108,8 @@ def test_whoever_may_only_look_can_ask_and_changes_nothing(cluster, page, play):
             answer = await one.ask("cluster", what, "kill", node="master-1")
             assert "read only" in answer["error"]
         await one.open("run/run-1")
-        assert "read only" in (await one.ask("run/run-1", "do", "cancel"))["error"]
+        for action in ("cancel", "retry"):
+            assert "read only" in (await one.ask("run/run-1", "do", action))["error"]
         assert "abs" in (await one.ask("run/run-1", "ask", "explain", task=0))["text"]
 
     play(visit)

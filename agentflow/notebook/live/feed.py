@@ -4,7 +4,7 @@ One thread per cluster writes to its views, at most ten times a second, and less
 its share of CPU time or bandwidth. The thread exits while no view is visible. Actions run in order on a
 second thread, and their errors are sent to the view. A view that fails to draw shows the error and is
 retried, without affecting the others. A view whose subject has ended gets one final update, and then only
-answers queries.
+answers queries until the subject changes again.
 """
 
 from __future__ import annotations
@@ -163,8 +163,8 @@ class Feed:
         if what == "resync" and (shown is None or requester is not view):
             self._submit(lambda: self._send_history(view, requester))
         if shown is None:
-            if what == "seen" and view.scene.version != view.scene.last_version:
-                self.add(view)
+            if what == "seen":
+                self._revive(view, content)
             return
         shown.seen_at = -float("inf") if what == "hidden" else time.monotonic()
         shown.kept = shown.kept or content.get("kept") is True
@@ -186,11 +186,25 @@ class Feed:
                 self._actions.start()
 
     def _do(self, view: View, content: Mapping[str, Any], requester: Requester) -> None:
-        """Run an action, send its outcome, and refresh the view unless it has ended."""
+        """Run an action, send its outcome, and refresh the view."""
         requester.send({"what": "done", **self._answer(view.scene, content, requester)})
+        self._revive(view, content)
         if (shown := self._views.get(id(view))) is not None:
             shown.due = 0.0
             self.wake()
+
+    def _revive(self, view: View, content: Mapping[str, Any]) -> None:
+        """Resume updating a finished view if its subject has changed since, as a run does when it is retried."""
+        scene = view.scene
+        if scene.subject is None or scene.version == scene.last_version:
+            return
+        with self._lock:
+            shown = self._views.get(id(view))
+            if shown is not None and shown.ended_at is None:
+                return
+            shown = self._views[id(view)] = ViewState(view)
+            shown.kept = content.get("kept") is True
+        self.wake()
 
     def _answer(self, scene: Scene, content: Mapping[str, Any], requester: Requester) -> dict[str, Any]:
         """Run an action and return its line of Python with its result or error."""
@@ -275,7 +289,8 @@ class Feed:
                     continue
                 session.replace(shown.view, shown.still)
             with self._lock:
-                self._views.pop(id(shown.view), None)
+                if self._views.get(id(shown.view)) is shown:  # it may have been revived meanwhile
+                    del self._views[id(shown.view)]
 
     def _draw(self, seen: list[ViewState]) -> None:
         """Redraw one picture that is due, because the notebook may be saved at any time."""

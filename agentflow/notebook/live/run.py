@@ -1,4 +1,4 @@
-"""The live view of a run: its graph, the attempts on each worker, and explanations of tasks.
+"""The live view of a run: its graph, the attempts on each worker, its failures, and the details of tasks.
 
 Each attempt is sent once, and a view that opens later requests the earlier ones. The final snapshot of a
 finished run is self-contained. The graph is laid out again only when tasks are added.
@@ -9,22 +9,31 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import groupby
 from typing import Any, ClassVar, Final
 
 import msgspec
 
+from agentflow._util.cells import with_cell_names
+from agentflow._util.text import shorten
 from agentflow.cluster.run import cluster_of, progress_of
 from agentflow.core.control.commands import AttemptState
-from agentflow.core.control.runs import StateCode
+from agentflow.core.control.runs import AttemptRow, StateCode
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.notebook.graph_layout import layout
+from agentflow.notebook.live.run_analysis import RunAnalysis
 from agentflow.notebook.live.scene import Action, ClusterReading, Scene, short
+from agentflow.notebook.live.task_table import task_table
 from agentflow.notebook.pictures import svg
-from agentflow.notebook.pictures.boxes import LABEL_PX, SIZE, TALLEST_PX, TILES, collapse, shapes
-from agentflow.observe.status import longest_chain
-from agentflow.observe.status.milestones import Milestone, during, end_of
+from agentflow.notebook.pictures.boxes import TALLEST_PX, TILES, collapse, shapes, with_fitted_labels
+from agentflow.notebook.pictures.flow import arrowhead
+from agentflow.notebook.pictures.functions import OTHER, abridged_names
+from agentflow.notebook.pictures.theme import FUNCTION_INK
+from agentflow.observe.status import AttemptStatus
+from agentflow.observe.status.arguments import call_text
+from agentflow.observe.status.milestones import Milestone, during
+from agentflow.observe.status.runs import finished_attempt, running_attempts
 
-FAILURES: Final = 12
 ROWS: Final = 1500
 """The maximum number of attempts in one snapshot; the rest follow in the next."""
 
@@ -36,8 +45,8 @@ MARKS: Final = 40
 RELAYOUT_SECS: Final = 2.0
 """The minimum interval between layouts of a growing graph."""
 
-CHAIN_SHARE: Final = 0.01
-"""The fraction of a core that computing the critical path may use."""
+LINE_CHARS: Final = 300
+"""The maximum length of the line of Python that the footer shows."""
 
 
 class RunReading(msgspec.Struct):
@@ -45,12 +54,11 @@ class RunReading(msgspec.Struct):
 
     now: float
     states: bytes
-    rows: list[Any]
-    running: list[tuple[int, str, float, int]]
+    rows: list[AttemptRow]
+    running: list[AttemptStatus]
     submitted: float
     finished: float | None
     done: bool
-    size: int
     known: bool = True
 
 
@@ -63,16 +71,12 @@ class RunScene(Scene):
 
     def __init__(self, subject: Any) -> None:
         super().__init__(subject)
-        self._rows_sent = 0
+        self._analysis = RunAnalysis()
         self._rows: list[list[Any]] = []
         self._workers: dict[str, int] = {}
-        self._took: list[float] = []
-        self._needs: list[tuple[int, ...]] = []
         self._layout_size: int | None = None
         self._layout_at = -RELAYOUT_SECS
         self._graph: dict[str, Any] | None = None
-        self._chain: tuple[int, ...] = ()
-        self._chain_due = 0.0
         self._begun = False
         self._resend = False
         self._seen: RunReading | None = None
@@ -91,9 +95,9 @@ class RunScene(Scene):
 
     @property
     def version(self) -> int:
-        """The number of updates that the run has received."""
+        """Twice the number of updates that the run has received, plus one if more are expected."""
         run = self.subject
-        return -1 if run is None else progress_of(run).version
+        return -1 if run is None else 2 * progress_of(run).version + (not run.done)
 
     # --- names and graph ----------------------------------------------------------------------------------
 
@@ -112,8 +116,9 @@ class RunScene(Scene):
         now = time.monotonic()
         if (self._layout_size is None or grown) and (run.done or now - self._layout_at >= RELAYOUT_SECS):
             self._layout_size, self._layout_at = size, now
-            self._needs = self._read_needs(run)
-            self._graph = drawn(run.tasks[: len(self._needs)], self._needs)
+            self._analysis.needs = needs = self._read_needs(run)
+            self._analysis.name_functions(progress_of(run))
+            self._graph = drawn(run.tasks[: len(needs)], needs, self._analysis.functions)
             return self._names(run)
         if self._resend:
             self._resend = False
@@ -121,10 +126,17 @@ class RunScene(Scene):
         return None
 
     def _names(self, run: Any) -> dict[str, Any]:
+        analysis = self._analysis
+        analysis.name_functions(progress_of(run))
+        numbers = {name: number for number, name in enumerate(dict.fromkeys(analysis.functions))}
         return {
             "id": run.id,
             "name": short(run.flow.name),
             "ids": folded([short(task) for task in run.tasks]),
+            "abridged": abridged_names(run.tasks),
+            "functions": [[short(name), analysis.colours.get(name, OTHER)] for name in numbers],
+            "function_of": lengths(map(numbers.__getitem__, analysis.functions)),
+            "ink": FUNCTION_INK,
             "graph": self._graph,
         }
 
@@ -147,28 +159,22 @@ class RunScene(Scene):
 
     def _look(self, run: Any) -> RunReading:
         cluster = cluster_of(run)
-        seen_so_far = self._rows_sent
+        seen_so_far = len(self._analysis.finished)
 
         def look() -> RunReading | None:
             plane = cluster.plane()
             tables = plane.runs.get(run.id)
             if tables is None:
                 return None
-            running = [
-                (live.task, live.worker.id, live.assigned, live.number)
-                for live in plane.attempts_in_slots()
-                if live.run is tables
-            ]
             finished = tables.finished_at if tables.finished_at >= 0 else None
             return RunReading(
                 cluster.now,
                 bytes(tables.state),
-                tables.history[seen_so_far : ROWS_AT_END if tables.done else seen_so_far + ROWS],
-                running[:RUNNING],
+                tables.history[seen_so_far:],
+                running_attempts(plane, tables),
                 tables.submitted_at,
                 finished,
                 tables.done,
-                len(tables.history),
             )
 
         found: RunReading | None = cluster.read(look)
@@ -177,15 +183,7 @@ class RunScene(Scene):
             seen = self._seen
             begun, end = (0.0, None) if seen is None else (seen.submitted, seen.finished or seen.now)
             return RunReading(
-                cluster.now,
-                bytes(progress_of(run).states),
-                [],
-                [],
-                begun,
-                end,
-                run.done,
-                seen_so_far,
-                known=False,
+                cluster.now, bytes(progress_of(run).states), [], [], begun, end, run.done, known=False
             )
         self._seen = found
         if run.done and not found.done:
@@ -194,62 +192,53 @@ class RunScene(Scene):
 
     def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
         """Return the current state of the run."""
-        run = self.subject
+        run, analysis = self.subject, self._analysis
+        is_done = run.done
         seen = self._look(run)
         begun = seen.submitted
-        first = 0 if run.done else len(self._rows)
-        for row in seen.rows:
-            self._take(row, begun, reading.tail.milestones)
-        self._rows_sent += len(seen.rows)
+        analysis.finished += [finished_attempt(row, reading.tail.milestones) for row in seen.rows]
+        analysis.running = seen.running
+        sent = len(self._rows)
+        unsent = analysis.finished[sent : ROWS_AT_END if seen.done else sent + ROWS]
+        self._rows += [self._row(each, begun) for each in unsent]
+        first = 0 if is_done else sent
         running = [
-            [task, self._worker(worker), round((assigned - begun) * 1000, 2), number]
-            for task, worker, assigned, number in seen.running
+            [each.task, self._worker(each.worker), round((each.started - begun) * 1000, 2), each.number]
+            for each in seen.running[:RUNNING]
         ]
-        self._update_critical_path(seen)
         counts = [seen.states.count(state) for state in StateCode]
-        failures = [
-            [task, failure.report.type[:80], failure.report.message[:300]]
-            for task, failure in list(progress_of(run).failures.items())[:FAILURES]
-        ]
         return {
             "now": round((seen.now if seen.finished is None else seen.finished) - begun, 5),
             "states": lengths(seen.states),
             "counts": counts,
             "from": first,
             "rows": self._rows[first:],
-            "attempts": seen.size,
+            "attempts": len(analysis.finished),
             "running": running,
             "marks": self._marks(reading, begun, seen),
             "workers": list(self._workers),
-            "critical": list(self._chain[:400]),
-            "critical_s": round(sum(self._took[task] for task in self._chain), 5),
-            "failures": failures,
+            **analysis.summary(progress_of(run), seen.now, is_final=is_done),
             "failed": counts[StateCode.FAILED],
-            "done": run.done,
+            "done": is_done,
             "known": seen.known,
+            "closed": reading.cluster.closed,
             "timed": self._seen is not None,
             "leader": reading.cluster.leader is not None,
         }
 
-    def _take(self, row: Any, begun: float, seen_so_far: Sequence[Milestone]) -> None:
-        lost = row.state is AttemptState.LOST
-        end = end_of(seen_so_far, row.worker, row.started, row.finished) if lost else row.finished
-        length = max(0.0, end - row.started)
+    def _row(self, each: AttemptStatus, begun: float) -> list[Any]:
+        """Encode a finished attempt as [task, worker row, start, length, state, number], in milliseconds."""
         # Round the end points, not the length, so that consecutive attempts in a slot cannot overlap.
-        first, last = (round(max(0.0, at - begun) * 1000, 2) for at in (row.started, end))
-        self._rows.append(
-            [
-                row.task,
-                self._worker(row.worker),
-                first,
-                round(max(0.0, last - first), 2),
-                int(row.state),
-                row.number,
-            ]
-        )
-        if len(self._took) <= row.task:
-            self._took.extend([0.0] * (row.task + 1 - len(self._took)))
-        self._took[row.task] = length
+        first, last = (round(max(0.0, at - begun) * 1000, 2) for at in (each.started, each.finished or 0.0))
+        length = round(max(0.0, last - first), 2)
+        return [
+            each.task,
+            self._worker(each.worker),
+            first,
+            length,
+            int(AttemptState[each.state]),
+            each.number,
+        ]
 
     def _marks(self, reading: ClusterReading, begun: float, seen: RunReading) -> list[list[Any]]:
         """Encode the cluster's milestones during the run as [time, kind, label, worker row, end]."""
@@ -270,20 +259,6 @@ class RunScene(Scene):
     def _worker(self, name: str) -> int:
         return self._workers.setdefault(short(name), len(self._workers))
 
-    def _update_critical_path(self, seen: RunReading) -> None:
-        """Recompute the critical path if it is due."""
-        began = time.perf_counter()
-        if not self._needs or (began < self._chain_due and not seen.done):
-            return
-        took = [*self._took, *[0.0] * (len(self._needs) - len(self._took))]
-        for task, _, assigned, _ in seen.running:
-            if task < len(took):
-                took[task] = max(took[task], seen.now - assigned)
-        self._took = took
-        self._chain = longest_chain(self._needs, took)
-        spent = time.perf_counter() - began
-        self._chain_due = began + max(0.5, spent / CHAIN_SHARE)
-
     def history(self) -> list[dict[str, Any]]:
         """Return every attempt sent so far, in chunks."""
         return [{"from": at, "rows": self._rows[at : at + ROWS]} for at in range(0, len(self._rows), ROWS)]
@@ -291,18 +266,29 @@ class RunScene(Scene):
     # --- commands -------------------------------------------------------------------------------------------------
 
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
-        """Explain a task, or cancel the run."""
+        """Explain a task, list the tasks, or cancel or retry the run."""
         run = self.subject
         variable = self.variable_name
         if name == "cancel":
             return Action(f"{variable}.cancel()", run.cancel)
+        if name == "retry":
+            tasks = _with_skipped(run, _position(run, given)) if "task" in given else None
+            line = f"{variable}.retry({'' if tasks is None else f'tasks={tasks!r}'})"
+            return Action(shorten(line, LINE_CHARS, keep_end=True), lambda: run.retry(tasks=tasks))
+        if name == "tasks":
+            return Action(f"{variable}.frames.tasks()", lambda: self._task_table(run, given), changes=False)
         if name != "explain":
             raise InvalidConfig(f"the view of a run has no action {name!r}", field="do")
-        at = given.get("task")
-        if not isinstance(at, int) or isinstance(at, bool) or not 0 <= at < len(run.tasks):
-            raise NoSuchTask(f"{run.id} has no task number {at!r}", task=str(at))
-        task = run.tasks[at]
-        return Action(f"{variable}.explain({task!r})", lambda: self._explained(run, at), changes=False)
+        at = _position(run, given)
+        return Action(
+            f"{variable}.explain({run.tasks[at]!r})", lambda: self._explained(run, at), changes=False
+        )
+
+    def _task_table(self, run: Any, given: Mapping[str, Any]) -> dict[str, Any]:
+        seen, progress = self._seen, progress_of(run)
+        states = bytes(progress.states) if seen is None or run.done else seen.states
+        span = (0.0, 0.0) if seen is None else (seen.submitted, seen.now)
+        return task_table(progress.ids, states, self._analysis, span, given)
 
     def _explained(self, run: Any, at: int) -> dict[str, Any]:
         def last_error() -> Any:
@@ -310,19 +296,36 @@ class RunScene(Scene):
             rows = () if tables is None else reversed(tables.history)
             return next((row.error for row in rows if row.task == at and row.error is not None), None)
 
-        failure = progress_of(run).errors.get(at)
+        progress = progress_of(run)
+        failure = progress.errors.get(at)
         report = failure.report if failure is not None else cluster_of(run).read(last_error)
         error = ""
         if report is not None:
-            error = report.traceback or f"{report.type}: {report.message}"
-        needs = self._needs[at] if at < len(self._needs) else ()
+            error = with_cell_names(report.traceback) or f"{report.type}: {report.message}"
+        needs = self._analysis.needs[at] if at < len(self._analysis.needs) else ()
         return {
             "task": at,
-            "text": str(run.explain(run.tasks[at])),
+            "text": str(run.explain(progress.ids[at])),
+            "call": call_text(progress, at),
             "traceback": error[-6000:],
-            "after": [short(run.tasks[need]) for need in needs[:20]],
+            "after": list(needs[:20]),
             "more_after": max(0, len(needs) - 20),
         }
+
+
+def _position(run: Any, given: Mapping[str, Any]) -> int:
+    """Return the task that an action names."""
+    at = given.get("task")
+    if not isinstance(at, int) or isinstance(at, bool) or not 0 <= at < len(run):
+        raise NoSuchTask(f"{run.id} has no task number {at!r}", task=str(at))
+    return at
+
+
+def _with_skipped(run: Any, at: int) -> list[str]:
+    """Return the ids of a failed task and of the tasks that were skipped because of it."""
+    progress = progress_of(run)
+    skipped = sorted(task for task, root in list(progress.roots.items()) if root == at)
+    return [progress.ids[task] for task in (at, *skipped)]
 
 
 def _milestone_label(each: Milestone, end: float) -> str:
@@ -339,10 +342,10 @@ ATTEMPT_STATES: Final = tuple(state.name for state in AttemptState)
 WIDE: Final = 900.0
 """The layout width of a graph without edges. The browser reflows its boxes to the actual width."""
 
-_RUNS: Final = re.compile(rb"(.)\1*", re.DOTALL)
 
-
-def drawn(ids: Sequence[str], needs: Sequence[Sequence[int]]) -> dict[str, Any]:
+def drawn(
+    ids: Sequence[str], needs: Sequence[Sequence[int]], functions: Sequence[str] = ()
+) -> dict[str, Any]:
     """Lay out the boxes of a graph and the curves between them.
 
     Examples
@@ -351,7 +354,8 @@ def drawn(ids: Sequence[str], needs: Sequence[Sequence[int]]) -> dict[str, Any]:
     >>> [box["label"] for box in graph["boxes"]], [edge[:2] for edge in graph["edges"]]
     (['a', 'b'], [[0, 1]])
     """
-    boxes, edges = collapse(ids, needs)
+    boxes, edges = collapse(ids, needs, functions=functions)
+    boxes = with_fitted_labels(boxes)
     sizes = shapes(boxes, edges, WIDE)
     placed = layout([(each.width, each.height) for each in sizes], edges, WIDE)
     return {
@@ -359,7 +363,7 @@ def drawn(ids: Sequence[str], needs: Sequence[Sequence[int]]) -> dict[str, Any]:
         "height": round(placed.height, 1),
         "boxes": [
             {
-                "label": svg.fit(box.label, LABEL_PX, SIZE),
+                "label": box.label,
                 "kind": box.kind,
                 "tasks": spans(box.tasks),
                 "x": round(placed.centres[i][0] - size.width / 2, 1),
@@ -370,7 +374,9 @@ def drawn(ids: Sequence[str], needs: Sequence[Sequence[int]]) -> dict[str, Any]:
             }
             for i, (box, size) in enumerate(zip(boxes, sizes, strict=True))
         ],
-        "edges": [[source, target, svg.curve(points)] for source, target, points in placed.curves],
+        "edges": [
+            [source, target, svg.curve(points), arrowhead(points)] for source, target, points in placed.curves
+        ],
         "tiles": TILES,
         "tallest": TALLEST_PX,
     }
@@ -393,15 +399,15 @@ def spans(numbers: Iterable[int]) -> list[int]:
     return found
 
 
-def lengths(states: bytes) -> list[int]:
-    """Run-length encode states as a flat list of (state, length) pairs.
+def lengths(values: Iterable[int]) -> list[int]:
+    """Run-length encode numbers as a flat list of (value, length) pairs.
 
     Examples
     --------
     >>> lengths(bytes([3, 3, 3, 2]))
     [3, 3, 2, 1]
     """
-    return [each for run in _RUNS.finditer(states) for each in (run[0][0], run.end() - run.start())]
+    return [each for value, same in groupby(values) for each in (value, len(list(same)))]
 
 
 _ITEM: Final = re.compile(r"^(.*)\[(0|[1-9]\d{0,8})\]$", re.DOTALL)

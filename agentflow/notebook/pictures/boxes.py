@@ -1,7 +1,7 @@
 """Groups the tasks of a graph into a few boxes, and computes the size of each box.
 
 Every task is in exactly one box, and every dependency between two boxes becomes an edge. The items of a map
-are grouped first, then long chains, then tasks with the same depth and similar names.
+are grouped first, then long chains, then tasks with the same depth and similar names or the same function.
 
 A box with several tasks shows them as numbered tiles, as cells, or as a bar. Its size does not depend on
 their states, so a graph is laid out only once. `static/graph.js` uses the same sizes.
@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from agentflow._util.text import distinguished, shorten
 from agentflow.notebook.graph_layout import levels
 from agentflow.notebook.pictures import svg
 
@@ -48,7 +49,10 @@ class Box(msgspec.Struct, frozen=True):
 
 
 def collapse(
-    ids: Sequence[str], needs: Sequence[Sequence[int]], at_most: int = MAX_BOXES
+    ids: Sequence[str],
+    needs: Sequence[Sequence[int]],
+    at_most: int = MAX_BOXES,
+    functions: Sequence[str] = (),
 ) -> tuple[list[Box], list[tuple[int, int]]]:
     """Group tasks into few enough boxes to draw.
 
@@ -60,6 +64,8 @@ def collapse(
         The positions of each task's dependencies.
     at_most : int
         The maximum number of boxes.
+    functions : sequence of str, optional
+        The name of each task's function.
 
     Returns
     -------
@@ -80,6 +86,7 @@ def collapse(
         lambda boxes, edges: _by_key(boxes, [_stem(box, ids) for box in boxes], "map"),
         _chains,
         lambda boxes, edges: _by_key(boxes, _name_keys(boxes, edges), "level"),
+        lambda boxes, edges: _by_key(boxes, _function_keys(boxes, edges, functions), "level"),
         lambda boxes, edges: _by_key(boxes, _neighbour_keys(boxes, edges), "level"),
         lambda boxes, edges: _by_key(boxes, _level_of(boxes, edges), "level"),
         lambda boxes, edges: _bands(boxes, edges, at_most),
@@ -87,6 +94,9 @@ def collapse(
     if len(boxes) <= MAX_UNGROUPED:
         steps = [
             lambda boxes, edges: _by_key(boxes, _name_keys(boxes, edges), "map", MAX_SIMILAR + 1),
+            lambda boxes, edges: _by_key(
+                boxes, _function_keys(boxes, edges, functions), "level", MAX_SIMILAR + 1
+            ),
             lambda boxes, edges: _by_key(boxes, _neighbour_keys(boxes, edges), "level"),
         ]
     for i, step in enumerate(steps):
@@ -94,7 +104,28 @@ def collapse(
             break
         boxes = step(boxes, edges)
         edges = _edges(boxes, needs)
-    return boxes, edges
+    return [_named(box, ids, functions) for box in boxes], edges
+
+
+def _named(box: Box, ids: Sequence[str], functions: Sequence[str]) -> Box:
+    """Name a group after the function of its tasks. A map keeps its own name, and a chain those of its ends."""
+    is_map = box.kind == "map" and _stem(box, ids) is not None
+    if len(box.tasks) == 1 or is_map or box.kind == "chain":
+        return box
+    return Box(_function_of(box, functions) or box.label, box.tasks, box.kind)
+
+
+def _function_of(box: Box, functions: Sequence[str]) -> str:
+    """Return the function that all tasks of a box call, or "" if there is none."""
+    names = {functions[task] for task in box.tasks} if functions else set()
+    return names.pop() if len(names) == 1 else ""
+
+
+def with_fitted_labels(boxes: Sequence[Box]) -> list[Box]:
+    """Shorten long labels to the parts in which they differ."""
+    labels = [svg.clean(shorten(box.label, 400, keep_end=True)).replace("\n", " ") for box in boxes]
+    fitted = distinguished(labels, lambda label: svg.measure(label, SIZE) <= LABEL_PX)
+    return [Box(label, box.tasks, box.kind) for box, label in zip(boxes, fitted, strict=True)]
 
 
 def coarser(
@@ -201,6 +232,16 @@ def _name_keys(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[H
     ]
 
 
+def _function_keys(
+    boxes: Sequence[Box], edges: Sequence[tuple[int, int]], functions: Sequence[str]
+) -> list[Hashable]:
+    """Key each box by its depth and its function. A box without a common function gets None."""
+    return [
+        (level, name) if (name := _function_of(box, functions)) else None
+        for level, box in zip(_level_of(boxes, edges), boxes, strict=True)
+    ]
+
+
 def _neighbour_keys(boxes: Sequence[Box], edges: Sequence[tuple[int, int]]) -> list[Hashable]:
     """Key each box by its dependencies and dependents. A box without either gets None."""
     before, after = _needs(boxes, edges), _needs(boxes, [(b, a) for a, b in edges])
@@ -228,7 +269,7 @@ def _bands(boxes: Sequence[Box], edges: Sequence[tuple[int, int]], at_most: int)
 # --- the sizes of boxes -------------------------------------------------------------------------------------
 
 SIZE: Final = 12.0
-LABEL_PX: Final = 190.0
+LABEL_PX: Final = 220.0
 HEAD_PX: Final = 26.0
 """The height of a box's title line."""
 
@@ -276,8 +317,8 @@ def shape(box: Box, room: float = 0.0, cells: Sequence[tuple[int, float]] = CELL
     count = len(box.tasks)
     if count == 1:
         return Shape(max(54.0, label + 38), HEAD_PX + 1)
-    # Reserve space beside the name for the number of tasks and of failures.
-    head = max(124.0, label + svg.measure(f"×{count:,} ✗ {count:,}", SIZE) + 44)
+    # Reserve space beside the name for "412 of 632" and the number of failures.
+    head = max(124.0, label + svg.measure(f"{count:,} of {count:,} ✗ {count:,}", SIZE) + 30)
     for wide, tall in TILES if room else ():
         across = int((room - 2 * PAD_PX) // wide)
         if across and -(-count // across) * tall <= TALLEST_PX:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -13,7 +14,6 @@ from agentflow.notebook.graph_layout import layout
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.boxes import (
     HEAD_PX,
-    LABEL_PX,
     PAD_PX,
     SIZE,
     TILES,
@@ -25,10 +25,12 @@ from agentflow.notebook.pictures.boxes import (
     number_of,
     shapes,
     squares,
+    with_fitted_labels,
 )
 from agentflow.notebook.pictures.progress import stretches
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import BAR_ORDER, MARKS, STATES, WORDS
+from agentflow.observe.status.functions import function_names
 
 LINES: Final = {"PENDING": " dash", "RETRYING": " dash", "CANCELLED": " dot", "SKIPPED": " dot"}
 WIDE: Final = 960.0
@@ -50,15 +52,17 @@ def graph_part(
     width: float,
     tries: Mapping[int, int] | None = None,
     tallest: float = 560.0,
+    functions: Sequence[str] = (),
 ) -> tuple[str, float]:
     """Draw a graph within a width, and return it with its height. `states` is None for an unsubmitted workflow."""
     if not ids:
         return svg.text(0, 16, "no tasks yet", "m", 12), 24
-    boxes, edges = collapse(ids, needs)
+    boxes, edges = collapse(ids, needs, functions=functions)
     for coarse in (0, *COARSER):
         if coarse:
             boxes, edges = coarser(boxes, edges, coarse)
-        sizes = shapes(boxes, edges, width)
+        labelled = with_fitted_labels(boxes)
+        sizes = shapes(labelled, edges, width)
         placed = layout([(each.width, each.height) for each in sizes], edges, width)
         factor = min(1.0, width / max(1.0, placed.width), tallest / max(1.0, placed.height))
         if factor >= MIN_SCALE:
@@ -67,7 +71,7 @@ def graph_part(
     heavy = {(box_of[a], box_of[b]) for a, b in itertools.pairwise(critical)}
     on_path = {box_of[task] for task in critical} if edges else set()
     parts = [_edge(curve, heavy) for curve in sorted(placed.curves, key=lambda c: (c[0], c[1]) in heavy)]
-    for i, box in enumerate(boxes):
+    for i, box in enumerate(labelled):
         parts.append(
             _box(
                 box,
@@ -87,15 +91,25 @@ def graph_part(
 
 def _edge(curve: tuple[int, int, list[tuple[float, float]]], heavy: set[tuple[int, int]]) -> str:
     source, target, points = curve
-    d = svg.curve(points)
     marked = (source, target) in heavy
+    line = svg.path(svg.curve(points), "ink" if marked else "wire", 2.6 if marked else 1.2)
+    return line + svg.path(arrowhead(points), "inkfill", 0)
+
+
+def arrowhead(points: Sequence[tuple[float, float]]) -> str:
+    """Return the path data of an arrowhead at the end of a curve.
+
+    Examples
+    --------
+    >>> arrowhead([(0, 0), (10, 0)])
+    'M10 0L3 -3.5L3 3.5Z'
+    """
     x, y = points[-1]
-    before = points[-2]
-    across, down = x - before[0], y - before[1]
-    length = max(1e-6, (across**2 + down**2) ** 0.5)
-    ux, uy = across / length, down / length
-    head = f"M{n(x)} {n(y)}L{n(x - 6 * ux + 3 * uy)} {n(y - 6 * uy - 3 * ux)}L{n(x - 6 * ux - 3 * uy)} {n(y - 6 * uy + 3 * ux)}Z"
-    return svg.path(d, "ink" if marked else "wire", 2.6 if marked else 1.2) + svg.path(head, "inkfill", 0)
+    before = next((point for point in reversed(points) if point != (x, y)), (x - 1, y))
+    length = math.dist(before, (x, y))
+    ux, uy = (x - before[0]) / length, (y - before[1]) / length
+    corners = (f"L{n(x - 7 * ux + side * uy)} {n(y - 7 * uy - side * ux)}" for side in (3.5, -3.5))
+    return f"M{n(x)} {n(y)}{''.join(corners)}Z"
 
 
 def _box(
@@ -117,8 +131,7 @@ def _box(
         _outline(x, y, size, state, heavy),
         svg.text(x + PAD_PX, y + 17.5, mark, "t", SIZE) if mark else "",
     ]
-    words = svg.fit(box.label, LABEL_PX, SIZE)
-    parts.append(svg.text(x + (24 if mark else 12), y + 17.5, words, f"t{struck}", SIZE))
+    parts.append(svg.text(x + (24 if mark else 12), y + 17.5, box.label, f"t{struck}", SIZE))
     tip = f"{ids[box.tasks[0]]}: {WORDS[state]}" if states is not None else ids[box.tasks[0]]
     if (again := tries.get(box.tasks[0], 1)) > 1:
         tip += f", {again} attempts"
@@ -139,20 +152,20 @@ def _outline(x: float, y: float, size: Shape, state: str, heavy: bool, fill: str
 def _group(
     box: Box, x: float, y: float, size: Shape, ids: Sequence[str], states: bytes | None, heavy: bool
 ) -> str:
-    """Draw a box of several tasks: its name, the numbers of tasks and failures, and each task if it fits."""
+    """Draw a box of several tasks: its name, how many are done and have failed, and each task if it fits."""
     now = [STATES[states[task]] if states is not None else "READY" for task in box.tasks]
     counts = Counter(now)
     state = _group_state(counts) if states is not None else "READY"
-    label = svg.fit(box.label, LABEL_PX, SIZE)
-    after = x + PAD_PX + svg.measure(label, SIZE) + 5
+    after = x + PAD_PX + svg.measure(box.label, SIZE) + 5
+    done = f"×{len(now):,}" if states is None else f"{counts['COMPLETED']:,} of {len(now):,}"
     parts = [
         _outline(x, y, size, state, heavy, "bg"),
-        svg.text(x + PAD_PX, y + 17.5, label, "t", SIZE),
-        svg.text(after, y + 17.5, f"×{len(now):,}", "m", SIZE),
+        svg.text(x + PAD_PX, y + 17.5, box.label, "t", SIZE),
+        svg.text(after, y + 17.5, done, "m", SIZE),
     ]
     failed = counts["FAILED"]
     if failed:
-        text = f"✗ {failed:,}" + (" failed" if size.width > after - x + 150 else "")
+        text = f"✗ {failed:,}" + (" failed" if size.width > after - x + svg.measure(done, SIZE) + 120 else "")
         parts.append(svg.text(x + size.width - PAD_PX, y + 17.5, text, "bad", SIZE, "end"))
     tip = f"{box.label}: {plural(len(now), 'task')}"
     if states is not None:
@@ -236,10 +249,10 @@ def workflow_svg(flow: Workflow, width: float = WIDE, theme: str = "auto") -> st
     1
     """
     ids, needs = workflow_parts(flow)
-    drawn, height = graph_part(ids, needs, None, (), width - 32)
+    drawn, height = graph_part(ids, needs, None, (), width - 32, functions=function_names(flow, ids))
     head = svg.caption(16, 24, "workflow", f"{flow.name}, {plural(len(ids), 'task')}", width - 32)
     label = f"workflow {flow.name}: {len(ids)} tasks"
     return svg.document(width, height + 54, head + svg.group(16, 38, drawn), label, theme)
 
 
-__all__ = ["graph_part", "workflow_parts", "workflow_svg"]
+__all__ = ["arrowhead", "graph_part", "workflow_parts", "workflow_svg"]

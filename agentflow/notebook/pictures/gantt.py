@@ -1,22 +1,32 @@
 """The Gantt chart of a run: one row for each worker, one bar for each attempt.
 
-Bars are drawn to scale. Adjacent bars that are too thin to see are merged if they have the same state.
+Bars are drawn to scale, in the colour of their function; failed ones are red and crossed. Adjacent bars that
+are too thin to see are merged.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from heapq import heapify, heapreplace
-from typing import Final
+from typing import Final, TypeAlias
 
 from agentflow._util.text import plural
 from agentflow.ids import in_order
 from agentflow.notebook.pictures import svg
-from agentflow.notebook.pictures.boxes import number_of
+from agentflow.notebook.pictures.functions import (
+    OTHER,
+    SIZE,
+    abridged_names,
+    bar_name,
+    colours_of,
+    legend_entries,
+)
 from agentflow.notebook.pictures.labels import Label, placed
 from agentflow.notebook.pictures.marks import TONES, mark, vacancy
-from agentflow.notebook.pictures.theme import WORDS, tone
+from agentflow.notebook.pictures.theme import WORDS
 from agentflow.observe.status import AttemptStatus, RunStatus
+from agentflow.observe.status.functions import time_by_function
 from agentflow.observe.status.milestones import Milestone, during, vacancies
 
 MAX_LANES: Final = 40
@@ -30,10 +40,24 @@ MARKS_PX: Final = 16.0
 BAD: Final = frozenset({"FAILED", "LOST", "TIMED_OUT"})
 
 
-def gantt(run: RunStatus, width: float) -> tuple[str, float]:
-    """Draw all attempts, in lanes where a worker ran several at once, and the cluster's events during the run."""
+_Row: TypeAlias = tuple[str, list[list[AttemptStatus]]]
+"""A worker, and its attempts by lane."""
+
+
+def gantt(run: RunStatus, width: float, start: float = 0.0, stop: float = math.inf) -> tuple[str, float]:
+    """Draw the attempts, in lanes where a worker ran several at once, and the cluster's events during the run.
+
+    `start` and `stop` select an interval, in seconds since the submission.
+    """
     side = 110.0
     tries = [each for each in run.tries if each.started >= 0]
+    zero = min([run.submitted, *(each.started for each in tries)])
+    begin = zero + start
+    tries = [
+        each
+        for each in tries
+        if each.started <= zero + stop and each.started + each.seconds(run.now) >= begin
+    ]
     retried = sum(1 for each in tries if each.number > 1)
     lost = sum(1 for each in tries if each.state == "LOST")
     text = (
@@ -43,33 +67,38 @@ def gantt(run: RunStatus, width: float) -> tuple[str, float]:
     )
     parts = [svg.caption(0, 11, "attempts by worker", text, width)]
     if not tries:
-        none = "no longer available" if run.note else "nothing has started"
+        none = (
+            "none in this interval"
+            if run.tries
+            else "no longer available"
+            if run.note
+            else "nothing has started"
+        )
         return "".join([*parts, svg.text(0, 38, none, "m", 12)]), 48
-    begin = min(run.submitted, min(each.started for each in tries))
-    end = max(max(run.now if each.finished is None else each.finished for each in tries), begin + 1e-6)
+    end = max(min(max(each.started + each.seconds(run.now) for each in tries), zero + stop), begin + 1e-6)
     scale = (width - side - 4) / (end - begin)
-    rows = _rows(tries, run.now)
-    if sum(len(lanes) for _, lanes in rows) <= MAX_LANES:
-        body, height = _lanes(run, rows, begin, scale, side)
-        middles = _middles(rows)
-    else:
-        body, height = _dense(rows, run.now, begin, end, side, width)
-        middles = {}
+    rows, painter = _rows(tries, run.now), _Painter(run, begin, end, side, width)
+    has_bars = sum(len(lanes) for _, lanes in rows) <= MAX_LANES
+    body, height = painter.lanes(rows) if has_bars else painter.dense(rows)
     top = 34.0 + (MARKS_PX if run.milestones else 0.0)
-    for at, label in svg.ticks(0, end - begin, int((width - side) // 80)):
-        x = side + at * scale
+    for at, label in svg.ticks(start, end - zero, int((width - side) // 80)):
+        x = side + (at - start) * scale
         parts += [
             svg.line(x, top - 4, x, top - 2 + height, "grid"),
-            svg.text(x, 26, label, "m", 10, "middle"),
+            svg.text(
+                x, 26, label, "m", 10, "end" if x + svg.measure(label, 10) / 2 > width + 12 else "middle"
+            ),
         ]
+    middles = _middles(rows) if has_bars else {}
     behind, over = _happened(
         during(run.milestones, begin, end), middles, (begin, end, scale, side), top, height
     )
-    parts += [*behind, svg.group(0, top, body), *over]
-    return "".join(parts), top + height + 4
+    legend, below = painter.legend(tries, has_bars=has_bars)
+    parts += [*behind, svg.group(0, top, body), *over, svg.group(0, top + height + 2, legend)]
+    return "".join(parts), top + height + below + 4
 
 
-def _middles(rows: Sequence[tuple[str, list[list[AttemptStatus]]]]) -> dict[str, float]:
+def _middles(rows: Sequence[_Row]) -> dict[str, float]:
     """Return the vertical centre of each worker's row."""
     found, y = {}, 0.0
     for worker, lanes in rows:
@@ -122,7 +151,7 @@ def _beside(x: float, top: float) -> list[tuple[float, float, str]]:
     return [(x + aside, top - 10, anchor) for aside, anchor in places]
 
 
-def _rows(tries: Sequence[AttemptStatus], now: float) -> list[tuple[str, list[list[AttemptStatus]]]]:
+def _rows(tries: Sequence[AttemptStatus], now: float) -> list[_Row]:
     """Sort the workers by name, and pack each one's attempts into as few lanes as possible."""
     by_worker: dict[str, list[AttemptStatus]] = {}
     for each in tries:
@@ -145,145 +174,131 @@ def _rows(tries: Sequence[AttemptStatus], now: float) -> list[tuple[str, list[li
     return found
 
 
-def _lanes(
-    run: RunStatus,
-    rows: Sequence[tuple[str, list[list[AttemptStatus]]]],
-    begin: float,
-    scale: float,
-    side: float,
-) -> tuple[str, float]:
-    critical = frozenset(run.critical)
-    room = scale * (
-        max(
-            run.now if t.finished is None else t.finished for _, lanes in rows for lane in lanes for t in lane
-        )
-        - begin
-    )
-    parts, y = [], 0.0
-    for worker, lanes in rows:
-        tall = max(LANE * len(lanes), 18)
-        parts.append(svg.text(side - 10, y + tall / 2 + 4, worker, "t", 11.5, "end", side - 14))
-        for i, lane in enumerate(lanes):
-            parts += _lane(run, lane, y + i * LANE, begin, scale, side, critical)
-        y += tall + 4
-        parts.append(svg.line(0, y - 2, side + room, y - 2, "grid"))
-    return "".join(parts), y
+class _Painter:
+    """Draws the attempts of one run in the colours of their functions."""
 
+    def __init__(self, run: RunStatus, begin: float, end: float, side: float, width: float) -> None:
+        self._run = run
+        self._begin, self._end, self._side = begin, end, side
+        self._room = width - side - 4
+        self._critical = frozenset(run.critical)
+        self._abridged = abridged_names(run.ids)
+        self._colours = colours_of(run.functions)
 
-def _lane(
-    run: RunStatus,
-    lane: Sequence[AttemptStatus],
-    y: float,
-    begin: float,
-    scale: float,
-    side: float,
-    critical: frozenset[int],
-) -> list[str]:
-    parts: list[str] = []
-    held: tuple[float, float, str, int] | None = None
+    def _x(self, at: float | None) -> float:
+        at = min(max(self._run.now if at is None else at, self._begin), self._end)
+        return self._side + (at - self._begin) / (self._end - self._begin) * self._room
 
-    def flush() -> None:
-        if held is not None:
-            x1, x2, state, count = held
-            box = svg.rect(
-                x1,
-                y + 2,
-                max(1.0, x2 - x1),
-                LANE - 4,
-                f"n-{tone(state)} l-{tone(state)}",
-                0,
-                " stroke-width='0.8'",
-            )
-            parts.append(svg.hint(f"{count:,} short attempts, {WORDS[state]}", box) if count > 1 else box)
+    def _fill(self, each: AttemptStatus) -> str:
+        return self._colours.get(self._run.functions[each.task], OTHER)
 
-    for each in lane:
-        end = run.now if each.finished is None else each.finished
-        x1, x2 = side + (each.started - begin) * scale, side + (end - begin) * scale
-        if x2 - x1 < 3.0 and each.state not in BAD:
-            if held is not None and held[2] == each.state and x1 - held[1] < 1.0:
-                held = (held[0], max(x2, held[1]), each.state, held[3] + 1)
-                continue
-            flush()
-            held = (x1, x2, each.state, 1)
-            continue
-        flush()
-        held = None
-        parts.append(_bar(run, each, x1, max(2.0, x2 - x1), y, each.task in critical))
-    flush()
-    return parts
+    def lanes(self, rows: Sequence[_Row]) -> tuple[str, float]:
+        """Draw a bar for each attempt."""
+        parts, y, side = [], 0.0, self._side
+        for worker, lanes in rows:
+            tall = max(LANE * len(lanes), 18)
+            parts.append(svg.text(side - 10, y + tall / 2 + 4, worker, "t", 11.5, "end", side - 14))
+            for i, lane in enumerate(lanes):
+                parts += self._lane(lane, y + i * LANE)
+            y += tall + 4
+            parts.append(svg.line(0, y - 2, side + self._room, y - 2, "grid"))
+        return "".join(parts), y
 
+    def _lane(self, lane: Sequence[AttemptStatus], y: float) -> list[str]:
+        bars: list[str] = []
+        thin: list[tuple[float, float, str, int]] = []
+        for each in lane:
+            x1, x2, fill = self._x(each.started), self._x(each.finished), self._fill(each)
+            if x2 - x1 >= 3.0 or each.state in BAD:
+                bars.append(self._bar(each, x1, max(2.0, x2 - x1), y))
+            elif thin and x1 - thin[-1][1] < 1.0 and (thin[-1][2] == fill or x2 - thin[-1][0] < 1.0):
+                thin[-1] = (thin[-1][0], max(x2, thin[-1][1]), thin[-1][2], thin[-1][3] + 1)
+            else:
+                thin.append((x1, x2, fill, 1))
+        merged = []
+        for x1, x2, fill, count in thin:
+            box = _filled(x1, y + 1.5, max(1.0, x2 - x1), LANE - 3, fill)
+            merged.append(svg.hint(f"{count:,} short attempts", box) if count > 1 else box)
+        return merged + bars
 
-def _bar(run: RunStatus, each: AttemptStatus, x: float, wide: float, y: float, heavy: bool) -> str:
-    name = run.ids[each.task] if each.task < len(run.ids) else "?"
-    took = "" if each.finished is None else f" for {svg.seconds(each.finished - each.started)}"
-    tip = f"{name}, attempt {each.number} on {each.worker}: {WORDS[each.state]}{took}" + (
-        f" ({each.error[:120]})" if each.error else ""
-    )
-    low = each.state.lower()
-    hue = "failed" if each.state in BAD else tone(each.state)
-    tinted, lined = f"n-{hue}", f"l-{hue}"
-    dashed = " dash" if each.state in ("LOST", "TIMED_OUT", "CANCELLED") else ""
-    if wide < 14:
-        look = f"s-{low}" if each.state in BAD else f"{tinted} {lined}"
-        box = svg.rect(x, y + 1.5, wide, LANE - 3, look, 1.5, " stroke-width='0.8'")
-        return svg.hint(tip, box, svg.cross(x + wide / 2, y + LANE / 2, 3) if each.state in BAD else "")
-    box = svg.rect(
-        x + 0.5,
-        y + 1.5,
-        wide - 1,
-        LANE - 3,
-        f"{tinted} {lined}{dashed}",
-        2.5,
-        f" stroke-width='{2.4 if heavy else 1.1}'",
-    )
-    sign = "✗ " if each.state in BAD else "↻ " if each.number > 1 else ""
-    again = f" #{each.number}" if each.number > 1 else ""
-    words = (f"{sign}{name}{again}", f"{sign}{number_of(name)}{again}")
-    fitting = next(
-        (text for text in words if svg.measure(text, 9.5) < wide - 8), words[0] if wide >= 60 else ""
-    )
-    text = svg.text(x + 5, y + 11, fitting, "t", 9.5, width=wide - 9) if fitting else ""
-    edge = svg.rect(x + wide - 3, y + 1.5, 3, LANE - 3, "s-running", 1) if each.finished is None else ""
-    return svg.hint(tip, box, edge, text)
+    def _bar(self, each: AttemptStatus, x: float, wide: float, y: float) -> str:
+        name, is_bad = self._run.ids[each.task], each.state in BAD
+        took = "" if each.finished is None else f" for {svg.seconds(each.finished - each.started)}"
+        tip = f"{name}, attempt {each.number} on {each.worker}: {WORDS[each.state]}{took}"
+        tip += f" ({each.error[:120]})" if each.error else ""
+        box = (x, y + 1.5, max(2.0, wide - 0.8), LANE - 3)
+        parts = [svg.rect(*box, "s-failed", 1.5) if is_bad else _filled(*box, self._fill(each))]
+        if each.finished is None:
+            parts.append(svg.rect(x + box[2] - 3, y + 1.5, 3, LANE - 3, "s-running"))
+        if each.task in self._critical:
+            parts.append(svg.rect(x, y + LANE - 2.5, box[2], 2, "t"))
+        sign = "✗ " if is_bad else "⊘ " if each.state == "CANCELLED" else "↻ " if each.number > 1 else ""
+        room = wide - 7 - svg.measure(sign, SIZE)
+        if room >= 0:
+            words = bar_name(name, self._abridged.get(each.task, ""), self._run.functions[each.task], room)
+            if label := (sign + words).rstrip():
+                parts.append(svg.text(x + 3.5, y + 10.5, label, "bg b" if is_bad else "k1", SIZE))
+        elif is_bad:
+            parts += [svg.cross(x + wide / 2, y + LANE / 2, 3.5, *look) for look in (("halo", 3.5), ())]
+        return svg.hint(tip, *parts)
 
+    def dense(self, rows: Sequence[_Row]) -> tuple[str, float]:
+        """Draw concurrency over time instead of bars, with one row for each worker or group of workers."""
+        per = -(-len(rows) // MAX_ROWS)
+        parts, y = [], 0.0
+        for i in range(0, len(rows), per):
+            members = rows[i : i + per]
+            tries = [each for _, lanes in members for lane in lanes for each in lane]
+            name = members[0][0] if len(members) == 1 else f"{members[0][0]} … +{len(members) - 1}"
+            parts.append(svg.text(self._side - 10, y + 13, name, "t", 11, "end", self._side - 14))
+            parts.append(self._concurrency(name, tries, y + 18))
+            bad = [each for each in tries if each.state in BAD]
+            parts += [svg.cross(self._x(each.finished), y + 14, 3) for each in bad[:20]]
+            y += 22
+        return "".join(parts), y
 
-def _dense(
-    rows: Sequence[tuple[str, list[list[AttemptStatus]]]],
-    now: float,
-    begin: float,
-    end: float,
-    side: float,
-    width: float,
-) -> tuple[str, float]:
-    """Draw concurrency over time instead of bars, with one row for each worker or group of workers."""
-    per = -(-len(rows) // MAX_ROWS)
-    parts, y = [], 0.0
-    room = width - side - 4
-    for i in range(0, len(rows), per):
-        members = rows[i : i + per]
-        tries = [each for _, lanes in members for lane in lanes for each in lane]
-        busy = busy_bins(tries, now, begin, end, BINS)
-        most = max(max(busy), 1e-9)
-        name = members[0][0] if len(members) == 1 else f"{members[0][0]} … +{len(members) - 1}"
-        parts.append(svg.text(side - 10, y + 13, name, "t", 11, "end", side - 14))
-        d = "".join(
-            f"M{svg.n(side + room * k / BINS)} {svg.n(y + 18)}v{svg.n(-16 * level / most)}h{svg.n(room / BINS + 0.2)}V{svg.n(y + 18)}z"
-            for k, level in enumerate(busy)
-            if level > 0.01
-        )
-        bad = [each for each in tries if each.state in BAD]
-        parts.append(
-            svg.hint(
-                f"{name}: {len(tries):,} attempts, at most {most:.1f} at once",
-                svg.path(d or "M0 0", "s-completed", 0),
-            )
-        )
-        parts += [
-            svg.cross(side + ((each.finished or now) - begin) / (end - begin) * room, y + 14, 3)
-            for each in bad[:20]
+    def _concurrency(self, name: str, tries: Sequence[AttemptStatus], base: float) -> str:
+        """Draw the number of running attempts. Each interval has the colour of its busiest function."""
+        by_fill: dict[str, list[AttemptStatus]] = {}
+        for each in tries:
+            by_fill.setdefault(self._fill(each), []).append(each)
+        bins = [busy_bins(mine, self._run.now, self._begin, self._end, BINS) for mine in by_fill.values()]
+        levels = list(zip(*bins, strict=True))
+        most, step = max(*map(sum, levels), 1e-9), self._room / BINS
+        paths = [""] * len(bins)
+        for k, level in enumerate(levels):
+            if sum(level) > 0.01:
+                paths[level.index(max(level))] += (
+                    f"M{svg.n(self._side + k * step)} {svg.n(base)}v{svg.n(-16 * sum(level) / most)}"
+                    f"h{svg.n(step + 0.2)}V{svg.n(base)}z"
+                )
+        drawn = (f"<path d='{d}' fill='{fill}'/>" for fill, d in zip(by_fill, paths, strict=True) if d)
+        return svg.hint(f"{name}: {len(tries):,} attempts, at most {most:.1f} at once", *drawn)
+
+    def legend(self, tries: Sequence[AttemptStatus], *, has_bars: bool) -> tuple[str, float]:
+        """Draw each function's colour and total time, and explain the other marks."""
+        run, width = self._run, self._side + self._room
+        times = time_by_function(run.functions, tries, run.now)
+        entries = [
+            (_filled(0, -8, 9, 9, fill), f"{name} {took}")
+            for fill, name, took in legend_entries(times, self._colours)
         ]
-        y += 22
-    return "".join(parts), y
+        if any(each.state in BAD for each in tries):
+            entries.append((svg.rect(0, -8, 9, 9, "s-failed", 1.5), "✗ failed or lost"))
+        if has_bars and any(each.task in self._critical for each in tries):
+            entries.append((svg.rect(0, -2, 9, 2, "t"), "critical path" if any(run.needs) else "longest"))
+        parts, x, y = [], 0.0, 12.0
+        for swatch, words in entries:
+            wide = 14 + svg.measure(words, 10.5)
+            if x and x + wide > width:
+                x, y = 0.0, y + 16
+            parts.append(svg.group(x, y, swatch, svg.text(14, 0, words, "m", 10.5, width=width - 14)))
+            x += wide + 12
+        return "".join(parts), y + 6
+
+
+def _filled(x: float, y: float, wide: float, tall: float, fill: str) -> str:
+    return svg.rect(x, y, wide, tall, "", 1.5 if wide > 4 else 0, f" fill='{fill}'")
 
 
 def busy_bins(tries: Sequence[AttemptStatus], now: float, begin: float, end: float, bins: int) -> list[float]:

@@ -8,11 +8,12 @@ from typing import Any, Final
 import msgspec
 
 from agentflow.ids import in_order
-from agentflow.notebook.pictures.gantt import BINS, busy_bins
+from agentflow.notebook.pictures.functions import OTHER, colours_of
+from agentflow.notebook.pictures.gantt import BAD, BINS, busy_bins
 from agentflow.notebook.pictures.marks import TONES
 from agentflow.notebook.pictures.queue_depth import LAYERS
-from agentflow.notebook.pictures.theme import NEUTRAL_INK, TERMS, WORDS, colour, term_class, tone
-from agentflow.observe.status import ClusterStatus, RunStatus
+from agentflow.notebook.pictures.theme import NEUTRAL_INK, TERMS, colour, term_class
+from agentflow.observe.status import AttemptStatus, ClusterStatus, RunStatus
 from agentflow.observe.status.milestones import during, vacancies
 from agentflow.observe.status.spacetime import SpaceTime
 
@@ -25,21 +26,31 @@ AXIS_GID: Final = "agentflow"
 
 
 def gantt(run: RunStatus, ax: Any) -> Any:
-    """Draw one row for each worker and one bar for each attempt; return the axis."""
+    """Draw one row for each worker and one bar for each attempt, coloured by function; return the axis."""
     workers = sorted({each.worker for each in run.tries}, key=in_order)
-    for state in sorted({each.state for each in run.tries}):
-        mine = [each for each in run.tries if each.state == state]
+    colours = colours_of(run.functions)
+    groups: dict[tuple[str, str, str], list[AttemptStatus]] = {}
+    for each in run.tries:
+        name = run.functions[each.task]
+        look = (name, colours[name]) if name in colours else ("other", OTHER)
+        label, fill = ("failed or lost", colour("s-failed")) if each.state in BAD else look
+        groups.setdefault((label, fill, HATCH.get(each.state, "")), []).append(each)
+    labelled = set()
+    for (label, fill, hatch), mine in sorted(groups.items(), key=lambda group: group[0][2]):
+        # matplotlib leaves labels that begin with an underscore out of the legend.
+        shown = f" {label}" if label.startswith("_") else label
         ax.barh(
             [workers.index(each.worker) for each in mine],
-            [(run.now if each.finished is None else each.finished) - each.started for each in mine],
+            [each.seconds(run.now) for each in mine],
             left=[each.started - run.submitted for each in mine],
             height=0.7,
-            color=colour(f"s-{tone(state)}") if state in WORDS else NEUTRAL_INK,
-            hatch=HATCH.get(state),
+            color=fill,
+            hatch=hatch,
             edgecolor=(1, 1, 1, 0.6),
             linewidth=0.4,
-            label=WORDS.get(state, state.lower()),
+            label="_again" if label in labelled else shown.replace("$", r"\$"),
         )
+        labelled.add(label)
     end = max((run.now if each.finished is None else each.finished for each in run.tries), default=run.now)
     for each in during(run.milestones, run.submitted, end):
         if each.kind in MARKERS and each.node in workers:

@@ -5,9 +5,11 @@ A picture shows the state at the time of the call, even if it is rendered later 
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from numbers import Real
 from typing import Any, Final
 
 from agentflow._util.text import plural
@@ -176,12 +178,30 @@ class RunPlots:
         status = published_run(progress_of(self._run))
         return sized(partial(runs.graph_svg, status), f"graph of {status.id}", width)
 
-    def gantt(self, ax: Any = None, width: float = runs.WIDE) -> Any:
-        """Draw every attempt by worker and time."""
+    def gantt(
+        self,
+        ax: Any = None,
+        width: float = runs.WIDE,
+        *,
+        start: float | None = None,
+        end: float | None = None,
+    ) -> Any:
+        """Draw the attempts by worker and time. `start` and `end` zoom in, in seconds since the submission."""
+        first, last = 0.0 if start is None else start, math.inf if end is None else end
+        if not (isinstance(first, Real) and isinstance(last, Real) and 0 <= first < last):
+            raise InvalidConfig(
+                f"start and end must be seconds since the submission, with start before end, not {start!r} and {end!r}",
+                field="start",
+            )
         status = published_run(progress_of(self._run))
         if ax is not None:
-            return matplotlib_axis.gantt(status, ax)
-        return sized(partial(runs.gantt_svg, status), f"attempts of {status.id}", width)
+            matplotlib_axis.gantt(status, ax)
+            if start is not None or end is not None:
+                ax.set_xlim(start, end)
+            return ax
+        return sized(
+            partial(runs.gantt_svg, status, start=first, stop=last), f"attempts of {status.id}", width
+        )
 
     def utilisation(self, ax: Any = None, width: float = runs.WIDE) -> Any:
         """Draw the number of running attempts over time."""

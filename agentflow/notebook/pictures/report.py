@@ -18,8 +18,10 @@ from agentflow.notebook.pictures import panel
 from agentflow.notebook.pictures import run as runs
 from agentflow.notebook.pictures.picture import page
 from agentflow.notebook.pictures.plots import diagram
+from agentflow.notebook.pictures.svg import seconds
 from agentflow.notebook.pictures.theme import WORDS
 from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
+from agentflow.observe.status.functions import time_by_function
 
 SLOWEST: Final = 15
 
@@ -59,14 +61,44 @@ def run_parts(status: RunStatus) -> list[str]:
         f"<p class='sub'>{escape(runs.describe(status))}</p>",
         image(runs.run_svg(status), runs.describe(status)),
         image(runs.utilisation_svg(status), f"utilisation of {status.id}"),
+        functions_table(status),
         "<h2>Slowest tasks</h2>",
         table(
             "slowest attempts", ("task", "attempt", "worker", "state", "seconds"), slowest(status), SLOWEST
         ),
     ]
     if status.errors:
-        parts += ["<h2>Errors</h2>", table("errors", ("task", "exception", "message"), status.errors, 50)]
+        parts += [
+            "<h2>Errors</h2>",
+            failures_table(status),
+            table("errors", ("task", "exception", "message"), status.errors, 50),
+        ]
     return parts
+
+
+def failures_table(status: RunStatus) -> str:
+    """Return a table of the causes of failures, each with its first task."""
+    rows = (
+        (cause.count, cause.type, cause.place or None, first.id, first.call or None, first.message)
+        for cause in status.causes
+        for first in cause.examples[:1]
+    )
+    return table(
+        "failures by cause", ("tasks", "exception", "raised at", "first task", "call", "message"), rows
+    )
+
+
+def functions_table(status: RunStatus) -> str:
+    """Return a table of the time that each function took."""
+    rows = (
+        (
+            each.name,
+            each.attempts,
+            *map(seconds, (each.total_s, each.total_s / each.attempts, each.longest_s, each.cpu_s)),
+        )
+        for each in time_by_function(status.functions, status.tries, status.now)
+    )
+    return table("time by function", ("function", "attempts", "total", "mean", "longest", "CPU"), rows)
 
 
 def slowest(status: RunStatus) -> list[tuple[Any, ...]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from agentflow._util.text import plural
@@ -12,10 +13,10 @@ from agentflow.notebook.pictures.gantt import gantt, utilisation
 from agentflow.notebook.pictures.progress import bar
 from agentflow.notebook.pictures.theme import MARKS, STATES, WORDS
 from agentflow.observe.status import RunStatus
+from agentflow.observe.status.failures import failure_lines
 
 WIDE: Final = 960.0
 PAD: Final = 16.0
-MAX_ERRORS: Final = 5
 
 
 def describe(run: RunStatus) -> str:
@@ -43,28 +44,35 @@ def run_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
     parts.append(svg.line(0, y, width, y, "edge"))
     chain = describe_critical_path(run)
     parts.append(svg.caption(PAD, y + 22, "graph" if any(run.needs) else "tasks", chain, room))
-    drawn, height = graph_part(run.ids, run.needs, run.states, run.critical, room, tries_of(run))
+    drawn, height = graph_part(
+        run.ids, run.needs, run.states, run.critical, room, tries_of(run), functions=run.functions
+    )
     parts.append(svg.group(PAD, y + 36, drawn))
     y += 36 + height + 14
     parts.append(svg.line(0, y, width, y, "edge"))
     drawn, height = gantt(run, room)
     parts.append(svg.group(PAD, y + 12, drawn))
     y += 12 + height + 8
-    if run.errors:
-        parts.append(svg.line(0, y, width, y, "edge"))
-        parts.append(svg.caption(PAD, y + 22, "errors", f"{plural(len(run.errors), 'task')} failed", room))
-        y += 30
-        for task, kind, message in run.errors[:MAX_ERRORS]:
-            parts.append(svg.text(PAD, y + 12, f"✗ {task}", "bad", 11.5, width=room * 0.3))
-            parts.append(
-                svg.text(PAD + room * 0.32, y + 12, f"{kind}: {message}", "t", 11.5, width=room * 0.68)
-            )
-            y += 18
-        if len(run.errors) > MAX_ERRORS:
-            parts.append(svg.text(PAD, y + 12, f"and {len(run.errors) - MAX_ERRORS:,} more", "m", 11.5))
-            y += 18
-        y += 6
+    if run.causes:
+        drawn, height = _failures(run, room)
+        parts += [svg.line(0, y, width, y, "edge"), svg.group(PAD, y + 12, drawn)]
+        y += 12 + height
     return svg.document(width, y, "".join(parts), describe(run), theme)
+
+
+def _failures(run: RunStatus, width: float) -> tuple[str, float]:
+    """Draw the failed tasks, grouped by cause."""
+    failed = len(run.errors)
+    parts = [
+        svg.caption(0, 11, "failures", f"{plural(failed, 'task')} failed; run.retry() tries again", width)
+    ]
+    y = 16.0
+    for line in failure_lines(run.causes, failed):
+        x, look = (16.0, "t") if line.startswith(" ") else (0.0, "bad")
+        for piece in svg.wrapped(line.lstrip(), width - x, 11.5, 2):
+            y += 17
+            parts.append(svg.text(x, y, piece, look, 11.5))
+    return "".join(parts), y + 14
 
 
 def _header(run: RunStatus, width: float) -> str:
@@ -87,8 +95,8 @@ def _header(run: RunStatus, width: float) -> str:
     )
     commit = f", commit {run.origin.commit[:7]}" if run.origin else ""
     room = width - 2 * PAD - 200 - svg.measure(commit, 12)
-    name = svg.text(PAD, 28, run.name, "t b", 15, width=room * 0.7)
-    x = PAD + svg.measure(svg.fit(run.name, room * 0.7, 15), 16) + 14
+    name = svg.text(PAD, 28, run.name, "t b", 15, width=room * 0.66)
+    x = PAD + svg.measure(svg.fit(run.name, room * 0.66, 15), 16.6) + 14
     return name + svg.text(x, 28, f"{run.id}, {plural(len(run.ids), 'task')}{commit}", "m", 12) + took
 
 
@@ -113,14 +121,18 @@ def describe_critical_path(run: RunStatus) -> str:
 
 def graph_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
     """Draw only the graph."""
-    drawn, height = graph_part(run.ids, run.needs, run.states, run.critical, width - 2 * PAD, tries_of(run))
+    drawn, height = graph_part(
+        run.ids, run.needs, run.states, run.critical, width - 2 * PAD, tries_of(run), functions=run.functions
+    )
     head = svg.caption(PAD, 24, f"graph of {run.id}", describe_critical_path(run), width - 2 * PAD)
     return svg.document(width, height + 54, head + svg.group(PAD, 38, drawn), describe(run), theme)
 
 
-def gantt_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
+def gantt_svg(
+    run: RunStatus, width: float = WIDE, theme: str = "auto", *, start: float = 0.0, stop: float = math.inf
+) -> str:
     """Draw only the Gantt chart."""
-    drawn, height = gantt(run, width - 2 * PAD)
+    drawn, height = gantt(run, width - 2 * PAD, start, stop)
     return svg.document(width, height + 24, svg.group(PAD, 12, drawn), describe(run), theme)
 
 

@@ -30,6 +30,14 @@ TERM_LINES: Final = (
 )
 """The terms' colours for thin lines and arrowheads, which need more contrast: (light theme, dark theme)."""
 
+FUNCTIONS: Final = ("#77aadd", "#f0b64f", "#2fa884", "#dcc6f5", "#f3ea9a", "#b0f0e0", "#9aa2ab")
+"""The fills of functions in a timeline, in both themes. The last is shared by all remaining functions.
+
+They remain distinct for colour-blind readers, none resembles the red of a failure, and `FUNCTION_INK` is legible on all.
+"""
+
+FUNCTION_INK: Final = "#1c1d20"
+
 NEUTRAL_INK: Final = "#6f7a86"
 """A text colour that is legible on both light and dark backgrounds."""
 
@@ -74,22 +82,17 @@ MARKS: Final = {
 }
 
 
-def tone(state: str) -> str:
-    """Return the suffix of the `s-`, `l-` and `n-` colour classes for an attempt's state."""
-    return "ready" if state == "POSTPONED" else state.lower()
-
-
 BAR_ORDER: Final = (
     "COMPLETED",
-    "RUNNING",
-    "RETRYING",
     "FAILED",
-    "READY",
     "CANCELLED",
     "SKIPPED",
+    "RUNNING",
+    "RETRYING",
+    "READY",
     "PENDING",
 )
-"""The order of states in a progress bar, from left to right."""
+"""The order of states in a progress bar. The settled ones come first, so the bar fills as the percentage grows."""
 
 # class: (property, light, dark)
 _COLOURS: Final[dict[str, tuple[str, str, str]]] = {

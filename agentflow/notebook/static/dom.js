@@ -91,7 +91,7 @@ function setProps(node, props) {
 export const STATES = ["PENDING", "READY", "RUNNING", "COMPLETED", "FAILED", "RETRYING", "CANCELLED", "SKIPPED"];
 export const WORDS = ["waiting", "ready", "running", "done", "failed", "retrying", "cancelled", "skipped"];
 export const MARKS = ["", "", "▸", "✓", "✗", "↻", "⊘", "⊘"];
-export const BAR_ORDER = [3, 2, 5, 4, 1, 6, 7, 0];
+export const BAR_ORDER = [3, 4, 6, 7, 2, 5, 1, 0];
 
 export function count(number) {
   return Number(number).toLocaleString("en-US");
@@ -114,14 +114,15 @@ export function seconds(value) {
 
 const CLOCK = [20, 30, 60, 120, 300, 600, 1200, 1800, 3600, 7200, 21600, 43200, 86400];
 
-/** Return ticks at round times from 0 to `end` seconds, labelled in one unit. */
-export function ticks(end, most) {
-  const least = Math.max(end, 1e-6) / Math.max(1, most);
+/** Return ticks at round times from `start` to `end` seconds, labelled in one unit. */
+export function ticks(end, most, start = 0) {
+  const least = Math.max(end - start, 1e-6) / Math.max(1, most);
   const base = 10 ** Math.floor(Math.log10(least));
   const step = least > 10 ? CLOCK.find((each) => each >= least * 0.999) || 86400 * Math.ceil(least / 86400) : [1, 2, 5, 10].map((k) => k * base).find((each) => each >= least * 0.999);
   const milli = step < 0.1 && end < 1;
   const label = (at) => (milli ? `${Number((at * 1000).toFixed(3))} ms` : step < 60 || !at ? `${Number(at.toFixed(6))} s` : seconds(at));
-  return Array.from({ length: Math.floor(end / step + 1e-9) + 1 }, (_, i) => [i * step, label(i * step)]);
+  const first = Math.max(0, Math.ceil(start / step - 1e-9));
+  return Array.from({ length: Math.floor(end / step + 1e-9) + 1 - first }, (_, i) => [(first + i) * step, label((first + i) * step)]);
 }
 
 export function fit(value, most) {
@@ -153,6 +154,13 @@ export function caption(title, sub) {
 
 export function button(label, props, title) {
   return h("button", { type: "button", class: "af-button", title: title || null, ...props }, label);
+}
+
+export function zoomButtons(what, out, into, whole) {
+  return h("span", { key: "zoom", class: "af-zoom" },
+    button("−", { class: "af-mini", "aria-label": `zoom out of the ${what}`, onClick: out }),
+    button("+", { class: "af-mini", "aria-label": `zoom into the ${what}`, onClick: into }),
+    button("fit", { class: "af-mini", "aria-label": `fit the ${what}`, onClick: whole }));
 }
 
 /** Draw task counts by state as a bar and as text. */

@@ -3,8 +3,8 @@
 // The kernel lays it out once, with the sizes of `pictures/boxes.py`. A graph without edges needs no layout: its
 // boxes wrap into rows as wide as the view.
 
-import { h, button, caption, count, many, seconds, MARKS, STATES, WORDS } from "./dom.js";
-import { pickTask } from "./task.js";
+import { h, caption, count, many, seconds, zoomButtons, BAR_ORDER, MARKS, STATES, WORDS } from "./dom.js";
+import { briefName, pickTask } from "./task.js";
 
 const PAD = 9;
 const HEAD = 26;
@@ -68,7 +68,7 @@ export function graphPart(state, states) {
   const loose = !graph.edges.length;
   const last = data.critical[data.critical.length - 1];
   const chain = !data.critical.length || state.fixed.ids.length < 2 ? ""
-    : loose || data.critical.length === 1 ? `longest: ${state.fixed.ids[last]}, ${seconds(data.critical_s)}`
+    : loose || data.critical.length === 1 ? `longest: ${briefName(state, last)}, ${seconds(data.critical_s)}`
       : `thick line: the critical path, ${many(data.critical.length, "task")}, ${seconds(data.critical_s)}`;
   const heavy = new Set();
   const onPath = new Set(loose ? [] : data.critical.map((task) => ui.boxOf[task]));
@@ -124,10 +124,7 @@ export function graphPart(state, states) {
   };
   return h("div", { key: "graph", class: "af-part af-pad" },
     h("div", { class: "af-row" }, caption(loose ? "tasks" : "graph", chain), h("span", { class: "af-push" }),
-      loose ? null : [
-        button("−", { key: "out", class: "af-mini", "aria-label": "zoom out", onClick: again(by(1 / 1.4)) }),
-        button("+", { key: "in", class: "af-mini", "aria-label": "zoom in", onClick: again(by(1.4)) }),
-        button("fit", { key: "fit", class: "af-mini", onClick: again(() => { ui.zoom = { k: 1, x: 0, y: 0 }; }) })]),
+      loose ? null : zoomButtons("graph", again(by(1 / 1.4)), again(by(1.4)), again(() => { ui.zoom = { k: 1, x: 0, y: 0 }; }))),
     h("svg", {
       key: loose ? "rows" : "graph", viewBox: `0 0 ${room.width} ${room.height}`, class: loose ? "af-graph af-still" : "af-graph", style: `height:${room.height}px`, role: "group",
       "aria-label": `${loose ? "" : "graph of "}${many(state.fixed.ids.length, "task")}${loose ? "" : "; arrow keys move it, plus and minus zoom"}`, "data-testid": "af-graph",
@@ -135,6 +132,7 @@ export function graphPart(state, states) {
     },
       h("g", { transform: `translate(${dx.toFixed(1)} ${dy.toFixed(1)}) scale(${scale.toFixed(4)})` },
         graph.edges.map(([a, b, d]) => h("path", { key: `e${a}-${b}`, d, class: heavy.has(`${a}-${b}`) ? "af-edge af-heavy" : "af-edge" })),
+        h("path", { key: "heads", d: graph.edges.map((edge) => edge[3]).join(""), class: "af-arrowheads" }),
         ui.boxes.map((box, i) => (box.members.length > 1 ? groupBox : taskBox)(state, box, i, states, onPath.has(i))))));
 }
 
@@ -152,7 +150,7 @@ function pressed(act) {
 function taskBox(state, box, i, states, onPath) {
   const task = box.members[0];
   const now = states[task];
-  const label = `${box.label}: ${WORDS[now]}`;
+  const label = `${state.fixed.ids[task]}: ${WORDS[now]}`;
   return h("g", {
     key: `b${i}`, class: `af-box af-is-${now}${state.ui.task === task ? " af-chosen" : ""}${onPath ? " af-onpath" : ""}`, tabindex: 0, role: "button", "aria-label": label, "data-box": i,
     ...pressed(() => { pickTask(state, task); state.paint(); }),
@@ -205,14 +203,14 @@ function groupBox(state, box, i, states, onPath) {
   },
     h("title", null, label),
     h("rect", { key: "r", x: box.x, y: box.y, width: box.w, height: box.h, rx: 6, class: "af-boxrect", style: `stroke:var(--af-l-${STATES[now].toLowerCase()})` }),
-    h("text", { key: "l", x: box.x + PAD, y: box.y + 18, class: "af-boxlabel" }, box.label, h("tspan", { dx: 6, class: "af-boxcount" }, `×${count(size)}`)),
-    counts[4] ? h("text", { key: "f", x: box.x + box.w - PAD, y: box.y + 18, class: "af-boxfailed" }, `✗ ${count(counts[4])}${box.w > 260 ? " failed" : ""}`) : null,
+    h("text", { key: "l", x: box.x + PAD, y: box.y + 18, class: "af-boxlabel" }, box.label, h("tspan", { dx: 6, class: "af-boxcount" }, `${count(counts[3])} of ${count(size)}`)),
+    counts[4] ? h("text", { key: "f", x: box.x + box.w - PAD, y: box.y + 18, class: "af-boxfailed" }, `✗ ${count(counts[4])}${box.w > 7 * box.label.length + 220 ? " failed" : ""}`) : null,
     part);
 }
 
 function barOf(box, counts) {
   const width = box.w - 2 * PAD;
-  const present = [3, 2, 5, 4, 1, 6, 7, 0].filter((s) => counts[s]);
+  const present = BAR_ORDER.filter((s) => counts[s]);
   const spare = (width - LEAST * present.length) / box.members.length;
   let x = box.x + PAD;
   return [h("rect", { key: "mini", x, y: box.y + HEAD, width, height: 7, rx: 2, class: "af-minibar" }), present.map((s) => {

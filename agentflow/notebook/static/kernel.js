@@ -40,6 +40,9 @@ export function view(model, el, { name, draw, keep, history }) {
   let asked = 0;
   let frozen = false;
 
+  // Whether `labextension` saves this view's picture.
+  const isKept = () => root.closest(".af-kept") !== null;
+
   // Sending to a stopped kernel fails. Show that in the view rather than on the console.
   function send(what) {
     const asked = what.what === "do" || what.what === "ask";
@@ -53,7 +56,7 @@ export function view(model, el, { name, draw, keep, history }) {
   state.do = (name, given) => {
     state.last = { line: "…", error: "" };
     root.used = true; // from here on, `labextension` saves the latest picture
-    send({ what: "do", do: name, ...given });
+    send({ what: "do", do: name, kept: isKept(), ...given });
     paint();
   };
   /** Like `do`, but for the view's own queries, which do not replace the line of Python in the footer. */
@@ -163,7 +166,7 @@ export function view(model, el, { name, draw, keep, history }) {
       if (!frozen) gone();
       return;
     }
-    if (seen()) send({ what: "seen", kept: root.closest(".af-kept") !== null });
+    if (seen()) send({ what: "seen", kept: isKept() });
   }
   document.addEventListener("visibilitychange", sendHeartbeat);
   const beat = setInterval(() => {

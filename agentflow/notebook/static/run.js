@@ -1,13 +1,15 @@
-// The view of a run: bar, graph, attempts by worker, and the details of one task.
+// The view of a run: bar, graph, attempts by worker, failures, tables, and the details of one task.
 
-import { h, patch, bar, button, caption, count, fit, many, seconds } from "./dom.js";
+import { h, patch, bar, button, many, seconds } from "./dom.js";
 import { foot, view } from "./kernel.js";
 import { cells, detail, finder, follow, onExplanation, pickTask } from "./task.js";
 import { graphPart, keepGraph } from "./graph.js";
 import { ganttPart } from "./gantt.js";
+import { failuresPart } from "./failures.js";
+import { newTables, onTable, tablesPart } from "./runtables.js";
 
 function spread(runs, size) {
-  const found = new Uint8Array(size);
+  const found = new Uint32Array(size);
   let at = 0;
   for (let i = 0; i < runs.length; i += 2) {
     found.fill(runs[i], at, at + runs[i + 1]);
@@ -29,6 +31,7 @@ function take(state, from, rows) {
 
 function keep(state) {
   if (state.fixed) state.fixed.ids = state.fixed.ids.flatMap((each) => (typeof each === "string" ? each : Array.from({ length: each[2] }, (_, i) => `${each[0]}[${each[1] + i}]`)));
+  if (state.fixed) state.ui.functionOf = spread(state.fixed.function_of, state.fixed.ids.length);
   keepGraph(state.ui, state.fixed && state.fixed.graph);
   const wanted = state.fixed && state.page.task ? state.fixed.ids.indexOf(state.page.task) : -1;
   if (wanted >= 0) {
@@ -38,16 +41,6 @@ function keep(state) {
 }
 
 // --- the whole view -------------------------------------------------------------------------------------------------
-
-function failures(state) {
-  const { data } = state;
-  if (!data.failures.length) return null;
-  return h("div", { key: "failures", class: "af-part af-pad" }, caption("failures", `${many(data.failed, "task")} failed; click one for its traceback`),
-    h("ul", { class: "af-failures" }, data.failures.map(([task, kind, message]) => h("li", { key: task },
-      h("button", { type: "button", class: "af-link-button", "data-testid": "af-failure", onClick: () => { pickTask(state, task); state.paint(); } },
-        h("b", null, `✗ ${fit(state.fixed.ids[task] || "", 40)}`), ` ${kind}: ${fit(message, 160)}`)))),
-    data.failed > data.failures.length ? h("div", { key: "more", class: "af-soft" }, `and ${count(data.failed - data.failures.length)} more`) : null);
-}
 
 function draw(state) {
   const { root, data, ui } = state;
@@ -80,21 +73,22 @@ function draw(state) {
     ui.box === null ? null : cells(state, states),
     ui.task === null ? null : detail(state, states),
     size ? ganttPart(state) : null,
-    failures(state),
+    failuresPart(state),
+    size ? tablesPart(state) : null,
     foot(state),
   ]);
 }
 
 export default {
   render({ model, el }) {
-    const ui = { rows: [], boxes: [], boxOf: [], graph: null, zoom: { k: 1, x: 0, y: 0 }, box: null, task: null, answer: null };
+    const ui = { rows: [], boxes: [], boxOf: [], graph: null, zoom: { k: 1, x: 0, y: 0 }, box: null, task: null, answer: null, span: null, tables: newTables() };
     return view(model, el, {
       name: "run",
       draw,
       keep: (state) => {
         state.ui = ui;
         state.taken = (data) => take(state, data.from, data.rows);
-        state.answered = (reply) => onExplanation(ui, reply);
+        state.answered = (reply) => { onExplanation(ui, reply); onTable(ui.tables, reply); };
         keep(state);
       },
       history: (state, data) => {

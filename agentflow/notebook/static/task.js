@@ -14,6 +14,23 @@ export function pickTask(state, task) {
   state.page.picked(task === null ? null : state.fixed.ids[task]);
 }
 
+/** Return a task's name or, if that is long, the part in which it differs from the others. */
+export function briefName({ fixed }, task) {
+  return fixed.abridged[task] || fit(fixed.ids[task] || "", 60);
+}
+
+/** Draw a task's name as a button that opens its card. */
+export function taskLink(state, task, props) {
+  const open = () => { pickTask(state, task); state.ui.reveal = true; state.paint(); };
+  return h("button", { type: "button", class: "af-link-button", title: state.fixed.ids[task], onClick: open, ...props }, briefName(state, task));
+}
+
+/** Draw a button that retries failed tasks, unless the view cannot change the run. */
+export function retryButton(state, label, given) {
+  if (state.stale || state.page.readonly || state.data.closed || !state.data.known) return null;
+  return button(label, { key: "retry", onClick: () => state.do("retry", given) });
+}
+
 /** Request the selected task's explanation: immediately when its state changes, otherwise periodically.
  *
  * A visible view is drawn every few seconds even if nothing changes, so the last change is not missed.
@@ -125,17 +142,25 @@ export function finder(state) {
   });
 }
 
+/** Scroll to a card that was opened from far below. */
+function reveal(ui, card) {
+  if (ui.reveal) requestAnimationFrame(() => card.scrollIntoView({ block: "nearest" }));
+  ui.reveal = false;
+}
+
 export function detail(state, states) {
   const { ui } = state;
   const answer = ui.answer;
   const name = state.fixed.ids[ui.task];
   const mine = ui.rows.filter((row) => row[0] === ui.task);
   const now = states[ui.task];
-  return h("div", { key: "detail", class: "af-part af-pad af-detail", "data-testid": "af-detail" },
+  return h("div", { key: "detail", class: "af-part af-pad af-detail", "data-testid": "af-detail", ref: (card) => reveal(ui, card) },
     h("div", { class: "af-row" }, h("b", null, `${MARKS[now]} ${name}`), h("span", { class: now === 4 ? "af-bad" : "af-soft" }, WORDS[now]), h("span", { class: "af-push" }),
-      button("✕", { class: "af-mini", "aria-label": "close", onClick: () => { pickTask(state, null); state.paint(); } })),
+      now === 4 ? retryButton(state, "retry", { task: ui.task }) : null,
+      button("✕", { key: "x", class: "af-mini", "aria-label": "close", onClick: () => { pickTask(state, null); state.paint(); } })),
+    answer && answer.call ? h("p", { key: "call" }, h("code", { "data-testid": "af-call" }, answer.call)) : null,
     answer ? h("p", { key: "said" }, answer.text) : null,
-    answer && answer.after.length ? h("p", { key: "after", class: "af-soft" }, `after ${answer.after.join(", ")}${answer.more_after ? ` and ${count(answer.more_after)} more` : ""}`) : null,
+    answer && answer.after.length ? h("p", { key: "after", class: "af-soft" }, "after ", answer.after.map((task, i) => [i ? ", " : null, taskLink(state, task)]), answer.more_after ? ` and ${count(answer.more_after)} more` : null) : null,
     mine.length ? h("ul", { key: "tries" }, mine.slice(-8).map(([, worker, start, length, end, number]) =>
       h("li", { key: number, class: BAD.has(end) ? "af-bad" : "" }, `attempt ${number} on ${state.data.workers[worker] || "a worker"}: ${ATTEMPT[end].replace("_", " ")}, started at ${seconds(start / 1000)}, took ${seconds(length / 1000)}`))) : null,
     answer && answer.traceback ? h("pre", { key: "trace", tabindex: 0, "aria-label": "traceback", "data-testid": "af-traceback" }, answer.traceback) : null);

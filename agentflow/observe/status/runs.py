@@ -2,41 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Protocol
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 import msgspec
 
-from agentflow.core.control.runs import RunState
-from agentflow.core.nodes.messages import TaskFailure
-from agentflow.core.scheduling import Workflow
-from agentflow.deploy.backend import Backend
-from agentflow.ids import RunId, TaskId
+from agentflow.core.control.commands import AttemptState
+from agentflow.core.control.runs import AttemptRow, RunState
+from agentflow.observe.status.arguments import call_text
 from agentflow.observe.status.clusters import PATIENCE_SECS, within
+from agentflow.observe.status.failures import causes_of
+from agentflow.observe.status.functions import function_names
 from agentflow.observe.status.milestones import Milestone, during, end_of, milestones
-from agentflow.observe.status.statuses import AttemptStatus, RunStatus
-
-
-class RunFacts(Protocol):
-    """A client's local state of a run; see `agentflow.cluster.run_progress`."""
-
-    backend: Backend
-    id: RunId
-    flow: Workflow
-    ids: list[TaskId]
-    states: bytearray
-    left: int
-    done: bool
-
-    @property
-    def counts(self) -> dict[str, int]:
-        """The number of tasks in each settled state, and the number that are `unsettled`."""
-        ...
-
-    @property
-    def failures(self) -> dict[int, TaskFailure]:
-        """The error of each failed task, by position."""
-        ...
+from agentflow.observe.status.run_facts import RunFacts
+from agentflow.observe.status.statuses import AttemptStatus, Cause, RunStatus
 
 
 def run_status(run: RunFacts) -> RunStatus:
@@ -55,21 +34,33 @@ def run_status(run: RunFacts) -> RunStatus:
         parts = {**parts, **_client_parts(run), "note": ""}
     events = milestones(backend.records(), now, backend.closed)
     if "tries" in parts:
-        parts["tries"] = tuple(_with_true_end(each, events) for each in parts["tries"])
+        rows, running = parts["tries"]
+        parts["tries"] = (*(finished_attempt(row, events) for row in rows), *running)
     status = RunStatus(id=run.id, name=run.flow.name, origin=run.flow.origin, now=now, errors=errors, **parts)
     end = now if status.finished is None else status.finished
     return msgspec.structs.replace(
         status,
         critical=critical_of(status),
+        functions=function_names(run.flow, status.ids),
+        causes=causes_in(run),
         milestones=tuple(during(events, status.submitted, end)),
     )
 
 
-def _with_true_end(each: AttemptStatus, events: Sequence[Milestone]) -> AttemptStatus:
-    """End a lost attempt when its worker went down, not when the masters noticed."""
-    if each.state != "LOST" or each.finished is None:
-        return each
-    return msgspec.structs.replace(each, finished=end_of(events, each.worker, each.started, each.finished))
+def causes_in(run: RunFacts) -> tuple[Cause, ...]:
+    """Group a run's failed tasks by cause."""
+    reports = {task: failure.report for task, failure in run.failures.items()}
+    return causes_of(reports, run.ids, lambda task: call_text(run, task))
+
+
+def finished_attempt(row: AttemptRow, events: Sequence[Milestone]) -> AttemptStatus:
+    """Describe a finished attempt. A lost one ends when its worker went down, not when the masters noticed."""
+    is_lost = row.state is AttemptState.LOST
+    end = end_of(events, row.worker, row.started, row.finished) if is_lost else row.finished
+    error = f"{row.error.type}: {row.error.message}" if row.error else ""
+    return AttemptStatus(
+        row.task, row.number, row.worker, row.state.name, row.started, end, row.assigned, error, row.cpu
+    )
 
 
 def published_run(run: RunFacts, patience: float = PATIENCE_SECS) -> RunStatus:
@@ -80,6 +71,7 @@ def published_run(run: RunFacts, patience: float = PATIENCE_SECS) -> RunStatus:
     if status is not None:
         return status
     own = {**_client_parts(run), "note": "the cluster is not responding"}
+    own["functions"] = function_names(run.flow, own["ids"])
     return RunStatus(id=run.id, name=run.flow.name, origin=run.flow.origin, now=0.0, **own)
 
 
@@ -91,27 +83,20 @@ def _run_parts(plane: Any, run_id: str) -> dict[str, Any] | None:
         "ids": tuple(run.ids),
         "states": bytes(run.state),
         "needs": tuple(map(tuple, run.dependencies)),
-        "tries": (*_tries(run), *_live_tries(plane, run)),
+        "tries": (tuple(run.history), running_attempts(plane, run)),
         "submitted": run.submitted_at,
         "finished": None if run.finished_at < 0 else run.finished_at,
         "done": run.done,
     }
 
 
-def _tries(run: RunState) -> Iterable[AttemptStatus]:
-    for row in run.history:
-        error = f"{row.error.type}: {row.error.message}" if row.error else ""
-        yield AttemptStatus(
-            row.task, row.number, row.worker, row.state.name, row.started, row.finished, row.assigned, error
-        )
-
-
-def _live_tries(plane: Any, run: RunState) -> Iterable[AttemptStatus]:
-    for live in plane.attempts_in_slots():
-        if live.run is run:
-            yield AttemptStatus(
-                live.task, live.number, live.worker.id, "RUNNING", live.assigned, None, live.assigned
-            )
+def running_attempts(plane: Any, run: RunState) -> list[AttemptStatus]:
+    """Describe the attempts that occupy a slot. Call it on the loop."""
+    return [
+        AttemptStatus(live.task, live.number, live.worker.id, "RUNNING", live.assigned, None, live.assigned)
+        for live in plane.attempts_in_slots()
+        if live.run is run
+    ]
 
 
 def _client_parts(run: RunFacts) -> dict[str, Any]:

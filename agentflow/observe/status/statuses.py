@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from agentflow._util.text import plural
 from agentflow.core.control.runs import StateCode
 from agentflow.core.origin import Origin
 from agentflow.observe.status.milestones import Milestone, leaderless
@@ -167,13 +168,42 @@ class AttemptStatus(msgspec.Struct, frozen=True, gc=False):
     finished: float | None = None
     assigned: float = 0.0
     error: str = ""
+    cpu_s: float = 0.0
+
+    def seconds(self, now: float) -> float:
+        """Return how long the attempt took, or has taken so far."""
+        return max(0.0, (now if self.finished is None else self.finished) - self.started)
+
+
+class FailedTask(msgspec.Struct, frozen=True):
+    """A failed task: its position and id, its call with the arguments if that is known, and its error's message."""
+
+    task: int
+    id: str
+    call: str
+    message: str
+
+
+class Cause(msgspec.Struct, frozen=True):
+    """The tasks that failed in the same way. `place` and `source` describe the line that raised, if it is known."""
+
+    type: str
+    count: int
+    examples: tuple[FailedTask, ...]
+    place: str = ""
+    source: str = ""
+
+    @property
+    def title(self) -> str:
+        """The number of tasks, the exception and its place."""
+        return f"{plural(self.count, 'task')}: {self.type}" + (f" at {self.place}" if self.place else "")
 
 
 class RunStatus(msgspec.Struct, frozen=True):
     """The state of a run at one moment.
 
-    Tasks are identified by their position in `ids`, and `needs` lists the dependencies of each. `milestones`
-    lists the cluster's key events during the run.
+    Tasks are identified by their position in `ids`, `needs` lists the dependencies of each, and `functions`
+    the name of its function. `causes` groups the `errors`. `milestones` lists the cluster's key events during the run.
     """
 
     id: str
@@ -191,6 +221,8 @@ class RunStatus(msgspec.Struct, frozen=True):
     note: str = ""
     milestones: tuple[Milestone, ...] = ()
     origin: Origin | None = None
+    functions: tuple[str, ...] = ()
+    causes: tuple[Cause, ...] = ()
 
     @property
     def counts(self) -> tuple[int, ...]:
@@ -202,7 +234,7 @@ class RunStatus(msgspec.Struct, frozen=True):
         """The duration of each task's last attempt so far, in seconds."""
         took = [0.0] * len(self.ids)
         for each in self.tries:
-            took[each.task] = max(0.0, (self.now if each.finished is None else each.finished) - each.started)
+            took[each.task] = each.seconds(self.now)
         return took
 
     @property

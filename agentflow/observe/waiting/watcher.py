@@ -16,7 +16,7 @@ from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.execution.slot_lending import is_in_task
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.status.clusters import within
-from agentflow.observe.status.runs import RunFacts
+from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.waiting.terminal_line import TerminalLine, terminal
 from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus
 from agentflow.runtime.wait import Waitable

@@ -296,3 +296,15 @@ def test_a_dashboard_can_be_shown_again_when_a_part_of_it_is_gone():
     shown, _ = board._repr_mimebundle_()
     assert shown["text/plain"].endswith("gone")
     assert "text/html" in shown
+
+
+@pytest.mark.real_time
+def test_the_retry_button_brings_a_finished_view_back_and_it_stays_live(cluster):
+    answers = ["1", "one"]
+    run = cluster.submit(lambda: int(answers.pop())).wait(60)
+    view, feed = run.watch(), feeds.feed_of(cluster)
+    until(lambda: shown(view).get("frozen") and not feed._views)
+    assert shown(view)["failed"] == 1
+    view._heard(view, {"what": "do", "do": "retry", "kept": True}, [])
+    until(lambda: shown(view).get("frozen") and shown(view)["counts"][3] == 1)
+    assert shown(view)["causes"] == []

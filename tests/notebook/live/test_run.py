@@ -160,7 +160,7 @@ def test_a_failure_brings_its_traceback_and_says_why(sim):
     run.wait()
     scene = RunScene(run)
     _, data = look(scene, sim)
-    assert data["failures"][0][1] == "ValueError"
+    assert data["causes"][0]["type"] == "ValueError"
     action = scene.action("explain", {"task": 0})
     answer = action.call()
     assert "boom" in answer["traceback"]

@@ -6,6 +6,8 @@ import xml.etree.ElementTree as ET
 
 import pytest
 
+from agentflow.core.control.commands import ErrorReport
+from agentflow.core.scheduling import Workflow
 from agentflow.notebook.graph_layout import warm
 from agentflow.notebook.pictures.svg import measure
 from agentflow.observe.status import (
@@ -20,6 +22,8 @@ from agentflow.observe.status import (
     WorkerStatus,
     critical_of,
 )
+from agentflow.observe.status.failures import causes_of
+from agentflow.observe.status.functions import function_names
 
 warm().join()  # before the first test begins: compiling outlives a single one
 
@@ -155,6 +159,8 @@ def make_run(size=30, failed=(), name="numbers", ids=None, done=True):
         0.0,
         2.0 if done else None,
         done,
+        functions=function_names(Workflow("none"), names),
+        causes=causes_of({i: ErrorReport("ValueError", "no " + names[i]) for i in failed}, names, str),
     )
     return RunStatus(**{**{f: getattr(run, f) for f in run.__struct_fields__}, "critical": critical_of(run)})
 

@@ -75,7 +75,9 @@ def test_independent_tasks_of_one_function_are_boxes_in_a_row_or_one_box(size, r
     assert height < 260
     words = read(svg.document(920, height, drawn, "x")).words
     if size > MAX_SIMILAR:
-        assert f"price ×{size:,} ✗ 1 failed" in words, "the one that failed is counted, and none is accused"
+        assert f"price {size - 1:,} of {size:,} ✗ 1 failed" in words, (
+            "the one that failed is counted, and none is accused"
+        )
         assert drawn.count("s-failed") == 1
     elif size > 3:
         assert "✗ price[3]" in words

@@ -88,7 +88,7 @@ def test_ten_thousand_tasks_are_drawn_in_under_three_seconds(new_run):
     began = time.thread_time()
     drawn = run.run_svg(status)
     assert time.thread_time() - began < 3.0
-    assert "×10,000" in drawn
+    assert "10,000 of 10,000" in drawn
 
 
 def test_the_leader_is_filled_and_has_a_second_ring_and_the_crashed_is_crossed(new_cluster, read):
@@ -189,7 +189,8 @@ def test_a_failed_run_says_what_failed(new_run, read):
     words = read(run.run_svg(new_run(20, failed=(3, 5, 7, 8, 9, 10, 11)))).words
     assert "clean[2]" in words
     assert "ValueError: no clean[2]" in words
-    assert "and 2 more" in words
+    assert "7 tasks: ValueError" in words
+    assert "and 4 more" in words
 
 
 def test_a_run_that_ended_with_its_cluster_is_not_called_done(new_run, read):
@@ -284,11 +285,18 @@ SIGHT = {
 }
 
 
+PALETTES = {
+    "terms": [fill for fill, _ in theme.TERMS],
+    "functions": [*theme.FUNCTIONS, theme.colour("s-failed")],
+}
+
+
+@pytest.mark.parametrize("palette", PALETTES)
 @pytest.mark.parametrize("sight", SIGHT)
-def test_the_five_colours_of_terms_stay_apart_for_every_kind_of_sight(sight):
+def test_the_colours_of_terms_and_of_functions_stay_apart_for_every_kind_of_sight(sight, palette):
     seen = [
         _lab([sum(k * c for k, c in zip(row, _linear(fill), strict=True)) for row in SIGHT[sight]])
-        for fill, _ in theme.TERMS
+        for fill in PALETTES[palette]
     ]
     for a, b in itertools.combinations(seen, 2):
         assert sum((p - q) ** 2 for p, q in zip(a, b, strict=True)) ** 0.5 > 12
@@ -299,8 +307,8 @@ def _contrast(a, b):
     return (high + 0.05) / (low + 0.05)
 
 
-def test_numbers_on_the_colours_of_terms_can_be_read():
-    for fill, ink in theme.TERMS:
+def test_text_on_the_colours_of_terms_and_functions_can_be_read():
+    for fill, ink in (*theme.TERMS, *((fill, theme.FUNCTION_INK) for fill in theme.FUNCTIONS)):
         assert _contrast(fill, ink) >= 4.5
 
 

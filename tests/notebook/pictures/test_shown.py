@@ -129,7 +129,7 @@ def test_a_cluster_with_every_master_down_still_shows_itself(sim, run):
 def test_a_run_shows_graph_gantt_and_errors(run):
     page = check(run._repr_mimebundle_())
     svg = svgs(run._repr_mimebundle_()["text/html"])[0]
-    assert "×60" in svg
+    assert "60 of 60" in svg
     assert "ATTEMPTS BY WORKER" in svg
     assert "&lt;script&gt;" in svg
     assert any("<b>broken</b>" in word for word in page.words)

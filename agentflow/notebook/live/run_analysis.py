@@ -1,0 +1,115 @@
+"""What the live view of a run derives from all its attempts: critical path, time by function, causes of failures.
+
+Each of these takes time in proportion to the size of the run, so it is recomputed only as often as its share
+of a core allows, and once more at the end.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from agentflow.cluster.run_progress import RunProgress
+from agentflow.notebook.live.scene import short
+from agentflow.notebook.pictures.functions import colours_of, legend_entries
+from agentflow.observe.status import AttemptStatus, longest_chain
+from agentflow.observe.status.functions import function_names, time_by_function
+from agentflow.observe.status.runs import causes_in
+
+SHARE: Final = 0.01
+"""The fraction of a core that each computation may use."""
+
+STEADY_SECS: Final = 0.5
+"""The minimum interval between changes of the times and the critical path, which would otherwise flicker."""
+
+FUNCTIONS: Final = 40
+CHAIN: Final = 400
+
+
+class Paced:
+    """A part of a snapshot that is recomputed less often the longer it takes."""
+
+    def __init__(self, least_secs: float = 0.0) -> None:
+        self._least_secs = least_secs
+        self._due = 0.0
+        self._value: dict[str, Any] = {}
+
+    def get(self, compute: Callable[[], dict[str, Any]], *, is_final: bool) -> dict[str, Any]:
+        """Return the last value, or a new one if it is due or final."""
+        if is_final or time.monotonic() >= self._due:
+            began = time.thread_time()
+            self._value = compute()
+            self._due = time.monotonic() + max(self._least_secs, (time.thread_time() - began) / SHARE)
+        return self._value
+
+
+class RunAnalysis:
+    """The tasks and attempts of a run that its view has seen. Only the feed's thread changes it.
+
+    Attributes
+    ----------
+    functions, needs : sequence
+        The function and the dependencies of each task.
+    colours : dict
+        The fill of each function that has its own.
+    finished, running : list of AttemptStatus
+        The attempts. `finished` only grows.
+    """
+
+    def __init__(self) -> None:
+        self.functions: tuple[str, ...] = ()
+        self.colours: dict[str, str] = {}
+        self.needs: Sequence[tuple[int, ...]] = ()
+        self.finished: list[AttemptStatus] = []
+        self.running: list[AttemptStatus] = []
+        self._times = Paced(STEADY_SECS)
+        self._causes = Paced()
+
+    def name_functions(self, run: RunProgress) -> None:
+        """Look up the functions of the tasks that are new."""
+        self.functions += function_names(run.flow, run.ids[len(self.functions) :])
+        self.colours = colours_of(self.functions)
+
+    def summary(self, run: RunProgress, now: float, *, is_final: bool) -> dict[str, Any]:
+        """Return the derived parts of a snapshot."""
+        return {
+            **self._times.get(lambda: self._timed(now), is_final=is_final),
+            **self._causes.get(lambda: {"causes": _cause_rows(run)}, is_final=is_final),
+        }
+
+    def _timed(self, now: float) -> dict[str, Any]:
+        tries = [*self.finished, *self.running]
+        took = [0.0] * len(self.needs)
+        for each in tries:
+            if each.task < len(took):
+                took[each.task] = each.seconds(now)
+        chain = longest_chain(self.needs, took)
+        times = time_by_function(self.functions, tries, now)
+        return {
+            "critical": list(chain[:CHAIN]),
+            "critical_s": round(sum(took[task] for task in chain), 5),
+            "legend": legend_entries(times, self.colours),
+            "times": [
+                [
+                    short(each.name),
+                    each.attempts,
+                    *(round(s, 5) for s in (each.total_s, each.longest_s, each.cpu_s)),
+                ]
+                for each in times[:FUNCTIONS]
+            ],
+            "more_times": max(0, len(times) - FUNCTIONS),
+            "total_s": round(sum(each.total_s for each in times), 5),
+        }
+
+
+def _cause_rows(run: RunProgress) -> list[dict[str, Any]]:
+    return [
+        {
+            **msgspec.structs.asdict(cause),
+            "examples": [[each.task, each.call, each.message] for each in cause.examples],
+        }
+        for cause in causes_in(run)
+    ]

@@ -1,0 +1,92 @@
+"""Names the function of each task, and adds up the time that each function took."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import msgspec
+
+from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling.task_options import name_of
+from agentflow.execution.compile import ITEMS_SUFFIX
+from agentflow.ids import TaskId
+from agentflow.observe.status.statuses import AttemptStatus
+
+_UNINFORMATIVE: Final = frozenset({"lambda", "sleep"})
+"""Functions whose names say less about a task than its id does."""
+
+_ITEM: Final = re.compile(r"(.*)\[(\d+)\]", re.DOTALL)
+_FIRST_WORD: Final = re.compile(r"\W*(\w+?)(?:_?\d+$|\b)")
+
+
+def item_of(flow: Workflow, task: TaskId) -> tuple[TaskId, int] | None:
+    """Return the map and the index of a task that a map over another task's result has added."""
+    item = _ITEM.fullmatch(task)
+    return (item[1], int(item[2])) if item and item[1] in flow.expansions else None
+
+
+def function_names(flow: Workflow, ids: Iterable[TaskId]) -> tuple[str, ...]:
+    """Return the name of each task's function.
+
+    If this process does not know the function, the first word of the id stands in. The name is empty for the
+    two tasks that list and gather the items of a map.
+
+    Examples
+    --------
+    >>> flow = Workflow("etl")
+    >>> _ = flow.add(abs, -1, id="first"), flow.add(lambda: 0, id="load 2024")
+    >>> function_names(flow, flow)
+    ('abs', 'load')
+    """
+    names: dict[int, str] = {}
+
+    def name(task: TaskId) -> str:
+        if flow.expansions and task.removesuffix(ITEMS_SUFFIX) in flow.expansions:
+            return ""
+        call = flow.calls.get(task)
+        if call is None and (item := item_of(flow, task)):
+            call = flow.calls.get(item[0])
+        if call is not None:
+            found = names.get(id(call.fn)) or names.setdefault(id(call.fn), name_of(call.fn))
+            if found not in _UNINFORMATIVE:
+                return found
+        # The tasks of a workflow that a task returned are called "parent/child".
+        word = _FIRST_WORD.match(task if task in flow else task.removesuffix(ITEMS_SUFFIX).rpartition("/")[2])
+        return word[1] if word and not word[1].isdigit() else "task"
+
+    return tuple(map(name, ids))
+
+
+class FunctionTime(msgspec.Struct):
+    """The attempts at the tasks of one function, including those that failed or are still running."""
+
+    name: str
+    attempts: int = 0
+    total_s: float = 0.0
+    longest_s: float = 0.0
+    cpu_s: float = 0.0
+
+
+def time_by_function(
+    functions: Sequence[str], tries: Iterable[AttemptStatus], now: float
+) -> list[FunctionTime]:
+    """Add up the attempts of each function. The one that took longest comes first.
+
+    Examples
+    --------
+    >>> tries = [AttemptStatus(0, 1, "w", "COMPLETED", 0.0, 1.0), AttemptStatus(1, 1, "w", "RUNNING", 1.0)]
+    >>> [(each.name, each.total_s) for each in time_by_function(["load", "fit"], tries, now=4.0)]
+    [('fit', 3.0), ('load', 1.0)]
+    """
+    found: dict[str, FunctionTime] = {}
+    for each in tries:
+        if each.task < len(functions) and (name := functions[each.task]):
+            sums = found.get(name) or found.setdefault(name, FunctionTime(name))
+            took = each.seconds(now)
+            sums.attempts += 1
+            sums.total_s += took
+            sums.longest_s = max(sums.longest_s, took)
+            sums.cpu_s += each.cpu_s
+    return sorted(found.values(), key=lambda sums: -sums.total_s)

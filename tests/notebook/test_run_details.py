@@ -1,0 +1,205 @@
+"""A run's views name its functions, group its failures by cause, and show the arguments of a task."""
+
+import json
+import re
+import xml.etree.ElementTree as ET
+
+import pandas as pd
+import pytest
+
+import agentflow as af
+from agentflow._util.cells import with_cell_names
+from agentflow.cluster.run import progress_of
+from agentflow.notebook.live.run import RunScene
+from agentflow.notebook.live.scene import ClusterReading
+from agentflow.notebook.live.tail import Tail
+from agentflow.notebook.live.task_table import COLUMNS, ROWS
+from agentflow.notebook.pictures.theme import FUNCTIONS
+from agentflow.observe.status import run_status
+from agentflow.observe.status.arguments import call_text, value_text
+
+RATES = {"eur": 1.1}
+
+
+def price(currency, amount=1):
+    if amount < 0:
+        raise KeyError("negative")
+    return RATES[currency] * amount
+
+
+def measure(*inputs):
+    return 1
+
+
+def texts(picture):
+    return [each.text for each in ET.fromstring(picture.svg()).iter() if each.tag.endswith("}text")]
+
+
+def look(scene, sim):
+    reading = ClusterReading(sim, Tail())
+    while scene.fixed(reading) is not None:
+        pass
+    return json.loads(json.dumps(scene.snapshot(reading)))
+
+
+@pytest.fixture
+def failed(sim):
+    flow = af.Workflow("prices")
+    prices = flow.map(price, ["eur", *(f"x{i}" for i in range(13))])
+    flow.add(price, "eur", amount=-1, id="refund")
+    flow.map(int, ["one", "two"])
+    flow.add(sum, prices, id="total")
+    return sim.submit(flow).wait()
+
+
+# --- failures ------------------------------------------------------------------------------------------------
+
+
+def test_failures_are_grouped_by_exception_and_line_or_else_by_message(failed):
+    causes = run_status(progress_of(failed)).causes
+    assert [(cause.type, cause.count, cause.source) for cause in causes] == [
+        ("KeyError", 13, "return RATES[currency] * amount"),
+        ("ValueError", 2, ""),
+        ("KeyError", 1, 'raise KeyError("negative")'),
+    ]
+    assert causes[0].place == f"test_run_details.py, line {price.__code__.co_firstlineno + 3}, in price"
+
+
+def test_the_text_and_the_picture_of_a_failed_run_show_each_cause_once_with_arguments(failed):
+    for shown in (failed._repr_mimebundle_()["text/plain"], "\n".join(texts(failed.plot.view()))):
+        assert shown.count("RATES[currency]") == 1
+        assert "13 tasks: KeyError" in shown
+        assert "price[1]: price('x0') raised KeyError: 'x0'" in shown
+        assert "refund: price('eur', amount=-1) raised" in shown
+        assert "and 10 more" in shown
+
+
+def test_a_traceback_names_a_cell_of_another_kernel_without_its_temporary_file():
+    text = '  File "/tmp/ipykernel_71/2859.py", line 5, in price\n  File "/etl/ipykernel.py", line 1, in f'
+    assert (
+        with_cell_names(text) == '  Notebook cell, line 5, in price\n  File "/etl/ipykernel.py", line 1, in f'
+    )
+
+
+def test_arguments_are_shown_as_they_were_submitted(sim):
+    settings, flow = {"year": 2023}, af.Workflow("calls")
+    years = flow.add(measure, settings, pd.DataFrame({"a": range(2000)}), id="years")
+    flow.map(measure, flow.add(range, 7, 9), years, id="each")
+    run = sim.submit(flow).wait()
+    settings["year"] = 2024
+    calls = {task: call_text(progress_of(run), at) for at, task in enumerate(run.tasks)}
+    assert calls["years"] == "measure({'year': 2023}, <DataFrame of 2,000 × 1>)"
+    assert calls["each[1]"] == "measure(8, <result of 'years'>)"
+
+
+def test_an_argument_of_any_size_or_with_a_broken_repr_is_one_short_line():
+    class Broken:
+        def __repr__(self):
+            raise RuntimeError
+
+    endless = []
+    endless.append(endless)
+    for value in ("a\n" * 10**6, bytes(10**6), 10**5000, endless, Broken(), dict.fromkeys(range(10**5))):
+        assert re.fullmatch(".{1,120}", value_text(value))
+
+
+def test_retrying_one_task_also_retries_what_it_held_up(sim, monkeypatch):
+    flow = af.Workflow("two")
+    for currency in ("usd", "yen"):
+        flow.add(str, flow.add(price, currency, id=currency), id=f"show {currency}")
+    run = sim.submit(flow).wait()
+    monkeypatch.setitem(RATES, "usd", 1.0)
+    scene = RunScene(run)
+    action = scene.action("retry", {"task": 0})
+    assert (action.line, action.changes) == ("run.retry(tasks=['usd', 'show usd'])", True)
+    action.call()
+    assert run.result("show usd") == "1.0"
+    run.wait()
+    assert [cause["examples"] for cause in look(scene, sim)["causes"]] == [[[2, "price('yen')", "'yen'"]]]
+    monkeypatch.setitem(RATES, "yen", 2.0)
+    scene.action("retry", {}).call()
+    assert run.wait().ok
+    assert look(scene, sim)["causes"] == []
+
+
+# --- functions -----------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def packages(sim):
+    flow = af.Workflow("packages")
+    first = flow.add(price, "eur", duration=4)
+    parts = [flow.add(measure, first, id=chr(65 + i) * 3, duration=1) for i in range(16)]
+    flow.add(sum, parts, duration=2)
+    return sim.submit(flow).wait()
+
+
+def test_a_group_is_named_after_its_function_and_counts_what_is_done(packages):
+    assert texts(packages.graph())[-4:-2] == ["measure", "16 of 16"]
+
+
+def test_the_timeline_has_a_colour_and_a_total_for_each_function_and_names_on_its_bars(packages):
+    picture = packages.gantt()
+    assert {"measure 16 s, 73 %", "price 4 s, 18 %", "sum 2 s, 9 %", "critical path", "AAA"} <= {
+        *texts(picture)
+    }
+    assert [picture.svg().count(f"fill='{fill}'") - 1 for fill in FUNCTIONS[:3]] == [1, 16, 1]
+
+
+def test_the_time_by_function_agrees_with_the_table_of_attempts(sim, packages):
+    attempts = packages.frames.attempts()
+    wanted = attempts.groupby(attempts.task.replace("^[A-Z]+$", "measure", regex=True)).run_s.sum()
+    times = look(RunScene(packages), sim)["times"]
+    assert {name: total for name, _, total, *_ in times} == pytest.approx(wanted.to_dict(), abs=1e-4)
+
+
+def test_the_timeline_zooms_to_an_interval(packages):
+    shown = texts(packages.gantt(start=4.5, end=4.9))
+    assert ("8 attempts" in shown, "4.5 s" in shown, "0 s" in shown) == (True, True, False)
+    assert "none in this interval" in texts(packages.gantt(start=99))
+    for wrong in ({"start": 2, "end": 1}, {"start": "1"}, {"end": float("nan")}, {"start": -1}):
+        with pytest.raises(af.InvalidConfig, match="start before end"):
+            packages.gantt(**wrong)
+
+
+def test_no_bar_is_labelled_with_a_bare_number(sim):
+    shown = texts(sim.map(measure, range(200), duration=1).wait().gantt())
+    assert not [each for each in shown if each.isdigit()]
+
+
+def test_long_names_differ_in_the_graph_and_on_the_bars(sim):
+    flow = af.Workflow("lake")
+    for month in range(1, 7):
+        flow.add(
+            measure, id=f"load_s3://company-datalake/sales/year=2024/month={month:02}/{'x' * 200}.parquet"
+        )
+    run = sim.submit(flow).wait()
+    for picture in (run.graph(), run.gantt()):
+        assert {"01", "02", "03", "04", "05", "06"} <= {*re.findall(r"month=(\d+)", " ".join(texts(picture)))}
+
+
+# --- the table of tasks --------------------------------------------------------------------------------------
+
+
+def test_the_table_of_tasks_is_sorted_and_filtered_over_all_tasks(sim):
+    flow = af.Workflow("many")
+    for i in range(ROWS + 20):
+        flow.add(measure, id=f"part-{i}", duration=0.01 * (1 + i * 7 % 120))
+    flow.add(measure, id="never", group="nowhere")
+    run = sim.submit(flow)
+    sim.run_for(60)
+    scene = RunScene(run)
+    look(scene, sim)
+
+    def tasks(column=None, descending=False, words=""):
+        given = {"filter": words, "column": column and COLUMNS.index(column), "descending": descending}
+        table = scene.action("tasks", given).call()["table"]
+        return [row[0] for row in table["rows"]], table["more"]
+
+    by_time = list(run.frames.tasks().dropna(subset="run_s").sort_values("run_s").task)
+    assert tasks("took") == (by_time[:ROWS], 21)
+    assert tasks("took", descending=True) == (by_time[::-1][:ROWS], 21)
+    assert tasks("task")[0][:4] == ["never", "part-0", "part-1", "part-2"]
+    assert tasks("took", words="READY measure") == (["never"], 0)
+    with pytest.raises(af.InvalidConfig, match="no column 99"):
+        scene.action("tasks", {"filter": "", "column": 99}).call()
