@@ -36,6 +36,7 @@ from agentflow.core.scheduling.task_options import keywords_of
 from agentflow.deploy.backend import Backend
 from agentflow.deploy.checks import check_readable, checked_timeout
 from agentflow.deploy.custom_nodes import check_factory
+from agentflow.deploy.telemetry import Telemetry
 from agentflow.errors import InvalidConfig, TimedOut
 from agentflow.execution.compile import Keep
 from agentflow.execution.current_task import current_task
@@ -74,7 +75,7 @@ class ClusterAPI(Watchable, SuggestsNames):
     _hidden = frozenset(
         "began called cancel clock counts_of discard error_of explain forget has_pace heartbeat_ages is_moving "  # noqa: SIM905
         "lock_rows masters_up moves_time names_of own_nodes perform_here plane read records retry run_frames stored "
-        "value_of wait why_gone why_left why_no_retry".split()
+        "telemetry value_of wait why_gone why_left why_no_retry".split()
     )
 
     def __init__(self, backend: Backend, commands: Commands, runs: RunManager) -> None:
@@ -1030,6 +1031,10 @@ class ClusterAPI(Watchable, SuggestsNames):
     def heartbeat_ages(self) -> dict[NodeId, float]:
         """Return the seconds since the leader last heard from each worker."""
         return self._backend.heartbeat_ages()
+
+    def telemetry(self) -> Telemetry:
+        """Return the source of the workers' live output, progress, CPU and memory."""
+        return self._backend.telemetry()
 
     def own_nodes(self) -> dict[NodeId, bool]:
         """Return whether each custom node is alive."""

@@ -33,6 +33,7 @@ from agentflow.deploy.custom_nodes import NodeFactory, checked_nodes
 from agentflow.deploy.deployment import Deployment
 from agentflow.deploy.masters import ignore_reply
 from agentflow.deploy.realtime_backend import RealtimeBackend, display_name
+from agentflow.deploy.telemetry import LocalTelemetry, Telemetry
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import InvalidConfig, TimedOut
 from agentflow.execution.call_runner import CallRunner
@@ -129,6 +130,7 @@ class LocalBackend(RealtimeBackend):
             cluster_locks,
             notify=lambda worker, wait: self.ask(worker, wait, ignore_reply),
         )
+        self._telemetry = LocalTelemetry(self.launcher, self._executors, lambda: self.driver.is_on_loop)
         fork_guard = ForkGuard(display_name(name), "create a new cluster there with af.Cluster(...)")
         super().__init__(
             name=name,
@@ -221,12 +223,21 @@ class LocalBackend(RealtimeBackend):
         )
         return runner, runner is not executor
 
+    def _executors(self) -> dict[NodeId, Any]:
+        """Return the executor of each worker."""
+        deployment = self._deployment
+        return {
+            worker: deployment.executor_of(spec) for worker, spec in deployment.worker_specs.copy().items()
+        }
+
+    def telemetry(self) -> Telemetry:  # noqa: D102
+        return self._telemetry
+
     def retire(self, node_id: NodeId) -> None:  # noqa: D102
         self.launcher.retire(node_id)
 
     def sends_functions(self) -> bool:  # noqa: D102
-        executors = map(self._deployment.executor_of, list(self._deployment.worker_specs.values()))
-        return not all(map(stays_in_process, executors))
+        return not all(map(stays_in_process, self._executors().values()))
 
     def still_running(self, run: RunId) -> list[str]:  # noqa: D102
         def is_on_workers() -> bool:
@@ -241,8 +252,7 @@ class LocalBackend(RealtimeBackend):
     def diagnostics(self) -> dict[str, Any]:  # noqa: D102
         if self.closed:
             return {}
-        launcher, deployment = self.launcher, self._deployment
-        executors = {worker: deployment.executor_of(spec) for worker, spec in deployment.worker_specs.items()}
+        launcher, executors = self.launcher, self._executors()
         return {
             "speed": self.driver.speed,
             "threads": frozenset(

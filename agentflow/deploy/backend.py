@@ -11,6 +11,7 @@ from agentflow.core.nodes.master import Master
 from agentflow.core.record import Record
 from agentflow.deploy.custom_nodes import NodeFactory
 from agentflow.deploy.deployment import Deployment
+from agentflow.deploy.telemetry import NO_TELEMETRY, Telemetry
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.compile import CallTable
 from agentflow.execution.locks import ClusterLocks
@@ -147,6 +148,10 @@ class Backend(Protocol):
         if machine is None or machine.lead is None:
             return {}
         return {worker: max(0.0, self.now - at) for worker, at in machine.lead.heard.items()}
+
+    def telemetry(self) -> Telemetry:
+        """Return the source of the workers' live output, progress, CPU and memory."""
+        return NO_TELEMETRY
 
     def custom_nodes(self) -> dict[NodeId, bool]:
         """Return whether each custom node is alive. A node that has not started yet counts as alive."""

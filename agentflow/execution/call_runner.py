@@ -16,8 +16,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from agentflow._util.sent_classes import reading_calls, reading_inputs
-from agentflow.core.control.batching import CALLS
-from agentflow.core.control.commands import Completion, ErrorReport, Settlement, TaskKind
+from agentflow.core.control.commands import CALLS, Completion, ErrorReport, Settlement, TaskKind
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import Order, growth_of, sendable
 from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow, substitute
@@ -399,6 +398,7 @@ class CallRunner:
             0,
             report,
             stdout,
+            peak_bytes=outcome.peak_bytes,
         )
 
     def _without_inputs(self, order: Order, outcome: CallOutcome, lost: tuple[int, ...]) -> Completion:
@@ -458,6 +458,8 @@ class CallRunner:
             grown,
             0.0,
             is_unstored,
+            (),
+            outcome.peak_bytes,
         )
 
     def _count_readers(self, order: Order) -> int:

@@ -18,7 +18,9 @@ from typing import Any
 import msgspec
 
 from agentflow._util.sent_classes import Classes, classes_in_use
+from agentflow._util.text import shorten
 from agentflow.core.control.commands import Grown, RetryDelay, SubmitRun, TaskOptions
+from agentflow.core.nodes.messages import sendable
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, TaskNode, Workflow
 from agentflow.core.scheduling.handles import find_handles
 from agentflow.core.scheduling.memory_order import memory_order
@@ -36,6 +38,9 @@ from agentflow.objects.copying import CopyHints
 from agentflow.objects.lending import MANY_READERS
 
 ITEMS_SUFFIX = "/items"
+
+NAME_CHARS = 100
+"""The length to which the name of a function is shortened."""
 
 KEPT_BYTES = 1 << 30
 """How many bytes of intermediate results a run retains after no task needs them, unless `keep=` is given."""
@@ -198,6 +203,7 @@ class Parts(msgspec.Struct, frozen=True):
     ends: tuple[int, ...]
     functions: tuple[int, ...]
     streams: tuple[tuple[int, int], ...]
+    function_names: tuple[str, ...]
 
     def order(self) -> tuple[int, ...]:
         """Return each task's rank in an execution order that keeps few results in memory.
@@ -296,6 +302,7 @@ def split_workflow(flow: Workflow) -> tuple[Parts, CallTable]:
         task_id_of(end): [each.id for each in end] if isinstance(end, MapHandle) else end
         for end in flow.ends()
     }
+    functions = function_numbers(calls)
     parts = Parts(
         ids=tuple(ids),
         dependencies=tuple(tuple([position[d] for d in each]) for each in dependencies),
@@ -305,7 +312,8 @@ def split_workflow(flow: Workflow) -> tuple[Parts, CallTable]:
         ends=tuple(
             position[each] for end in ends.values() for each in (end if isinstance(end, list) else [end])
         ),
-        functions=function_numbers(calls),
+        functions=functions,
+        function_names=_function_names(calls, functions),
         streams=tuple((position[source], position[task + ITEMS_SUFFIX]) for source, task in _streams(flow)),
     )
     retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
@@ -328,6 +336,14 @@ def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
         code = getattr(getattr(fn, "__func__", fn), "__code__", None)
         by_id[key] = numbers.setdefault((type(fn), id(code) if code else name_of(fn)), len(numbers))
     return tuple(map(by_id.__getitem__, map(id, functions))) if len(numbers) > 1 else ()
+
+
+def _function_names(calls: Sequence[Call | None], numbers: Sequence[int]) -> tuple[str, ...]:
+    """Return the name of each function, by its number."""
+    one_of_each = dict(zip(numbers, calls, strict=True)).values() if numbers else calls[:1]
+    return tuple(
+        "" if call is None else sendable(shorten(str(name_of(call.fn)), NAME_CHARS)) for call in one_of_each
+    )
 
 
 def _streams(flow: Workflow) -> Iterator[tuple[TaskId, TaskId]]:
@@ -389,6 +405,7 @@ def compile_flow(
         order=parts.order() if passes_values else (),
         functions=parts.functions,
         streams=parts.streams,
+        function_names=parts.function_names,
     )
     return submission, table
 
@@ -410,6 +427,7 @@ def compile_growth(flow: Workflow) -> tuple[Grown, CallTable]:
         parts.order(),
         parts.functions,
         parts.streams,
+        parts.function_names,
     )
     return grown, table
 

@@ -1,4 +1,4 @@
-"""Gives a task's code access to its identity and fencing tokens, and labels its log records with that identity.
+"""Gives a task's code access to its identity, fencing tokens and progress, and labels its log records.
 
 The tokens remain readable after a lock is lost, because the protected resource must see a stale token to
 reject it.
@@ -8,19 +8,30 @@ from __future__ import annotations
 
 import functools
 import logging
+import math
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
+from agentflow._util import validate
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
+from agentflow.execution.tqdm_bars import follow_bars
+from agentflow.executors import captured_output
+from agentflow.executors.captured_output import Capture
+from agentflow.executors.log_records import route_records
+from agentflow.executors.output_buffer import BufferPool, OutputBuffer
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId
 
 if TYPE_CHECKING:
     from agentflow.execution.caller_settings import CallerSettings
     from agentflow.locks import BlockingLock
 
-__all__ = ["STAMP", "CurrentTask", "InTask", "current_task", "enter", "stamp_records"]
+__all__ = ["STAMP", "CurrentTask", "InTask", "current_task", "enter", "follow_libraries", "stamp_records"]
+
+
+_LARGE: Final = 1 << 62
+"""Smaller integers need no validation."""
 
 
 class CurrentTask:
@@ -40,9 +51,13 @@ class CurrentTask:
         The fencing token of each lock that the task declares, by key.
     """
 
-    __slots__ = ("_held", "attempt", "number", "run", "task", "tokens", "worker")
+    __slots__ = ("_buffer", "_capture", "_held", "attempt", "number", "run", "task", "tokens", "worker")
 
-    def __init__(self, order: Order, worker: NodeId, held: Mapping[str, BlockingLock]) -> None:
+    def __init__(
+        self, order: Order, worker: NodeId, held: Mapping[str, BlockingLock], capture: Capture | None = None
+    ) -> None:
+        self._capture = capture
+        self._buffer: OutputBuffer | None = None
         self.run: RunId = order.run
         self.task: TaskId = order.id
         self.attempt: AttemptId = order.attempt
@@ -77,6 +92,48 @@ class CurrentTask:
         for each in self._held.values():
             each.ensure_held()
 
+    def progress(self, done: float, total: float | None = None) -> None:
+        """Report how much of its work the task has done. It is cheap enough to call for every item.
+
+        The task's bar and `frames.tasks().progress` show `done / total`, at most 1. A tqdm loop reports its
+        progress without this call; once the task has called it, its tqdm bars are ignored.
+
+        Parameters
+        ----------
+        done : float
+            The amount that is finished, in any unit.
+        total : float, optional
+            The whole amount, if it is known.
+
+        Raises
+        ------
+        InvalidConfig
+            If an amount is negative or not a finite number.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> def add_up(numbers):
+        ...     for done, _ in enumerate(numbers, 1):
+        ...         af.current_task().progress(done, len(numbers))
+        ...     return sum(numbers)
+        >>> af.Simulation(workers=1, seed=1).submit(add_up, [1, 2, 3]).result()
+        6
+        """
+        if type(done) is not int or not 0 <= done < _LARGE:
+            done = validate.number("done", done, minimum=0)
+        if type(total) is not int or not 0 <= total < _LARGE:
+            total = math.nan if total is None else validate.number("total", total, minimum=0)
+        buffer = self._buffer or self._find_buffer()
+        if buffer is not None:
+            buffer.is_explicit = True
+            buffer.report(done, total)
+
+    def _find_buffer(self) -> OutputBuffer | None:
+        if self._capture is not None:
+            self._buffer = self._capture.buffer_of(self.attempt)
+        return self._buffer
+
     def __reduce__(self) -> tuple[Any, ...]:
         return _elsewhere, (self.run, self.task, self.attempt, self.number, self.worker, self.tokens)
 
@@ -96,23 +153,36 @@ def _elsewhere(
     return current
 
 
-_running: ContextVar[CurrentTask | tuple[Order, NodeId] | None] = ContextVar("agentflow_task", default=None)
+_running: ContextVar[CurrentTask | tuple[Order, NodeId, Capture | None] | None] = ContextVar(
+    "agentflow_task", default=None
+)
 
 
-def enter(order: Order, worker: NodeId) -> None:
-    """Set the current task in this context, for a task without locks.
+def enter(order: Order, worker: NodeId, pool: BufferPool | None = None) -> None:
+    """Set the current task in this context, for a task without locks. It publishes its output in `pool`.
 
     The `CurrentTask` is created on demand, since few tasks ask for it.
     """
-    _running.set((order, worker))
+    capture = None if pool is None else captured_output.current()
+    if capture is not None:
+        capture.publish(order.attempt, pool)
+    _running.set((order, worker, capture))
 
 
 class InTask:
-    """Wraps a call so that `current_task` works inside it, in any process. It also applies `settings`, if given."""
+    """Wraps a call so that `current_task` works inside it, in any process.
+
+    It also applies `settings` and publishes the output in `pool`, if they are given.
+    """
 
     def __init__(
-        self, current: CurrentTask, call: Callable[[], Any], settings: CallerSettings | None = None
+        self,
+        current: CurrentTask,
+        call: Callable[[], Any],
+        settings: CallerSettings | None = None,
+        pool: BufferPool | None = None,
     ) -> None:
+        self.pool = pool
         self.current = current
         self.settings = settings
         self.__wrapped__ = call
@@ -120,6 +190,10 @@ class InTask:
 
     def __call__(self) -> Any:
         """Run the call. The current task is not reset afterwards, because each task has its own context."""
+        if self.pool is not None and (capture := captured_output.current()) is not None:
+            follow_libraries()
+            capture.publish(self.current.attempt, self.pool)
+            self.current._capture = capture
         _running.set(self.current)
         return self.__wrapped__() if self.settings is None else self.settings.call(self.__wrapped__)
 
@@ -137,7 +211,23 @@ def current_task() -> CurrentTask | None:
     1
     """
     running = _running.get()
-    return CurrentTask(*running, {}) if isinstance(running, tuple) else running
+    if not isinstance(running, tuple):
+        return running
+    order, worker, capture = running
+    current = CurrentTask(order, worker, {}, capture)
+    _running.set(current)
+    return current
+
+
+def follow_libraries() -> None:
+    """Make the log records and tqdm bars of this process's tasks part of their output and progress."""
+    route_records()
+    follow_bars(_buffer_here)
+
+
+def _buffer_here() -> OutputBuffer | None:
+    current = current_task()
+    return None if current is None else current._find_buffer()
 
 
 STAMP: Final = "agentflow"

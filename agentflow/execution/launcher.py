@@ -18,6 +18,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Wait
 from agentflow.errors import LockHeld
 from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks
 from agentflow.execution.worker_runner import WorkerRunner
 from agentflow.executors import Runner
@@ -84,6 +85,8 @@ class RunnerLauncher:
         are not lent.
     guests : Guests, optional
         Helper processes, which are offered every order first.
+    board : OutputBoard, optional
+        Collects the output of running attempts; by default a new one. It is closed with the launcher.
     """
 
     def __init__(
@@ -93,7 +96,9 @@ class RunnerLauncher:
         locks: ClusterLocks | None = None,
         notify: Callable[[NodeId, Wait], None] | None = None,
         guests: Guests | None = None,
+        board: OutputBoard | None = None,
     ) -> None:
+        self.board = board or OutputBoard()
         self._notify = notify
         self._guests = guests
         self._calls = calls
@@ -115,9 +120,14 @@ class RunnerLauncher:
         return [text for _, text in list(self._overdue.values()) if f" of {run} (" in text]
 
     @property
+    def runners(self) -> dict[NodeId, Runner]:
+        """The runner of each worker that has been given a task since it started."""
+        return {node: worker_runner.runner for node, (_, worker_runner) in list(self._workers.items())}
+
+    @property
     def troubles(self) -> dict[NodeId, str]:
         """The workers whose executors are currently unusable, with the reasons."""
-        runners = {node: worker_runner.runner for node, (_, worker_runner) in list(self._workers.items())}
+        runners = self.runners
         return {node: text for node, runner in runners.items() if (text := getattr(runner, "trouble", ""))}
 
     @property
@@ -218,7 +228,13 @@ class RunnerLauncher:
         ended = functools.partial(self._ended, done)
         notify = None if self._notify is None else functools.partial(self._notify, node_id)
         worker_runner = WorkerRunner(
-            *self._make(node_id), self._calls, worker=node_id, done=ended, locks=self.locks, notify=notify
+            *self._make(node_id),
+            self._calls,
+            worker=node_id,
+            done=ended,
+            locks=self.locks,
+            notify=notify,
+            board=self.board,
         )
         self._workers[node_id] = (incarnation, worker_runner)
         return worker_runner
@@ -231,6 +247,7 @@ class RunnerLauncher:
         for attempt in [each for each, (node, _) in list(self._overdue.items()) if node == node_id]:
             self._overdue.pop(attempt, None)
         worker_runner.forsake()
+        self.board.refresh_own()
         # Stopping processes takes time, and the caller may be the event loop.
         thread = threading.Thread(
             target=worker_runner.end, args=(0.0,), name=f"agentflow-retire-{node_id}", daemon=True
@@ -268,4 +285,5 @@ class RunnerLauncher:
         for thread in threads:
             if thread.ident is not None:
                 thread.join()
+        self.board.close()
         return left

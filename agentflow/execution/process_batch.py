@@ -31,13 +31,15 @@ from agentflow.execution.batch_run import BatchRun
 from agentflow.execution.call_runner import BatchLost, CallRunner, HeldInputs, OrderReturned, Unstored
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable
-from agentflow.execution.current_task import enter, stamp_records
+from agentflow.execution.current_task import enter, follow_libraries, stamp_records
 from agentflow.execution.shipping import InFile, Pickled, Shipped, Shipper, ship
 from agentflow.executors import captured_output
 from agentflow.executors.base import CallOutcome, perform
 from agentflow.executors.exceptions import pack_exception
 from agentflow.executors.nested_processes import globals_in_main
+from agentflow.executors.output_buffer import BufferPool
 from agentflow.executors.packing import pack
+from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.pickling import unpack
 from agentflow.executors.remote import unpack_outcome
 from agentflow.executors.worker_process import on_idle, send_to_program
@@ -73,6 +75,8 @@ class ProcessBatch:
         cannot be shipped: it needs fewer objects to be picklable, and its error names the part that is not.
     report : callable
         Receives completions.
+    pool : BufferPool, optional
+        Where the attempts publish their output.
     """
 
     def __init__(
@@ -84,7 +88,9 @@ class ProcessBatch:
         worker: NodeId,
         whole_call: Callable[[Order], Callable[[], Any]],
         report: Callable[[list[Completion]], None],
+        pool: BufferPool | None = None,
     ) -> None:
+        self._pool = pool
         self._orders = orders
         self._calls = calls
         self._shipper = shipper
@@ -123,6 +129,7 @@ class ProcessBatch:
             (calls.clock(), time.monotonic(), calls.speed()),
             calls.max_result_bytes,
             table.settings,
+            self._pool,
         )
 
     def receive(self, ends: list[End]) -> None:
@@ -158,8 +165,9 @@ class ProcessBatch:
         finished: float,
         cpu_s: float,
         stdout: str,
+        peak_bytes: int = 0,
     ) -> Completion:
-        order, rest = self._left.pop(attempt), (started, finished, cpu_s, stdout)
+        order, rest = self._left.pop(attempt), (started, finished, cpu_s, stdout, "", peak_bytes)
         if kind == VALUE and type(payload) is Pickled:
             outcome = unpack_outcome(payload.data, None, rest)
         elif kind == VALUE:
@@ -192,9 +200,9 @@ class ProcessBatch:
 
 VALUE, UNSTORED, RAISED, RETURNED = range(4)
 
-End: TypeAlias = tuple[AttemptId, int, Any, float, float, float, str]
+End: TypeAlias = tuple[AttemptId, int, Any, float, float, float, str, int]
 """The report of an attempt: its id, its kind, a payload (the shipped value, its size or the exception),
-times and output.
+times, output and peak memory.
 """
 
 CACHED_BYTES: Final = 1 << 28
@@ -231,6 +239,8 @@ class ShippedBatch(msgspec.Struct, frozen=True):
         The cluster's `max_result_bytes`.
     settings : CallerSettings
         The run's library settings.
+    pool : BufferPool or None
+        Where the attempts publish their output.
     """
 
     orders: bytes
@@ -241,10 +251,12 @@ class ShippedBatch(msgspec.Struct, frozen=True):
     clock: tuple[float, float, float]
     max_bytes: int | None
     settings: CallerSettings
+    pool: BufferPool | None = None
 
     def __call__(self) -> list[End]:
         """Run the orders."""
         stamp_records()
+        follow_libraries()
         _cache().forget_where(lambda path, _: not os.path.exists(path))
         orders = _decode_orders(self.orders)
         parts = [read_part(each) for each in self.calls]
@@ -268,6 +280,8 @@ class _Tasks:
         self._function: object = None
         self._runner = CallRunner(cast("ObjectStore", _ShippedValues(table, batch.values)))
         self._capture = captured_output.current()
+        self._meter = peak_meter()
+        self._meter.leave(0.0)  # each task is measured, instead of the whole call
         now, monotonic, speed = batch.clock
         self._clock = lambda: now + (time.monotonic() - monotonic) * speed
 
@@ -278,10 +292,13 @@ class _Tasks:
             self._in_main.close()
             self._in_main.enter_context(globals_in_main(call.fn))
         task = functools.partial(self._call, order, given)
-        return perform(task, self._clock, self._capture, "", time.process_time)
+        self._meter.reset()
+        outcome = perform(task, self._clock, self._capture, "", time.process_time)
+        outcome.peak_bytes = self._meter.read(outcome.finished - outcome.started)
+        return outcome
 
     def _call(self, order: Order, given: HeldInputs | None) -> Any:
-        enter(order, self._batch.worker)
+        enter(order, self._batch.worker, self._batch.pool)
         return self._runner.perform(order, given)
 
     def finish(self, order: Order, outcome: CallOutcome) -> tuple[End, bool]:
@@ -303,7 +320,8 @@ class _Tasks:
             kind, payload = (
                 (RETURNED, None) if type(error) is OrderReturned else (RAISED, pack_exception(error))
             )
-        end = order.attempt, kind, payload, outcome.started, outcome.finished, outcome.cpu_s, outcome.stdout
+        started, finished, stdout = outcome.started, outcome.finished, outcome.stdout
+        end = order.attempt, kind, payload, started, finished, outcome.cpu_s, stdout, outcome.peak_bytes
         return end, has_value
 
     def _path(self, order: Order) -> str:

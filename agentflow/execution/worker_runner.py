@@ -18,7 +18,8 @@ from agentflow.core.nodes.worker import Wait
 from agentflow.errors import InvalidConfig, LockHeld
 from agentflow.execution.batch_run import BatchRun
 from agentflow.execution.call_runner import BatchLost, CallRunner, HeldInputs, InputsLost, OrderReturned
-from agentflow.execution.current_task import CurrentTask, InTask, enter
+from agentflow.execution.current_task import CurrentTask, InTask, enter, follow_libraries
+from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks, LockedWork
 from agentflow.execution.process_batch import ProcessBatch
 from agentflow.execution.shipping import Shipper
@@ -26,6 +27,7 @@ from agentflow.execution.slot_lending import follow_threads, set_slot
 from agentflow.execution.tracing import InContext, spans_here
 from agentflow.executors import InlineRunner, ProcessRunner, Runner, ThreadRunner, captured_output
 from agentflow.executors.base import Call, CallOutcome, perform
+from agentflow.executors.peak_memory import peak_meter
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects import MemoryStore
 from agentflow.objects.base import StoreUnavailable
@@ -57,6 +59,8 @@ class WorkerRunner:
     notify : callable, optional
         Notifies the worker when an attempt starts or stops waiting for a run. It may be called from any
         thread.
+    board : OutputBoard, optional
+        Collects the output and progress of the attempts while they run.
 
     Attributes
     ----------
@@ -80,7 +84,10 @@ class WorkerRunner:
         done: Callable[[Sequence[tuple[AttemptId, Completion | LockHeld]]], None],
         locks: ClusterLocks | None,
         notify: Callable[[Wait], None] | None = None,
+        board: OutputBoard | None = None,
     ) -> None:
+        self._board = board or OutputBoard()
+        self._pool = self._board.pool
         self.runner = runner
         self._done = done
         self.owned = owned
@@ -101,6 +108,7 @@ class WorkerRunner:
         self.in_threads = getattr(runner, "in_threads", False)
         self.begun: set[AttemptId] = set()
         follow_threads()
+        follow_libraries()
         self.lends = isinstance(runner, ThreadRunner) and notify is not None
         self._spans: dict[AttemptId, Any] = {}
         """The spans of the attempts that were sent to an executor."""
@@ -143,7 +151,12 @@ class WorkerRunner:
             call = functools.partial(self._perform, order, given)
             return perform(call, calls.clock, captured_output.current())
 
+        # In the program's own process, the memory of a task cannot be told from that of the user's cells.
+        meter = peak_meter() if captured_output.is_worker_process() else None
+
         def finish(order: Order, outcome: CallOutcome) -> tuple[Completion, bool]:
+            if meter is not None and len(orders) == 1:
+                outcome.peak_bytes = meter.leave(outcome.finished - outcome.started)
             completion = calls.complete(order, outcome, keep=key not in self._abandoned)
             return completion, completion.has_value
 
@@ -160,9 +173,13 @@ class WorkerRunner:
 
         def run() -> list[Completion]:
             self._throttle.enter(key)
+            if meter is not None:
+                meter.enter()
             try:
                 return batch.run()
             finally:
+                if meter is not None:
+                    meter.leave(0.0)
                 self._throttle.leave(key)
 
         self.runner.start(key, run, ended)
@@ -180,12 +197,19 @@ class WorkerRunner:
         key = orders[0].attempt
         whole_call = functools.partial(self._call_of, held={})
         batch = self._batches[key] = ProcessBatch(
-            orders, self._calls, shipper, worker=self._worker, whole_call=whole_call, report=self._report
+            orders,
+            self._calls,
+            shipper,
+            worker=self._worker,
+            whole_call=whole_call,
+            report=self._report,
+            pool=self._pool,
         )
 
         def ended(key: int, outcome: CallOutcome) -> None:
             self._forget(key)
             batch.finish(key, outcome)
+            self._board.tidy()
 
         self.runner.start_prepared(key, batch.prepare, batch.receive, ended)
 
@@ -223,13 +247,15 @@ class WorkerRunner:
     def _call_of(self, order: Order, held: Mapping[str, BlockingLock]) -> Call:
         if self._is_here or not self._calls.is_user_call(order):
             call: Call = functools.partial(self._perform, order)
-            return InTask(CurrentTask(order, self._worker, held), call) if held else call
+            return InTask(CurrentTask(order, self._worker, held), call, None, self._pool) if held else call
         call = self._calls.call_of(order, pickled=getattr(self.runner, "pickles", False))
         if traceparent := self._calls.traceparent(order):
             call = self._traced(order, call, traceparent)
         if self.in_threads:
             call = functools.partial(self._perform_in_pool, order, call)
-        return InTask(CurrentTask(order, self._worker, held), call, self._calls.table(order).settings)
+        return InTask(
+            CurrentTask(order, self._worker, held), call, self._calls.table(order).settings, self._pool
+        )
 
     def _traced(self, order: Order, call: Call, traceparent: str) -> Call:
         """Start the attempt's span here, and make it the parent of the spans that the call starts."""
@@ -259,12 +285,16 @@ class WorkerRunner:
             self._storing.discard(key)
         if completion is not None:
             self._done([(key, completion)])
+        if keep:
+            self._board.tidy()
+        else:  # the masters will not store its output, and the next task may reuse its buffer
+            self._board.refresh()
 
     def _perform(self, order: Order, given: HeldInputs | None = None) -> Any:
         self._last[threading.get_ident()] = order
         set_slot(self, order)
         if not order.locks:
-            enter(order, self._worker)
+            enter(order, self._worker, self._pool)
         return self._calls.perform(order, given)
 
     def _perform_in_pool(self, order: Order, call: Call) -> Any:
@@ -392,6 +422,7 @@ class WorkerRunner:
             self.orders.pop(attempt, None)
             return None
         self._throttle.leave(key)
+        self._board.refresh_own()
         return self._runner_of(order).replace(key)
 
     def forsake(self) -> None:

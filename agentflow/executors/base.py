@@ -42,6 +42,8 @@ class CallOutcome(msgspec.Struct):
         Its output to stdout and stderr, as a terminal would show it. The middle of a long output is omitted.
     thread : str
         The thread or process that ran it.
+    peak_bytes : int
+        The peak resident memory of its process while it ran there alone; 0 if that is unknown.
     """
 
     value: Any
@@ -51,6 +53,7 @@ class CallOutcome(msgspec.Struct):
     cpu_s: float = 0.0
     stdout: str = ""
     thread: str = ""
+    peak_bytes: int = 0
 
     @property
     def ok(self) -> bool:

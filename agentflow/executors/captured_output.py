@@ -15,6 +15,7 @@ there too. Replacing the user's stream from another thread could outlast the red
 from __future__ import annotations
 
 import logging
+import re
 import sys
 import threading
 from collections import deque
@@ -22,6 +23,7 @@ from types import FrameType
 from typing import Any, Final
 
 from agentflow._util.forks import free_in_children, in_children
+from agentflow.executors.output_buffer import BufferPool, OutputBuffer
 
 LIMIT = 64 * 1024
 """The number of characters that are kept of one task's output."""
@@ -36,6 +38,11 @@ def mark_worker_process() -> None:
     _is_worker_process = True
 
 
+def is_worker_process() -> bool:
+    """Return whether `mark_worker_process` was called."""
+    return _is_worker_process
+
+
 class Capture:
     """One thread's output since the last `take`. Only the beginning and the end of a long output are kept.
 
@@ -46,6 +53,11 @@ class Capture:
     is_remote : bool
         Whether this is a worker process, where no user could see the output or use a debugger. Always true
         after `mark_worker_process`.
+
+    Attributes
+    ----------
+    attempt : int
+        The attempt for which the output is also published; see `publish`. 0 if there is none.
 
     Examples
     --------
@@ -59,11 +71,25 @@ class Capture:
     ''
     """
 
-    __slots__ = ("_head", "_room", "_tail", "_tail_size", "is_remote", "limit", "size")
+    __slots__ = (
+        "_buffer",
+        "_head",
+        "_pool",
+        "_room",
+        "_tail",
+        "_tail_size",
+        "attempt",
+        "is_remote",
+        "limit",
+        "size",
+    )
 
     def __init__(self, limit: int = LIMIT, *, is_remote: bool = False) -> None:
         self.limit = limit
         self.is_remote = is_remote or _is_worker_process
+        self.attempt = 0
+        self._pool: BufferPool | None = None
+        self._buffer: OutputBuffer | None = None
         self._reset()
 
     def _reset(self) -> None:
@@ -73,10 +99,29 @@ class Capture:
         self._tail: deque[str] = deque()
         self._tail_size = 0
 
+    def publish(self, attempt: int, pool: BufferPool | None) -> None:
+        """Copy the output from here on to a buffer of this attempt, which is opened on first use."""
+        self.attempt, self._pool = attempt, pool
+        if self._buffer is not None:
+            self._buffer, before = None, self._buffer
+            before.close()
+
+    def buffer_of(self, attempt: int) -> OutputBuffer | None:
+        """Return an attempt's buffer, or None if the capture is not publishing for it."""
+        if attempt != self.attempt or self._pool is None:
+            return None
+        if self._buffer is None:
+            self._buffer = self._pool.open(attempt)
+            if self.size:  # printed while the call was unpickled
+                self._buffer.write(self._text())
+        return self._buffer
+
     def write(self, text: str) -> int:
         """Append text, like a file's `write`."""
         if not isinstance(text, str):
             raise TypeError(f"write() argument must be str, not {type(text).__name__}")
+        if self.attempt and (buffer := self._buffer or self.buffer_of(self.attempt)) is not None:
+            buffer.write(text)
         length = len(text)
         self.size += length
         if self._room:
@@ -91,15 +136,39 @@ class Capture:
         return length
 
     def take(self) -> str:
-        """Return the captured text, and clear it."""
-        if not self.size:
-            return ""
-        head, tail = "".join(self._head), "".join(self._tail)
-        if self.size > self.limit:
-            tail = tail[len(tail) - self.limit // 2 :]
-            tail = f"\n... {self.size - self.limit:,} characters left out ...\n{tail}"
+        """Return the captured text, clear it, and stop publishing."""
+        text = self._text()
         self._reset()
-        return head + tail
+        self.publish(0, None)
+        return text
+
+    def _text(self) -> str:
+        head, tail = "".join(self._head), "".join(self._tail)
+        if self.size <= self.limit:
+            return head + tail
+        return join_parts(head, self.size - self.limit, tail[len(tail) - self.limit // 2 :])
+
+
+def join_parts(head: str, left_out: int, tail: str) -> str:
+    """Join the beginning and the end of an output, with a line that counts the characters between them."""
+    return f"{head}\n... {left_out:,} characters left out ...\n{tail}" if left_out else head + tail
+
+
+_LEFT_OUT: Final = re.compile(r"\n\.\.\. (\d[\d,]{0,24}) characters left out \.\.\.\n")
+
+
+def split_parts(text: str) -> tuple[str, int, str]:
+    """Undo `join_parts`.
+
+    Examples
+    --------
+    >>> split_parts(join_parts("ab", 1200, "yz")), split_parts("whole")
+    (('ab', 1200, 'yz'), ('whole', 0, ''))
+    """
+    found = _LEFT_OUT.search(text)
+    if found is None:
+        return text, 0, ""
+    return text[: found.start()], int(found[1].replace(",", "")), text[found.end() :]
 
 
 def render_carriage_returns(text: str) -> str:
@@ -123,7 +192,12 @@ class SharedCapture(Capture):
 
     def __init__(self, limit: int = LIMIT, *, is_remote: bool = False) -> None:
         super().__init__(limit, is_remote=is_remote)
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
+
+    def buffer_of(self, attempt: int) -> OutputBuffer | None:
+        """Return an attempt's buffer, or None if the capture is not publishing for it."""
+        with self._lock:
+            return super().buffer_of(attempt)
 
     def write(self, text: str) -> int:
         """Append text, like a file's `write`."""
@@ -131,7 +205,7 @@ class SharedCapture(Capture):
             return super().write(text)
 
     def take(self) -> str:
-        """Return the captured text, and clear it."""
+        """Return the captured text, clear it, and stop publishing."""
         with self._lock:
             return super().take()
 
@@ -247,6 +321,8 @@ def current() -> Capture | None:
 def end() -> None:
     """Stop capturing this thread."""
     global _captures
+    if _local.capture is not None:
+        _local.capture.publish(0, None)
     if isinstance(_local.capture, SharedCapture):
         _Captures.capture = None
     _local.capture = None

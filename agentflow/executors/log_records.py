@@ -5,10 +5,13 @@ handler for it, and otherwise in the task's process. A program whose last-resort
 also receives the unhandled records, to write them to its log without printing them again. Handlers that the
 task adds are called in its own process. Levels and warning filters are those that the program had when it
 sent the task.
+
+In any process, a record that no handler has printed into the attempt's output is added to that output.
 """
 
 from __future__ import annotations
 
+import functools
 import logging
 import os
 import pickle
@@ -19,6 +22,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.forks import in_children
+from agentflow.executors import captured_output
 from agentflow.executors.exceptions import pack_exception, unpack_exception
 from agentflow.executors.pickling import dumps, is_picklable
 
@@ -143,7 +147,7 @@ class Relay:
 
     def begin(self) -> None:
         """Apply the program's configuration and start collecting."""
-        _patch()
+        route_records()
         _apply(self._program)
         _relays.set(self, self._is_everywhere)
 
@@ -242,25 +246,38 @@ def _reset_after_fork() -> None:
 in_children(_reset_after_fork)
 
 
-def _patch() -> None:
-    """Route this process's loggers through the current relay. Without a relay they behave as usual."""
-    if logging.Logger.callHandlers is _call_handlers:
-        return
-    logging.Logger.callHandlers = _call_handlers  # type: ignore[method-assign]
+@functools.cache
+def route_records() -> None:
+    """Pass the records of tasks to their relay and their output. All other records are handled as usual."""
+    handle_here = logging.Logger.callHandlers
 
-
-def _call_handlers(self: logging.Logger, record: logging.LogRecord) -> None:
-    relay = _relays.relay
-    if relay is None or not relay.is_for_program(self):
-        _handle_here(self, record)
-        if relay is not None and relay.writes_rest(self):
+    @functools.wraps(handle_here)
+    def call_handlers(self: logging.Logger, record: logging.LogRecord) -> None:
+        capture, relay = captured_output.current(), _relays.relay
+        size = 0 if capture is None else capture.size
+        if relay is None or not relay.is_for_program(self):
+            handle_here(self, record)
+            if relay is not None and relay.writes_rest(self):
+                relay.take(record)
+        else:
             relay.take(record)
-        return
-    relay.take(record)
-    relay.call_others(self, record)
+            relay.call_others(self, record)
+        is_ours = self.name.partition(".")[0] == "agentflow"
+        if capture is not None and capture.attempt and capture.size == size and not is_ours:
+            _write_record(capture, record)
+
+    logging.Logger.callHandlers = call_handlers  # type: ignore[method-assign]
 
 
-_handle_here: Final = logging.Logger.callHandlers
+_FORMATTER: Final = logging.Formatter(logging.BASIC_FORMAT)
+
+
+def _write_record(capture: captured_output.Capture, record: logging.LogRecord) -> None:
+    try:
+        line = _FORMATTER.format(record)
+    except Exception as error:  # as in `logging`, a wrong format string must not fail the caller
+        line = f"{record.levelname}:{record.name}: cannot be formatted ({type(error).__name__})"
+    capture.write(line + "\n")
 
 
 def _show_warning(*warning: Any) -> None:

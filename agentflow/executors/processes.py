@@ -156,6 +156,12 @@ class ProcessRunner:
         _runners.discard(self)
         return left
 
+    def pids(self) -> list[int]:
+        """Return the ids of the processes that are idle or running a call."""
+        with self._lock:
+            processes = [*self._idle, *(job.process for job in self._jobs.values())]
+        return [each.pid for each in processes if each is not None]
+
     def _run_job(
         self, key: int, job: _Job, prepare: Callable[[], Call], receive: Callable[[Any], None] | None
     ) -> CallOutcome:

@@ -11,6 +11,8 @@ import time
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
+import msgspec
+
 from agentflow.errors import AgentflowError, RemoteError
 from agentflow.executors import captured_output
 from agentflow.executors.base import Call, CallOutcome, Clock, add_terminal_hint, perform
@@ -18,6 +20,7 @@ from agentflow.executors.exceptions import pack_exception, unpack_exception
 from agentflow.executors.log_records import Relay, process_id, settings
 from agentflow.executors.nested_processes import pickle_main_by_value
 from agentflow.executors.packing import pack
+from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.pickling import dumps, unpack, unpack_call
 
 Packed: TypeAlias = tuple[bytes, bytes | None, tuple[Any, ...]]
@@ -103,14 +106,17 @@ def run_captured(
     if relay is not None:
         pickle_main_by_value()
         relay.begin()
+        peak_meter().enter()
     try:
         outcome = perform(call, capture=capture, thread=thread, cpu_clock=cpu_clock)
     finally:
         logged = b"" if relay is None else relay.end()
         if capture is not None:
             captured_output.end()
-    if relay is not None and capture is None and outcome.error is not None:
-        add_terminal_hint(outcome.error)
+    if relay is not None:
+        outcome.peak_bytes = peak_meter().leave(outcome.finished - outcome.started)
+        if capture is None and outcome.error is not None:
+            add_terminal_hint(outcome.error)
     return outcome, logged
 
 
@@ -142,9 +148,7 @@ class SentOutcome:
         finished = now - age
         started = finished - (outcome.finished - outcome.started)
         name = outcome.thread if self._pid == os.getpid() else f"process {self._pid}"
-        return CallOutcome(
-            outcome.value, outcome.error, started, finished, outcome.cpu_s, outcome.stdout, name
-        )
+        return msgspec.structs.replace(outcome, started=started, finished=finished, thread=name)
 
 
 def pack_outcome(outcome: CallOutcome) -> Packed:
@@ -156,7 +160,7 @@ def pack_outcome(outcome: CallOutcome) -> Packed:
         except AgentflowError as unpicklable:
             error = unpicklable
     packed = None if error is None else pack_exception(error)
-    return value, packed, (outcome.started, outcome.finished, outcome.cpu_s, outcome.stdout, outcome.thread)
+    return value, packed, msgspec.structs.astuple(outcome)[2:]
 
 
 def unpack_outcome(value: bytes, error: bytes | None, rest: tuple[Any, ...]) -> CallOutcome:

@@ -34,10 +34,12 @@ EXIT_SECS = 10.0
 class _Slot:
     """One thread, and the key of the call that it is running."""
 
-    __slots__ = ("is_leaked", "is_working", "key", "thread")
+    __slots__ = ("cpu_clock", "is_leaked", "is_working", "key", "thread")
 
     def __init__(self, name: str, main: Callable[[_Slot, str], None]) -> None:
         self.key: int | None = None
+        self.cpu_clock: int | None = None
+        """The id of the clock that measures the thread's CPU time, where other threads can read it."""
         self.is_leaked = False
         self.is_working = False
         """Whether it is running a call.
@@ -156,6 +158,17 @@ class ThreadRunner:
         self._drops_outcomes = True
         return [slot.thread.name for slot in threads if slot.thread.is_alive()]
 
+    def cpu_times(self) -> dict[str, float] | None:
+        """Return the CPU seconds that each thread has used, by name; None if this system cannot tell."""
+        if not hasattr(time, "pthread_getcpuclockid"):
+            return None
+        times = {}
+        for slot in self._active + self._leaked:
+            if slot.cpu_clock is not None:
+                with contextlib.suppress(OSError):  # it has exited
+                    times[slot.thread.name] = time.clock_gettime(slot.cpu_clock)
+        return times
+
     # --- threads ----------------------------------------------------------------------------------------
 
     def _add_thread(self) -> None:
@@ -164,6 +177,8 @@ class ThreadRunner:
         slot.thread.start()
 
     def _thread_main(self, slot: _Slot, name: str) -> None:
+        if hasattr(time, "pthread_getcpuclockid"):
+            slot.cpu_clock = time.pthread_getcpuclockid(threading.get_ident())
         capture = captured_output.Capture(self._capture) if self._capture else None
         if capture is not None:
             captured_output.begin(capture)

@@ -184,6 +184,7 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
     _extend_order(run, base, _places_ahead(base, grown.order) or [0] * len(ids))
     functions = [base + each for each in grown.functions or [0] * len(ids)]
     run.functions = extended(run.functions or [0] * base, functions)
+    run.function_names.update(enumerate(grown.function_names, base))
     for gather, expander in grown.streams:
         run.streams.setdefault(base + gather, []).append(base + expander)
     for expander, gather in grown.expands:

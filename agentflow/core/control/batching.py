@@ -23,7 +23,7 @@ from heapq import heappop, heappush
 from itertools import islice
 from typing import Final
 
-from agentflow.core.control.commands import Completion, TaskKind
+from agentflow.core.control.commands import CALLS, Completion
 from agentflow.core.control.placement import POOLED, Lane, Waiting
 from agentflow.core.control.runs import Cost, RunState, StateCode
 
@@ -56,8 +56,6 @@ MAX_OPEN_BYTES: Final = 1 << 26
 
 MAX_STORED_BYTES: Final = 1 << 25
 """A batch ends after storing this many bytes that it will not consume. None can be released until it reports."""
-
-CALLS: Final = (TaskKind.CALL, TaskKind.ITEM, TaskKind.STREAMED_ITEM)
 
 PENDING = int(StateCode.PENDING)
 

@@ -119,6 +119,10 @@ class TaskKind(IntEnum):
     """Collect the items' results if all still exist. No task reads the list, so none is retained for it."""
 
 
+CALLS = (TaskKind.CALL, TaskKind.ITEM, TaskKind.STREAMED_ITEM)
+"""The kinds that call a function of the user."""
+
+
 class Tick(msgspec.Struct, frozen=True, array_like=True):
     """One due time of a schedule, as a Unix time. `work` is a digest of the scheduled work; empty matches any."""
 
@@ -155,6 +159,8 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
         become ready.
     functions : tuple of int
         The number of each task's function. Empty if all tasks call the same one.
+    function_names : tuple of str
+        The name of each function, by its number. The names are only displayed.
     streams : tuple
         Pairs of a map's gatherer and the expander of a map over it.
     tick : Tick or None
@@ -183,6 +189,7 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
     functions: tuple[int, ...] = ()
     streams: tuple[tuple[int, int], ...] = ()
     tick: Tick | None = None
+    function_names: tuple[str, ...] = ()
 
     @cached_property
     def dependents(self) -> tuple[list[int], list[int]]:
@@ -290,6 +297,7 @@ class Grown(msgspec.Struct, frozen=True, array_like=True):
     order: tuple[int, ...] = ()
     functions: tuple[int, ...] = ()
     streams: tuple[tuple[int, int], ...] = ()
+    function_names: tuple[str, ...] = ()
 
 
 class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
@@ -310,6 +318,8 @@ class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_de
     lost_values : tuple of int
         The attempts that produced the values in `lost`. Only worker processes report them, and logs of
         disk format 1 have none.
+    peak_bytes : int
+        The peak resident memory of the attempt's process, or 0 if it is unknown.
     """
 
     attempt: AttemptId
@@ -326,6 +336,7 @@ class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_de
     pause: float = 0.0
     is_unstored: bool = False
     lost_values: tuple[AttemptId, ...] = ()
+    peak_bytes: int = 0
 
     @property
     def has_value(self) -> bool:

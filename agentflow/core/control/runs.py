@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from agentflow.core.control.commands import (
+    CALLS,
     AttemptState,
     ErrorReport,
     SubmitRun,
@@ -65,6 +66,7 @@ class AttemptRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
     error: ErrorReport | None = None
     stdout: str = ""
     batch: AttemptId = 0
+    peak_bytes: int = 0
 
 
 class Cost(msgspec.Struct, array_like=True, gc=False):
@@ -133,8 +135,8 @@ class RunState(msgspec.Struct):
         The placeholders for tasks of other runs, and the placeholders in other runs for tasks of this one.
     grafts, within
         The workflows that tasks returned: by task, and as (first position, end position, attempt).
-    costs
-        The cost estimates by function number.
+    costs, function_names
+        The cost estimates and the names, by function number.
     """
 
     id: RunId
@@ -194,6 +196,7 @@ class RunState(msgspec.Struct):
     streams: dict[int, list[int]] = {}
     costs: dict[int, Cost] = {}
     unstored: dict[int, None] = {}
+    function_names: dict[int, str] = {}
 
     @property
     def done(self) -> bool:
@@ -229,6 +232,16 @@ class RunState(msgspec.Struct):
     def function(self, task: int) -> int:
         """Return the number of the function that a task calls."""
         return self.functions[task] if self.functions else 0
+
+    def function_name(self, task: int, attempt: AttemptId = 0) -> str:
+        """Return the name of the function that a task, or one attempt at it, calls. It is empty if there is none."""
+        if self.kinds and self.kinds.get(task, TaskKind.CALL) not in CALLS:
+            graft = self.grafts.get(
+                task
+            )  # its later attempts only collect the value of the returned workflow
+            if graft is None or attempt > graft.attempt:
+                return ""
+        return self.function_names.get(self.function(task), "")
 
     def inputs(self, task: int) -> Sequence[int]:
         """Return the dependencies whose values are retained for a task."""
@@ -337,6 +350,7 @@ def start_run(run_id: RunId, command: SubmitRun, client: NodeId, at: float) -> R
         origin=command.origin,
         order=command.order,
         functions=command.functions,
+        function_names=dict(enumerate(command.function_names)),
     )
     for gather, expander in command.streams:
         run.streams.setdefault(gather, []).append(expander)

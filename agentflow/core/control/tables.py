@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from agentflow.core.control.batching import CALLS, note_costs
-from agentflow.core.control.commands import AttemptState, Completion, TaskOptions
+from agentflow.core.control.batching import note_costs
+from agentflow.core.control.commands import CALLS, AttemptState, Completion, TaskOptions
 from agentflow.core.control.gate import Gate
 from agentflow.core.control.identity import ClusterIdentity
 from agentflow.core.control.placement import MAX_NESTING, POOLED, Lane, ReadyQueue, Waiting, WorkerState
@@ -230,6 +230,7 @@ class Tables:
                     completion.error,
                     completion.stdout,
                     batch,
+                    completion.peak_bytes,
                 )
             )
             values[task] = attempt

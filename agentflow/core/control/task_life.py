@@ -64,6 +64,7 @@ def end_attempt(
             completion.error,
             completion.stdout,
             live.batch,
+            completion.peak_bytes,
         )
     run.history.append(row)
     if tables.directing:

@@ -52,6 +52,7 @@ class ClusterReading:
     def facts(self) -> dict[str, Any]:
         """The masters, workers, runs and queue, read in one iteration of the loop so that they are consistent."""
         if self._facts is None:
+            backend_of(self.cluster).telemetry().refresh_usage()
             self._facts = self.cluster.read(lambda: parts_of(backend_of(self.cluster)))
         return self._facts
 

@@ -13,6 +13,7 @@ from agentflow.core.nodes.leadership import QueueSample
 from agentflow.core.raft.events import Role
 from agentflow.core.record import Record
 from agentflow.deploy.backend import Backend
+from agentflow.execution.usage import Usage
 from agentflow.ids import in_order
 from agentflow.observe.diagnosis import diagnose_cluster
 from agentflow.observe.status.milestones import milestones
@@ -39,6 +40,7 @@ _last: weakref.WeakKeyDictionary[Any, Any] = weakref.WeakKeyDictionary()
 
 def cluster_status(backend: Backend) -> ClusterStatus:
     """Read the status of a cluster in one iteration of its loop."""
+    backend.telemetry().refresh_usage()
     parts = backend.read(lambda: parts_of(backend))
     records = list(backend.records())  # the trace may be read from any thread, so the loop need not wait
     return ClusterStatus(
@@ -88,7 +90,10 @@ def within(seconds: float, fn: Callable[[], _T]) -> _T | None:
 
 
 def parts_of(backend: Backend) -> dict[str, Any]:
-    """Read the fields of a status that must be consistent with each other."""
+    """Read the fields of a status that must be consistent with each other.
+
+    CPU and memory are as of the last `backend.telemetry().refresh_usage()`.
+    """
     deployment, now, plane = backend.deployment, backend.now, backend.plane()
     hosted = deployment.host.nodes
     state_of = {} if backend.closed else {node: deployment.host.state(node) for node in hosted}
@@ -96,9 +101,9 @@ def parts_of(backend: Backend) -> dict[str, Any]:
         _master(node_id, machine, "down" if machine is None else state_of.get(node_id, "up"), now)
         for node_id, machine in backend.masters_up().items()
     )
-    ages = backend.heartbeat_ages()
+    ages, usages = backend.heartbeat_ages(), backend.telemetry().usage()
     registered = [
-        _worker(worker, ages.get(worker.id), state_of.get(worker.id, "up"))
+        _worker(worker, ages.get(worker.id), state_of.get(worker.id, "up"), usages.get(worker.id))
         for worker in plane.workers.values()
     ]
     # With all masters down, the list of registered workers is unknown.
@@ -174,12 +179,19 @@ def _master(node_id: str, machine: Any, state: str, now: float) -> MasterStatus:
     )
 
 
-def _worker(worker: Any, age: float | None, hosted: str) -> WorkerStatus:
+def _worker(worker: Any, age: float | None, hosted: str, usage: Usage | None) -> WorkerStatus:
     # To the masters any silent worker is OFFLINE; the host knows whether it is down or paused.
     status = hosted.upper() if hosted in ("down", "paused") else standing_of(worker)
-    running = worker.active
-    return WorkerStatus(
-        worker.id, worker.group, status, running, worker.slots, worker.load, age, worker.reason or ""
+    found = WorkerStatus(
+        worker.id, worker.group, status, worker.active, worker.slots, worker.load, age, worker.reason or ""
+    )
+    if usage is None or found.absent:
+        return found
+    return msgspec.structs.replace(
+        found,
+        cpu_percent=usage.cpu_percent,
+        memory_bytes=usage.memory_bytes,
+        shares_memory=usage.shares_memory,
     )
 
 

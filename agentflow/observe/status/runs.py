@@ -9,6 +9,8 @@ import msgspec
 
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import AttemptRow, RunState
+from agentflow.deploy.telemetry import NO_TELEMETRY, Telemetry
+from agentflow.execution.live_output import LiveOutput
 from agentflow.observe.status.arguments import call_text
 from agentflow.observe.status.clusters import PATIENCE_SECS, within
 from agentflow.observe.status.failures import causes_of
@@ -16,12 +18,15 @@ from agentflow.observe.status.functions import function_names
 from agentflow.observe.status.milestones import Milestone, during, end_of, milestones
 from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.status.statuses import AttemptStatus, Cause, RunStatus
+from agentflow.observe.tables.rows import final_output
 
 
 def run_status(run: RunFacts) -> RunStatus:
     """Read a run's status in one iteration of the loop. If no master has the run, use the client's own record."""
     backend = run.backend
-    now, parts = backend.read(lambda: (backend.now, _run_parts(backend.plane(), run.id)))
+    telemetry = backend.telemetry()
+    telemetry.refresh_output()
+    now, parts = backend.read(lambda: (backend.now, _run_parts(backend.plane(), run.id, telemetry)))
     errors = tuple(
         (run.ids[task], failure.report.type, failure.report.message)
         for task, failure in run.failures.items()
@@ -35,7 +40,7 @@ def run_status(run: RunFacts) -> RunStatus:
     events = milestones(backend.records(), now, backend.closed)
     if "tries" in parts:
         rows, running = parts["tries"]
-        parts["tries"] = (*(finished_attempt(row, events) for row in rows), *running)
+        parts["tries"] = (*(finished_attempt(row, events, telemetry) for row in rows), *running)
     status = RunStatus(id=run.id, name=run.flow.name, origin=run.flow.origin, now=now, errors=errors, **parts)
     end = now if status.finished is None else status.finished
     return msgspec.structs.replace(
@@ -53,13 +58,21 @@ def causes_in(run: RunFacts) -> tuple[Cause, ...]:
     return causes_of(reports, run.ids, lambda task: call_text(run, task))
 
 
-def finished_attempt(row: AttemptRow, events: Sequence[Milestone]) -> AttemptStatus:
-    """Describe a finished attempt. A lost one ends when its worker went down, not when the masters noticed."""
+def finished_attempt(
+    row: AttemptRow, events: Sequence[Milestone], telemetry: Telemetry = NO_TELEMETRY
+) -> AttemptStatus:
+    """Describe a finished attempt. A lost one ends when its worker went down, not when the masters noticed.
+
+    `telemetry` provides the output of an attempt that was killed; call its `refresh_output` first.
+    """
     is_lost = row.state is AttemptState.LOST
     end = end_of(events, row.worker, row.started, row.finished) if is_lost else row.finished
     error = f"{row.error.type}: {row.error.message}" if row.error else ""
+    stdout, output = final_output(row, telemetry)
+    amounts = (1.0, None, None) if row.state is AttemptState.COMPLETED else _amounts(output)
     return AttemptStatus(
-        row.task, row.number, row.worker, row.state.name, row.started, end, row.assigned, error, row.cpu
+        *(row.task, row.number, row.worker, row.state.name, row.started, end, row.assigned, error, row.cpu),
+        *(stdout, *amounts, row.peak_bytes or None),
     )
 
 
@@ -75,7 +88,7 @@ def published_run(run: RunFacts, patience: float = PATIENCE_SECS) -> RunStatus:
     return RunStatus(id=run.id, name=run.flow.name, origin=run.flow.origin, now=0.0, **own)
 
 
-def _run_parts(plane: Any, run_id: str) -> dict[str, Any] | None:
+def _run_parts(plane: Any, run_id: str, telemetry: Telemetry) -> dict[str, Any] | None:
     run: RunState | None = plane.runs.get(run_id)
     if run is None:
         return None
@@ -83,20 +96,32 @@ def _run_parts(plane: Any, run_id: str) -> dict[str, Any] | None:
         "ids": tuple(run.ids),
         "states": bytes(run.state),
         "needs": tuple(map(tuple, run.dependencies)),
-        "tries": (tuple(run.history), running_attempts(plane, run)),
+        "tries": (tuple(run.history), running_attempts(plane, run, telemetry)),
         "submitted": run.submitted_at,
         "finished": None if run.finished_at < 0 else run.finished_at,
         "done": run.done,
     }
 
 
-def running_attempts(plane: Any, run: RunState) -> list[AttemptStatus]:
-    """Describe the attempts that occupy a slot. Call it on the loop."""
-    return [
-        AttemptStatus(live.task, live.number, live.worker.id, "RUNNING", live.assigned, None, live.assigned)
-        for live in plane.attempts_in_slots()
-        if live.run is run
-    ]
+def running_attempts(plane: Any, run: RunState, telemetry: Telemetry = NO_TELEMETRY) -> list[AttemptStatus]:
+    """Describe the attempts that occupy a slot. Call it on the loop.
+
+    `telemetry` provides their output and progress; call its `refresh_output` first, off the loop.
+    """
+    attempts = {id(live): attempt for attempt, live in plane.live.items()}
+    found = []
+    for live in plane.attempts_in_slots():
+        if live.run is run:
+            output = telemetry.output(live.worker.id, attempts[id(live)])
+            place = live.task, live.number, live.worker.id, "RUNNING", live.assigned, None, live.assigned
+            found.append(
+                AttemptStatus(*place, "", 0.0, "" if output is None else output.text, *_amounts(output))
+            )
+    return found
+
+
+def _amounts(output: LiveOutput | None) -> tuple[float | None, float | None, float | None]:
+    return (None, None, None) if output is None else (output.progress, output.done, output.total)
 
 
 def _client_parts(run: RunFacts) -> dict[str, Any]:

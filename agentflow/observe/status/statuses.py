@@ -34,7 +34,20 @@ class MasterStatus(msgspec.Struct, frozen=True):
 
 
 class WorkerStatus(msgspec.Struct, frozen=True):
-    """A worker. `status` is as in the `workers` table, or `STARTING`, `UNKNOWN`, `DOWN` or `PAUSED`."""
+    """A worker. `status` is as in the `workers` table, or `STARTING`, `UNKNOWN`, `DOWN` or `PAUSED`.
+
+    Attributes
+    ----------
+    cpu_percent : float or None
+        Its current CPU use; 100 is one core. It is an average since the previous status, so it is None in the
+        first one for a few seconds.
+    memory_bytes : int or None
+        The resident memory of its processes. Both are None in a simulation, for a worker that is down, and for
+        one in this process that uses the user's executor.
+    shares_memory : bool
+        Whether its tasks are threads of this process. `memory_bytes` is then that of the whole process, and must
+        not be summed over workers.
+    """
 
     id: str
     group: str = "default"
@@ -44,6 +57,9 @@ class WorkerStatus(msgspec.Struct, frozen=True):
     load: float = 0.0
     heartbeat_age_s: float | None = None
     reason: str = ""
+    cpu_percent: float | None = None
+    memory_bytes: int | None = None
+    shares_memory: bool = False
 
     @property
     def absent(self) -> bool:
@@ -158,7 +174,19 @@ def cut_off(
 
 
 class AttemptStatus(msgspec.Struct, frozen=True, gc=False):
-    """One attempt at a task. `task` is the task's position in the run; `finished` is None while it runs."""
+    """One attempt at a task. `task` is the task's position in the run; `finished` is None while it runs.
+
+    Attributes
+    ----------
+    stdout : str
+        What it has printed or logged so far, up to about 64 KiB. It may contain any control character.
+    progress : float or None
+        Its finished share from 0 to 1: 1 if it completed, otherwise as last reported. None if it is unknown.
+    done, total : float or None
+        The amounts that it last reported, unless it completed. A tqdm bar without a total has only `done`.
+    peak_memory_bytes : int or None
+        As in the `attempts` table.
+    """
 
     task: int
     number: int
@@ -169,6 +197,11 @@ class AttemptStatus(msgspec.Struct, frozen=True, gc=False):
     assigned: float = 0.0
     error: str = ""
     cpu_s: float = 0.0
+    stdout: str = ""
+    progress: float | None = None
+    done: float | None = None
+    total: float | None = None
+    peak_memory_bytes: int | None = None
 
     def seconds(self, now: float) -> float:
         """Return how long the attempt took, or has taken so far."""

@@ -23,6 +23,7 @@ from agentflow.observe.tables.rows import (
     attempt_rows,
     error_rows,
     event_columns,
+    function_rows,
     log_rows,
     mail_rows,
     message_rows,
@@ -51,6 +52,14 @@ class Frames:
     def _frame(self, schema: Schema, rows: Callable[[], Iterable[Any]]) -> pd.DataFrame:
         data = self._source.read(lambda: list(rows()))
         return Rows(schema, data, self._source.began).to_pandas()
+
+    def _tasks(self, run: RunId | None) -> pd.DataFrame:
+        self._source.telemetry().refresh_output()
+        return self._frame(schemas.TASKS, lambda: task_rows(self._source, run))
+
+    def _attempts(self, run: RunId | None) -> pd.DataFrame:
+        self._source.telemetry().refresh_output()
+        return self._frame(schemas.ATTEMPTS, lambda: attempt_rows(self._source, run))
 
     def export(self, dir: str | os.PathLike[str], format: str = "csv") -> list[Path]:  # noqa: A002
         """Write every table to files.
@@ -175,14 +184,22 @@ class ClusterFrames(Frames, SuggestsNames):
         >>> sim.frames.tasks()[["task", "state"]].values.tolist()
         [['load', 'COMPLETED']]
         """
-        return self._frame(schemas.TASKS, lambda: task_rows(self._source, None))
+        return self._tasks(None)
 
     def attempts(self) -> pd.DataFrame:
         """Return one row for each attempt at a task, including running attempts."""
-        return self._frame(schemas.ATTEMPTS, lambda: attempt_rows(self._source.plane(), None))
+        return self._attempts(None)
+
+    def functions(self) -> pd.DataFrame:
+        """Return the time and memory that each function has taken in all runs, the most time-consuming first."""
+        return self._frame(schemas.FUNCTIONS, lambda: function_rows(self._source.plane(), None))
 
     def workers(self) -> pd.DataFrame:
-        """Return one row for each worker that has ever registered."""
+        """Return one row for each worker that has ever registered, with its current CPU and memory use.
+
+        If CPU use has not been sampled in the last seconds, measuring it takes a quarter of a second.
+        """
+        self._source.telemetry().refresh_usage(wait=True)
         return self._frame(schemas.WORKERS, lambda: worker_rows(self._source))
 
     def nodes(self) -> pd.DataFrame:
@@ -300,15 +317,28 @@ class RunFrames(Frames):
         self._values = values
 
     def __repr__(self) -> str:
-        return f"<frames of {self._run}: tasks(), attempts(), results(), errors(), summary(), export(dir)>"
+        return f"<frames of {self._run}: tasks(), attempts(), results(), errors(), functions(), summary(), export(dir)>"
 
     def tasks(self) -> pd.DataFrame:
         """Return one row for each task of the run."""
-        return self._frame(schemas.TASKS, lambda: task_rows(self._source, self._run))
+        return self._tasks(self._run)
 
     def attempts(self) -> pd.DataFrame:
         """Return one row for each attempt at a task of the run."""
-        return self._frame(schemas.ATTEMPTS, lambda: attempt_rows(self._source.plane(), self._run))
+        return self._attempts(self._run)
+
+    def functions(self) -> pd.DataFrame:
+        """Return the time and memory that each function of the run has taken, the most time-consuming first.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> run = Simulation(workers=2, seed=7).map(abs, [-1, -2, -3])
+        >>> _ = run.wait()
+        >>> run.frames.functions()[["function", "attempts"]].values.tolist()
+        [['abs', 3]]
+        """
+        return self._frame(schemas.FUNCTIONS, lambda: function_rows(self._source.plane(), self._run))
 
     def results(self) -> pd.DataFrame:
         """Return the result of each completed task.

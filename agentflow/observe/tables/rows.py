@@ -25,11 +25,13 @@ from agentflow.core.control.commands import (
 from agentflow.core.control.identity import BeginEra, DiskSeen
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.runs import SETTLED, RunState, StateCode
+from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode
 from agentflow.core.nodes.leadership import QueueSample
 from agentflow.core.nodes.master import Master
 from agentflow.core.raft.messages import Entry, EntryKind, Stored
 from agentflow.core.record import Record
+from agentflow.deploy.telemetry import Telemetry
+from agentflow.execution.live_output import LiveOutput
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId, in_order
 from agentflow.observe.tables import schemas
 
@@ -81,6 +83,10 @@ class Source(Protocol):
 
     def heartbeat_ages(self) -> dict[NodeId, float]:
         """Return the seconds since the leader's last heartbeat from each worker."""
+        ...
+
+    def telemetry(self) -> Telemetry:
+        """Return the source of the workers' live output, progress, CPU and memory."""
         ...
 
     def names_of(self, run: RunId) -> Mapping[TaskId, str]:
@@ -145,10 +151,26 @@ def run_rows(source: Source) -> Iterator[tuple[Any, ...]]:
         )
 
 
+def final_output(row: AttemptRow, telemetry: Telemetry) -> tuple[str, LiveOutput | None]:
+    """Return the output of an attempt that has ended, and its last live report unless it completed.
+
+    The masters have no output of an attempt that was killed, so that is taken from its worker.
+    """
+    if row.state is AttemptState.COMPLETED:
+        return row.stdout, None
+    live = telemetry.output(row.worker, row.attempt)
+    return row.stdout or ("" if live is None else live.text), live
+
+
+def _progress(live: LiveOutput | None) -> float | None:
+    return None if live is None else live.progress
+
+
 def task_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]]:
     """Yield the rows of the `tasks` table."""
-    plane = source.plane()
+    plane, telemetry = source.plane(), source.telemetry()
     live = {(each.run.id, each.task): each for each in plane.live.values()}
+    attempts = dict(zip(live, plane.live, strict=True))
     for run in _runs(plane, only):
         last = {row.task: row for row in run.history}
         names = source.names_of(run.id)
@@ -158,6 +180,12 @@ def task_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]]:
             finished = None if row is None or now else row.finished
             ready = run.ready_at[task] if run.ready_at[task] >= 0 else None
             error = run.errors.get(task)
+            if now is not None:
+                progress = _progress(telemetry.output(now.worker.id, attempts[run.id, task]))
+            elif run.state[task] == StateCode.COMPLETED:
+                progress = 1.0
+            else:
+                progress = 0.0 if row is None else _progress(final_output(row, telemetry)[1])
             yield (
                 name,
                 StateCode(run.state[task]).name,
@@ -176,13 +204,17 @@ def task_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]]:
                 now.assigned if now else started,
                 finished,
                 row.bytes if row is not None and row.state is AttemptState.COMPLETED else None,
+                run.function_name(task) or None,
+                progress,
             )
 
 
-def attempt_rows(plane: Plane, only: RunId | None) -> Iterator[tuple[Any, ...]]:
+def attempt_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]]:
     """Yield the rows of the `attempts` table: finished attempts in order of finishing, then running ones."""
+    plane, telemetry = source.plane(), source.telemetry()
     for run in _runs(plane, only):
         for row in run.history:
+            stdout, output = final_output(row, telemetry)
             yield (
                 run.ids[row.task],
                 row.number,
@@ -190,7 +222,7 @@ def attempt_rows(plane: Plane, only: RunId | None) -> Iterator[tuple[Any, ...]]:
                 row.worker,
                 row.finished - row.started,
                 f"{row.error.type}: {row.error.message}" if row.error else None,
-                row.stdout,
+                stdout,
                 row.cpu,
                 row.started,
                 row.finished,
@@ -198,13 +230,38 @@ def attempt_rows(plane: Plane, only: RunId | None) -> Iterator[tuple[Any, ...]]:
                 row.bytes,
                 run.id,
                 row.attempt,
+                run.function_name(row.task, row.attempt) or None,
+                1.0 if row.state is AttemptState.COMPLETED else _progress(output),
+                row.peak_bytes or None,
             )
         for attempt, live in plane.live.items():
             if live.run is run:
+                output = telemetry.output(live.worker.id, attempt)
                 yield (
-                    *(run.ids[live.task], live.number, "RUNNING", live.worker.id, None, None, None, None),
-                    *(None, None, live.assigned, None, run.id, attempt),
+                    *(run.ids[live.task], live.number, "RUNNING", live.worker.id, None, None),
+                    *("" if output is None else output.text, None, None, None, live.assigned, None, run.id),
+                    *(attempt, run.function_name(live.task, attempt) or None, _progress(output), None),
                 )
+
+
+def function_rows(plane: Plane, only: RunId | None) -> list[tuple[Any, ...]]:
+    """Return the rows of the `functions` table, the most time-consuming first."""
+    by_name: dict[str, list[AttemptRow]] = {}
+    for run in _runs(plane, only):
+        for row in run.history:
+            if name := run.function_name(row.task, row.attempt):
+                by_name.setdefault(name, []).append(row)
+    took = {name: [row.finished - row.started for row in rows] for name, rows in by_name.items()}
+    totals = {name: sum(each) for name, each in took.items()}
+    whole = sum(totals.values())
+    return [
+        (
+            *(name, len(took[name]), total, total / whole if whole else None, total / len(took[name])),
+            *(max(took[name]), sum(row.cpu for row in by_name[name])),
+            max(row.peak_bytes for row in by_name[name]) or None,
+        )
+        for name, total in sorted(totals.items(), key=lambda each: -each[1])
+    ]
 
 
 def error_rows(run: RunState | None) -> Iterator[tuple[Any, ...]]:
@@ -232,8 +289,9 @@ def standing_of(worker: WorkerState) -> str:
 
 def worker_rows(source: Source) -> Iterator[tuple[Any, ...]]:
     """Yield the rows of the `workers` table."""
-    ages = source.heartbeat_ages()
+    ages, usages = source.heartbeat_ages(), source.telemetry().usage()
     for worker in sorted(source.plane().workers.values(), key=lambda each: in_order(each.id)):
+        usage = usages.get(worker.id) if worker.alive else None
         yield (
             worker.id,
             standing_of(worker),
@@ -245,6 +303,7 @@ def worker_rows(source: Source) -> Iterator[tuple[Any, ...]]:
             worker.reason or None,
             None if worker.alive else worker.lost_at,
             worker.registered_at,
+            *((None,) * 3 if usage is None else (usage.cpu_percent, usage.memory_bytes, usage.shares_memory)),
         )
 
 

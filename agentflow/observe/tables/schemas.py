@@ -64,6 +64,12 @@ TASKS: Final = Schema(
         Column("started_s", SECONDS, "when the last attempt started"),
         Column("finished_s", SECONDS, "when the last attempt ended"),
         Column("result_bytes", COUNT, "approximate size of the result"),
+        Column("function", TEXT, "name of the function that the task calls"),
+        Column(
+            "progress",
+            NUMBER,
+            "finished share from 0 to 1: 0 before the first attempt, 1 if completed, otherwise as last reported",
+        ),
     ),
 )
 
@@ -77,7 +83,7 @@ ATTEMPTS: Final = Schema(
         Column("worker", TEXT, "worker that ran the attempt"),
         Column("run_s", SECONDS, "execution time, from start to finish"),
         Column("error", TEXT, "type and message of the exception, if any"),
-        Column("stdout", TEXT, "captured standard output"),
+        Column("stdout", TEXT, "what the attempt has printed or logged, also while it runs"),
         Column("cpu_s", SECONDS, "CPU time used"),
         Column("started_s", SECONDS, "when the attempt started"),
         Column("finished_s", SECONDS, "when the attempt finished or was abandoned"),
@@ -85,6 +91,28 @@ ATTEMPTS: Final = Schema(
         Column("result_bytes", COUNT, "approximate size of the result"),
         Column("run", TEXT, "id of the run"),
         Column("attempt", COUNT, "id of the attempt, unique in the cluster"),
+        Column("function", TEXT, "name of the function that the attempt calls"),
+        Column("progress", NUMBER, "finished share from 0 to 1: 1 if completed, otherwise as last reported"),
+        Column(
+            "peak_memory_bytes",
+            COUNT,
+            "peak resident memory of the process that ran the attempt; missing unless it had the process to itself",
+        ),
+    ),
+)
+
+FUNCTIONS: Final = Schema(
+    "functions",
+    "one row for each function that tasks have called",
+    (
+        Column("function", TEXT, "name of the function"),
+        Column("attempts", COUNT, "number of attempts that have ended, whatever their outcome"),
+        Column("total_s", SECONDS, "execution time of all these attempts"),
+        Column("share", NUMBER, "fraction of the execution time of all functions"),
+        Column("mean_s", SECONDS, "mean execution time of an attempt"),
+        Column("max_s", SECONDS, "execution time of the slowest attempt"),
+        Column("cpu_s", SECONDS, "CPU time of all these attempts"),
+        Column("peak_memory_bytes", COUNT, "highest peak memory of any attempt that was measured"),
     ),
 )
 
@@ -151,6 +179,15 @@ WORKERS: Final = Schema(
         Column("reason", TEXT, "why the worker was declared dead"),
         Column("lost_s", SECONDS, "when the worker was declared dead"),
         Column("registered_s", SECONDS, "when the worker registered"),
+        Column(
+            "cpu_percent", NUMBER, "current CPU use of the worker's threads or processes; 100 is one core"
+        ),
+        Column("memory_bytes", COUNT, "current resident memory of the processes that run the worker's tasks"),
+        Column(
+            "shares_memory",
+            FLAG,
+            "whether memory_bytes is that of this program's own process, and so the same for all such workers",
+        ),
     ),
 )
 

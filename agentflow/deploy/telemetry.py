@@ -1,0 +1,116 @@
+"""What workers know and the masters do not: the output and progress of running attempts, CPU and memory.
+
+None of it enters the Raft log or the trace. Readers fetch it from the workers when they want it.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from typing import Final, Protocol
+
+from agentflow.execution.launcher import RunnerLauncher
+from agentflow.execution.live_output import LiveOutput
+from agentflow.execution.usage import (
+    SAMPLE_SECS,
+    Sample,
+    Usage,
+    UsageMeter,
+    sample_runner,
+    sample_threads,
+)
+from agentflow.ids import AttemptId, NodeId
+
+__all__ = ["NO_TELEMETRY", "LocalTelemetry", "Telemetry", "refresh_until_measured"]
+
+
+class Telemetry(Protocol):
+    """The live data of a cluster's workers.
+
+    Call a `refresh` method before `Backend.read`, because it may block, and the others inside it.
+    """
+
+    def refresh_output(self) -> None:
+        """Bring `output` up to date."""
+        return
+
+    def refresh_usage(self, *, wait: bool = False) -> None:
+        """Bring `usage` up to date. CPU use takes two samples; with `wait`, take both if necessary."""
+        return
+
+    def output(self, worker: NodeId, attempt: AttemptId) -> LiveOutput | None:
+        """Return what an attempt has printed and reported, according to the worker that it was assigned to."""
+        return None
+
+    def usage(self) -> Mapping[NodeId, Usage]:
+        """Return the usage of the workers that can be measured."""
+        return {}
+
+
+class _NoTelemetry(Telemetry):
+    """Reports nothing."""
+
+
+NO_TELEMETRY: Final[Telemetry] = _NoTelemetry()
+"""The telemetry of a simulation, whose tasks run in an instant and whose results must be reproducible."""
+
+
+class LocalTelemetry(Telemetry):
+    """The telemetry of workers in this process.
+
+    Parameters
+    ----------
+    launcher : RunnerLauncher
+        Runs their tasks.
+    executors : callable
+        Returns the executor of each worker, as the user gave it.
+    is_on_loop : callable
+        Returns whether the caller is on the cluster's event loop, which must not block.
+    """
+
+    def __init__(
+        self,
+        launcher: RunnerLauncher,
+        executors: Callable[[], Mapping[NodeId, object]],
+        is_on_loop: Callable[[], bool],
+    ) -> None:
+        self._launcher = launcher
+        self._executors = executors
+        self._is_on_loop = is_on_loop
+        self._meter = UsageMeter(self._sample)
+
+    def refresh_output(self) -> None:  # noqa: D102
+        if self._is_on_loop():
+            self._launcher.board.refresh_own()
+        else:
+            self._launcher.board.refresh()
+
+    def refresh_usage(self, *, wait: bool = False) -> None:  # noqa: D102
+        if not (self._is_on_loop() or self._launcher.is_closing):
+            refresh_until_measured(self._meter.refresh, self.usage, wait=wait)
+
+    def output(self, worker: NodeId, attempt: AttemptId) -> LiveOutput | None:  # noqa: D102
+        return self._launcher.board.get(attempt)
+
+    def usage(self) -> Mapping[NodeId, Usage]:  # noqa: D102
+        return {} if self._launcher.is_closing else self._meter.latest
+
+    def _sample(self) -> dict[NodeId, Sample]:
+        runners, samples = self._launcher.runners, {}
+        for worker, executor in self._executors().items():
+            # A runner is created with the worker's first task.
+            if worker in runners:
+                samples[worker] = sample_runner(runners[worker])
+            elif isinstance(executor, str) and executor in ("threads", "processes"):
+                samples[worker] = sample_threads({}) if executor == "threads" else Sample({}, 0)
+        return {worker: each for worker, each in samples.items() if each is not None}
+
+
+def refresh_until_measured(
+    refresh: Callable[[], object], usage: Callable[[], Mapping[NodeId, Usage]], *, wait: bool
+) -> None:
+    """Refresh. With `wait`, refresh again after a pause if a worker has had only its first sample."""
+    refresh()
+    if wait and any(each.is_first for each in usage().values()):
+        time.sleep(SAMPLE_SECS)
+        refresh()

@@ -1,0 +1,173 @@
+"""Makes the tqdm bars that tasks create report the task's progress.
+
+tqdm has no hook for this, so its base class is patched once the user's code has imported it. agentflow never
+imports it. Bars outside tasks, and disabled bars, behave as usual.
+
+The outermost open bar that has a total determines the progress. A task's bar is not redrawn in its output;
+only its final line is printed, as `leave=` says.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import math
+import sys
+from collections.abc import Callable, Iterator
+from importlib.machinery import ModuleSpec
+from typing import Any, Final
+
+from agentflow._util.numeric import number
+from agentflow.executors.output_buffer import OutputBuffer
+
+__all__ = ["follow_bars"]
+
+FindBuffer = Callable[[], OutputBuffer | None]
+
+_BUFFER: Final = "_agentflow_buffer"
+"""The attribute of a task's bar that holds the attempt's buffer."""
+
+
+@functools.cache
+def follow_bars(find_buffer: FindBuffer) -> None:
+    """Patch tqdm, now or when it is imported. `find_buffer` returns the buffer of the current task, if any."""
+    patches = {
+        "tqdm.std": functools.partial(_patch_bars, find_buffer),
+        "tqdm.notebook": functools.partial(_patch_widgets, find_buffer),
+    }
+    sys.meta_path.insert(0, _AfterImport(patches))
+    for name, patch in patches.items():
+        if name in sys.modules:
+            patch(importlib.import_module(name))  # waits if another thread is still importing it
+
+
+class _AfterImport:
+    """An import hook that passes some modules to a function after they have been executed."""
+
+    def __init__(self, patches: dict[str, Any]) -> None:
+        self._patches = patches
+
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
+        if name not in self._patches:
+            return None
+        later = sys.meta_path[sys.meta_path.index(self) + 1 :]
+        specs = (each.find_spec(name, path, target) for each in later if hasattr(each, "find_spec"))
+        spec = next(filter(None, specs), None)
+        if spec is not None and spec.loader is not None:
+            spec.loader = _PatchingLoader(spec.loader, self._patches[name])  # type: ignore[assignment]
+        return spec
+
+
+class _PatchingLoader:
+    """A loader that delegates to another one, and then patches the module."""
+
+    def __init__(self, loader: Any, patch: Callable[[Any], None]) -> None:
+        self._loader = loader
+        self._patch = patch
+
+    def exec_module(self, module: Any) -> None:
+        module.__loader__ = module.__spec__.loader = self._loader
+        self._loader.exec_module(module)
+        self._patch(module)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+
+def _patch_bars(find_buffer: FindBuffer, module: Any) -> None:
+    bars = module.tqdm
+    create, iterate, display, clear, close = (
+        bars.__init__,
+        bars.__iter__,
+        bars.display,
+        bars.clear,
+        bars.close,
+    )
+
+    def __init__(self: Any, *args: Any, **kwargs: Any) -> None:
+        setattr(self, _BUFFER, find_buffer())
+        create(self, *args, **kwargs)
+        if self.disable:
+            setattr(self, _BUFFER, None)
+        _report(self, self.n)
+
+    def __iter__(self: Any) -> Any:
+        return iterate(self) if getattr(self, _BUFFER) is None else _counting(self, iterate(self))
+
+    def display_outside_tasks(self: Any, msg: str | None = None, pos: int | None = None) -> Any:
+        if not _is_hidden(self):
+            return display(self, msg, pos)
+        if self.disable and msg is None:  # `close` is printing the final line
+            self.fp.write(str(self))
+        return False
+
+    def clear_outside_tasks(self: Any, *args: Any, **kwargs: Any) -> Any:
+        return None if _is_hidden(self) else clear(self, *args, **kwargs)
+
+    def close_and_report(self: Any) -> None:
+        buffer = getattr(self, _BUFFER)
+        if buffer is not None and not getattr(self, "disable", True):
+            _report(self, self.n)
+            if id(self) in buffer.bars:
+                buffer.bars.remove(id(self))
+        close(self)
+        setattr(self, _BUFFER, None)
+
+    setattr(bars, _BUFFER, None)
+    bars.__init__ = functools.wraps(create)(__init__)
+    bars.__iter__ = functools.wraps(iterate)(__iter__)
+    bars.display = functools.wraps(display)(display_outside_tasks)
+    bars.clear = functools.wraps(clear)(clear_outside_tasks)
+    bars.close = functools.wraps(close)(close_and_report)
+    bars.update, bars.refresh = _reporting(bars.update), _reporting(bars.refresh)
+
+
+def _patch_widgets(find_buffer: FindBuffer, module: Any) -> None:
+    """Keep the widget of a task's bar from appearing in whichever cell happens to be running."""
+    bars = module.tqdm_notebook
+    create = bars.__init__
+
+    @functools.wraps(create)
+    def __init__(self: Any, *args: Any, **kwargs: Any) -> None:
+        if find_buffer() is not None:
+            kwargs.update(display=False, delay=0)
+        create(self, *args, **kwargs)
+
+    bars.__init__ = __init__
+
+
+def _reporting(method: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(method)
+    def call_and_report(self: Any, *args: Any, **kwargs: Any) -> Any:
+        result = method(self, *args, **kwargs)
+        _report(self, self.n)
+        return result
+
+    return call_and_report
+
+
+def _counting(bar: Any, items: Iterator[Any]) -> Iterator[Any]:
+    """Report each item. tqdm itself counts in a local variable, and publishes it only when it redraws."""
+    done = bar.n
+    for item in items:
+        _report(bar, done)
+        yield item
+        done += 1
+
+
+def _is_hidden(bar: Any) -> bool:
+    """Return whether a task's bar would be drawn in its output, as opposed to a file that the user gave."""
+    return getattr(bar, _BUFFER) is not None and bar.fp in (sys.stdout, sys.stderr)
+
+
+def _report(bar: Any, done: Any) -> None:
+    buffer: OutputBuffer | None = getattr(bar, _BUFFER)
+    if buffer is None or buffer.is_explicit:
+        return
+    total, bars = bar.total, buffer.bars
+    if type(total) is not int:
+        total = number(total)
+    if total and id(bar) not in bars:
+        bars.append(id(bar))
+    if not bars or bars[0] == id(bar):
+        buffer.report(float(done), total or math.nan)

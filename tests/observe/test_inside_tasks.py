@@ -1,0 +1,212 @@
+"""The output, progress, CPU and memory of running tasks, on every kind of executor."""
+
+import ctypes
+import logging
+import os
+import sys
+import time
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from importlib.util import find_spec
+from multiprocessing import get_context
+
+import pandas as pd
+import pytest
+from cluster_fixtures import Gate
+from polling import SOON, until
+
+import agentflow as af
+from agentflow.cluster.api import backend_of
+from agentflow.cluster.run import progress_of
+from agentflow.observe.status import cluster_status, run_status
+
+pytestmark = pytest.mark.real_time
+
+MIB = 1 << 20
+IS_LINUX = sys.platform == "linux"
+
+
+def printed(run):
+    return "".join(run.frames.attempts().stdout)
+
+
+def progress(run):
+    return run.frames.tasks().progress[0]
+
+
+# A process takes seconds to start, so each kind of cluster goes through all these checks in one test.
+
+
+def output_and_progress_show_while_the_task_runs(cluster, gate, folder):
+    def talk(wait):
+        print("größe")
+        print("trouble", file=sys.stderr)
+        logging.getLogger("etl").warning("%d rows dropped", 3)
+        af.current_task().progress(1, 4)
+        wait()
+        print("end")
+
+    run = cluster.submit(talk, gate.passed)
+    until(lambda: progress(run) == 0.25)
+    so_far = printed(run)
+    assert so_far.replace("WARNING:etl:", "") == "größe\ntrouble\n3 rows dropped\n"
+    status = run_status(progress_of(run))
+    (attempt,) = status.tries
+    assert (attempt.stdout, attempt.progress, attempt.done, attempt.total) == (so_far, 0.25, 1, 4)
+    assert status.functions == ("talk",)
+    gate.open()
+    run.result(timeout=SOON)
+    assert (printed(run), progress(run)) == (so_far + "end\n", 1.0)
+
+
+def a_cancelled_attempt_keeps_its_output_when_other_tasks_reuse_its_buffer(cluster, gate, folder):
+    def talk(wait, mark):
+        print("so far")
+        af.current_task().progress(1, 2)
+        mark.touch()
+        wait()
+
+    run = cluster.submit(talk, gate.passed, folder / "mark")
+    until((folder / "mark").exists)
+    run.cancel()
+    gate.open()
+    for _ in range(2):
+        cluster.submit(print, "another").result(timeout=SOON)
+    assert (printed(run), progress(run)) == ("so far\n", 0.5)
+
+
+def a_tqdm_loop_moves_the_progress_and_leaves_one_line(cluster, gate, folder):
+    def loop(wait):
+        from tqdm.auto import tqdm, trange
+
+        tqdm.monitor_interval = 0  # its thread would outlive the test
+        for outer in trange(4, desc="outer", mininterval=0):
+            for inner in tqdm(range(500), leave=False, mininterval=0):
+                if (outer, inner) == (3, 100):
+                    tqdm.write("waiting")
+                    wait()
+
+    run = cluster.submit(loop, gate.passed)
+    until(lambda: printed(run).endswith("\n"))
+    assert (printed(run), progress(run)) == ("waiting\n", 0.75)
+    gate.open()
+    run.result(timeout=SOON)
+    _, bar = printed(run).splitlines()
+    assert bar.startswith("outer: 100%")
+
+
+def peak_memory_is_that_of_each_attempt(cluster, gate, folder):
+    def allocate(size):
+        block = b"x" * size
+        time.sleep(0.01)
+        return len(block)
+
+    runs = [cluster.submit(allocate, size * MIB).wait(SOON) for size in (0, 100, 0)]
+    before, large, after = (run.frames.attempts().peak_memory_bytes[0] / MIB for run in runs)
+    assert large - before == pytest.approx(100, abs=5)
+    assert after == pytest.approx(before, abs=5)
+
+
+def cpu_use_follows_the_load(cluster, gate, folder):
+    def spin(stop):
+        while not stop.exists():
+            sum(range(10_000))
+
+    run = cluster.submit(spin, folder / "stop")
+    try:
+        until(lambda: cluster.frames.workers().cpu_percent[0] > 5)
+    finally:
+        (folder / "stop").touch()
+    run.result(timeout=SOON)
+    until(lambda: cluster.frames.workers().cpu_percent[0] < 5)
+    assert cluster.frames.workers().memory_bytes[0] > 10 * MIB
+    assert cluster_status(backend_of(cluster)).workers[0].memory_bytes > 10 * MIB
+
+
+def output_shows_while_the_task_holds_the_gil(cluster, gate, folder):
+    run = cluster.submit(lambda: (print("fitting"), ctypes.PyDLL(None).sleep(600)))
+    until(lambda: printed(run) == "fitting\n")
+    run.cancel()
+
+
+def the_last_output_of_a_process_that_dies_is_kept(cluster, gate, folder):
+    run = cluster.submit(lambda: (print("about to crash"), os._exit(3)))
+    until(lambda: (run.frames.attempts().state != "RUNNING").any())
+    until(lambda: run.frames.attempts().stdout[0] == "about to crash\n")
+    run.cancel()
+
+
+EVERYWHERE = [
+    output_and_progress_show_while_the_task_runs,
+    a_cancelled_attempt_keeps_its_output_when_other_tasks_reuse_its_buffer,
+    *([a_tqdm_loop_moves_the_progress_and_leaves_one_line] if find_spec("tqdm") else []),
+]
+PEAK = [peak_memory_is_that_of_each_attempt] if IS_LINUX else []
+CPU = [cpu_use_follows_the_load] if IS_LINUX else []
+
+
+def go_through(cluster, checks, tmp_path):
+    for check in checks:
+        folder = tmp_path / check.__name__
+        folder.mkdir()
+        gate = Gate(folder / "gate")
+        try:
+            check(cluster, gate, folder)
+        finally:
+            gate.open()
+
+
+def test_tasks_in_threads_can_be_watched(tmp_path):
+    with af.Cluster(masters=1, workers=1, max_tasks=1) as cluster:
+        go_through(cluster, EVERYWHERE + CPU, tmp_path)
+        assert cluster.frames.workers().shares_memory[0]
+        run = cluster.submit(time.sleep, 0.01).wait(SOON)
+        assert run.frames.attempts().peak_memory_bytes[0] is pd.NA
+    assert cluster.frames.workers().memory_bytes[0] is pd.NA
+
+
+def test_tasks_in_processes_can_be_watched(tmp_path):
+    fatal = [the_last_output_of_a_process_that_dies_is_kept, output_shows_while_the_task_holds_the_gil]
+    with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as cluster:
+        go_through(cluster, PEAK + CPU + EVERYWHERE, tmp_path)
+        assert not cluster.frames.workers().shares_memory[0]
+        go_through(cluster, fatal, tmp_path)
+
+
+def test_tasks_in_a_thread_pool_can_be_watched(tmp_path):
+    with ThreadPoolExecutor(1) as pool, af.Cluster(masters=1, workers=1, executor=pool) as cluster:
+        go_through(cluster, EVERYWHERE, tmp_path)
+        assert cluster.frames.workers().memory_bytes[0] is pd.NA
+
+
+def test_tasks_in_a_process_pool_can_be_watched(tmp_path):
+    with (
+        ProcessPoolExecutor(1, mp_context=get_context("spawn")) as pool,
+        af.Cluster(masters=1, workers=1, executor=pool) as cluster,
+    ):
+        go_through(cluster, [*EVERYWHERE, *PEAK, the_last_output_of_a_process_that_dies_is_kept], tmp_path)
+
+
+@pytest.mark.parametrize(
+    "amounts", [(-1, 2), (1, -2), ("1", 2), (float("nan"), 2), (1, float("inf")), (True, 2)]
+)
+def test_progress_takes_only_amounts(sim, amounts):
+    with pytest.raises(af.TaskFailed, match=r"InvalidConfig: (done|total) must be a number ≥ 0"):
+        sim.submit(lambda: af.current_task().progress(*amounts)).result()
+
+
+def test_time_is_summed_by_function_also_for_maps_and_returned_workflows(sim):
+    def plan():
+        flow = af.Workflow("inner")
+        flow.add(time.sleep, 5, id="long")
+        flow.add(abs, -1)
+        return flow
+
+    flow = af.Workflow("outer")
+    flow.map(time.sleep, flow.add(list, (1, 2), id="items"), id="naps")
+    flow.add(plan)
+    run = sim.submit(flow).wait()
+    table = run.frames.functions().set_index("function")
+    assert table.attempts.to_dict() == {"sleep": 3, "list": 1, "plan": 1, "abs": 1}
+    assert table.loc["sleep", ["total_s", "max_s"]].tolist() == pytest.approx([8, 5])
+    assert (table.index[0], table.share.sum()) == ("sleep", pytest.approx(1))
+    assert run.frames.tasks().set_index("task").function["naps"] is pd.NA
