@@ -322,7 +322,7 @@ class Feed:
         except Exception as error:
             unread = error
         failed = [each for each in due if not self._try_send(each, reading, unread, final=final)]
-        cost = time.thread_time() - began
+        cost = time.thread_time() - began - reading.paced_secs
         now = time.monotonic()
         for each in due:
             pause = max(TICK_SECS, cost / each.view.scene.share, each.bytes / BYTES_PER_SECOND)

@@ -7,7 +7,6 @@ finished run is self-contained. The graph is laid out again only when tasks are 
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from typing import Any, ClassVar, Final
@@ -22,7 +21,7 @@ from agentflow.core.control.runs import AttemptRow, StateCode
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.notebook.graph_layout import layout
 from agentflow.notebook.live.run_analysis import RunAnalysis
-from agentflow.notebook.live.scene import Action, ClusterReading, Scene, short
+from agentflow.notebook.live.scene import Action, ClusterReading, Pace, Scene, short
 from agentflow.notebook.live.task_table import task_table
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.boxes import TALLEST_PX, TILES, collapse, shapes, with_fitted_labels
@@ -75,7 +74,7 @@ class RunScene(Scene):
         self._rows: list[list[Any]] = []
         self._workers: dict[str, int] = {}
         self._layout_size: int | None = None
-        self._layout_at = -RELAYOUT_SECS
+        self._layout_pace = Pace(self.share, RELAYOUT_SECS)
         self._graph: dict[str, Any] | None = None
         self._begun = False
         self._resend = False
@@ -108,18 +107,17 @@ class RunScene(Scene):
     def fixed(self, reading: ClusterReading) -> dict[str, Any] | None:
         """Return the task names and the graph. The names go first, because laying out a large graph is slow."""
         run = self.subject
-        size = len(run.tasks)
-        grown = self._layout_size is not None and self._layout_size != size
         if not self._begun and not run.done:
             self._begun = True
-            return self._names(run)
-        now = time.monotonic()
-        if (self._layout_size is None or grown) and (run.done or now - self._layout_at >= RELAYOUT_SECS):
-            self._layout_size, self._layout_at = size, now
-            self._analysis.needs = needs = self._read_needs(run)
-            self._analysis.name_functions(progress_of(run))
-            self._graph = drawn(run.tasks[: len(needs)], needs, self._analysis.functions)
-            return self._names(run)
+            with Pace(self.share).spending(reading):
+                return self._names(run)
+        if self._layout_size != len(run) and (run.done or self._layout_pace.is_due):
+            with self._layout_pace.spending(reading):
+                self._layout_size = len(run)
+                self._analysis.needs = needs = self._read_needs(run)
+                self._analysis.name_functions(progress_of(run))
+                self._graph = drawn(run.tasks[: len(needs)], needs, self._analysis.functions)
+                return self._names(run)
         if self._resend:
             self._resend = False
             return self._names(run)
@@ -217,7 +215,7 @@ class RunScene(Scene):
             "running": running,
             "marks": self._marks(reading, begun, seen),
             "workers": list(self._workers),
-            **analysis.summary(progress_of(run), seen.now, is_final=is_done),
+            **analysis.summary(progress_of(run), reading, seen.now, is_final=is_done),
             "failed": counts[StateCode.FAILED],
             "done": is_done,
             "known": seen.known,

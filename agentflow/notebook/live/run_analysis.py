@@ -6,14 +6,13 @@ of a core allows, and once more at the end.
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
 
 from agentflow.cluster.run_progress import RunProgress
-from agentflow.notebook.live.scene import short
+from agentflow.notebook.live.scene import ClusterReading, Pace, short
 from agentflow.notebook.pictures.functions import colours_of, legend_entries
 from agentflow.observe.status import AttemptStatus, longest_chain
 from agentflow.observe.status.functions import function_names, time_by_function
@@ -27,23 +26,6 @@ STEADY_SECS: Final = 0.5
 
 FUNCTIONS: Final = 40
 CHAIN: Final = 400
-
-
-class Paced:
-    """A part of a snapshot that is recomputed less often the longer it takes."""
-
-    def __init__(self, least_secs: float = 0.0) -> None:
-        self._least_secs = least_secs
-        self._due = 0.0
-        self._value: dict[str, Any] = {}
-
-    def get(self, compute: Callable[[], dict[str, Any]], *, is_final: bool) -> dict[str, Any]:
-        """Return the last value, or a new one if it is due or final."""
-        if is_final or time.monotonic() >= self._due:
-            began = time.thread_time()
-            self._value = compute()
-            self._due = time.monotonic() + max(self._least_secs, (time.thread_time() - began) / SHARE)
-        return self._value
 
 
 class RunAnalysis:
@@ -65,20 +47,26 @@ class RunAnalysis:
         self.needs: Sequence[tuple[int, ...]] = ()
         self.finished: list[AttemptStatus] = []
         self.running: list[AttemptStatus] = []
-        self._times = Paced(STEADY_SECS)
-        self._causes = Paced()
+        self._times_pace = Pace(SHARE, STEADY_SECS)
+        self._causes_pace = Pace(SHARE)
+        self._summary: dict[str, Any] = {}
 
     def name_functions(self, run: RunProgress) -> None:
         """Look up the functions of the tasks that are new."""
         self.functions += function_names(run.flow, run.ids[len(self.functions) :])
         self.colours = colours_of(self.functions)
 
-    def summary(self, run: RunProgress, now: float, *, is_final: bool) -> dict[str, Any]:
+    def summary(
+        self, run: RunProgress, reading: ClusterReading, now: float, *, is_final: bool
+    ) -> dict[str, Any]:
         """Return the derived parts of a snapshot."""
-        return {
-            **self._times.get(lambda: self._timed(now), is_final=is_final),
-            **self._causes.get(lambda: {"causes": _cause_rows(run)}, is_final=is_final),
-        }
+        if is_final or self._times_pace.is_due:
+            with self._times_pace.spending(reading):
+                self._summary |= self._timed(now)
+        if is_final or self._causes_pace.is_due:
+            with self._causes_pace.spending(reading):
+                self._summary["causes"] = _cause_rows(run)
+        return self._summary
 
     def _timed(self, now: float) -> dict[str, Any]:
         tries = [*self.finished, *self.running]

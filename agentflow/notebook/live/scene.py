@@ -6,10 +6,12 @@ all the data that the browser needs; `fixed` is the part that rarely changes.
 
 from __future__ import annotations
 
+import contextlib
+import math
 import sys
 import time
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, ClassVar, Final
 
 import msgspec
@@ -46,6 +48,8 @@ class ClusterReading:
     def __init__(self, cluster: ClusterAPI, tail: Tail) -> None:
         self.cluster = cluster
         self.tail = tail
+        self.paced_secs = 0.0
+        """The CPU time spent on work that has its own `Pace`, and so does not delay the next snapshot."""
         self._facts: dict[str, Any] | None = None
 
     @property
@@ -55,6 +59,37 @@ class ClusterReading:
             backend_of(self.cluster).telemetry().refresh_usage()
             self._facts = self.cluster.read(lambda: parts_of(backend_of(self.cluster)))
         return self._facts
+
+
+class Pace:
+    """Limits an expensive part of a view to its own share of a core, so that the rest stays live.
+
+    Parameters
+    ----------
+    share : float
+        The fraction of a core.
+    least_secs : float
+        The minimum interval.
+    """
+
+    def __init__(self, share: float, least_secs: float = 0.0) -> None:
+        self._share = share
+        self._least_secs = least_secs
+        self._due = -math.inf
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the work may be done again."""
+        return time.monotonic() >= self._due
+
+    @contextlib.contextmanager
+    def spending(self, reading: ClusterReading) -> Iterator[None]:
+        """Measure the work, and postpone its next turn accordingly."""
+        began = time.thread_time()
+        yield
+        spent = time.thread_time() - began
+        reading.paced_secs += spent
+        self._due = time.monotonic() + max(self._least_secs, spent / self._share)
 
 
 class Scene:

@@ -4,8 +4,8 @@ The drawing functions are pure: they read no cluster, clock or file, so equal st
 
 `plots` has the public methods, such as `cluster.plot.queue()`, and `picture` the object that they return.
 `report` writes HTML reports. `panel` composes the cluster picture from `masters`, `timeline` and
-`queue_depth`; `run` composes the run picture from `progress`, `flow`, `boxes` and `gantt`. `spacetime` draws
-the messages between nodes, and `film` animates them. `logs` draws the masters' logs, and `details` draws
+`queue_depth`; `run` composes the run picture from `progress`, `flow`, `boxes` and `gantt`, whose colours
+and labels come from `functions`. `spacetime` draws the messages between nodes, and `film` animates them. `logs` draws the masters' logs, and `details` draws
 queues, mailboxes and locks.
 
 All of them use the shapes of `svg` and the colours of `theme`. `time_axis` lays out time, `labels` positions

@@ -33,6 +33,7 @@ MAX_LANES: Final = 40
 MAX_ROWS: Final = 30
 LANE: Final = 15.0
 BINS: Final = 240
+CROSS_PX: Final = 7.0
 MAX_MARKS: Final = 60
 MARKS_PX: Final = 16.0
 """The space above the rows for cluster events."""
@@ -207,10 +208,16 @@ class _Painter:
     def _lane(self, lane: Sequence[AttemptStatus], y: float) -> list[str]:
         bars: list[str] = []
         thin: list[tuple[float, float, str, int]] = []
+        crossed = -math.inf
         for each in lane:
             x1, x2, fill = self._x(each.started), self._x(each.finished), self._fill(each)
-            if x2 - x1 >= 3.0 or each.state in BAD:
-                bars.append(self._bar(each, x1, max(2.0, x2 - x1), y))
+            if each.state in BAD:
+                # A failure that the previous cross would cover needs no mark of its own.
+                if x2 - x1 >= 3.0 or x2 - crossed >= CROSS_PX:
+                    bars.append(self._bar(each, x1, max(2.0, x2 - x1), y))
+                    crossed = x2
+            elif x2 - x1 >= 3.0:
+                bars.append(self._bar(each, x1, x2 - x1, y))
             elif thin and x1 - thin[-1][1] < 1.0 and (thin[-1][2] == fill or x2 - thin[-1][0] < 1.0):
                 thin[-1] = (thin[-1][0], max(x2, thin[-1][1]), thin[-1][2], thin[-1][3] + 1)
             else:

@@ -14,7 +14,7 @@ from agentflow.core.control.runs import StateCode
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.notebook.live.frontend import module, text_of
 from agentflow.notebook.live.run import ATTEMPT_STATES, ROWS, RunScene, drawn, folded, lengths, spans
-from agentflow.notebook.live.scene import ClusterReading
+from agentflow.notebook.live.scene import ClusterReading, Pace
 from agentflow.notebook.live.tail import Tail
 from agentflow.observe.status.runs import run_status
 
@@ -147,6 +147,16 @@ def test_the_graph_is_laid_out_once(sim):
     assert look(scene, sim)[0] is None
     scene.resend_fixed()
     assert look(scene, sim)[0]["graph"] == second["graph"]
+
+
+def test_expensive_work_waits_for_its_share_and_does_not_delay_the_snapshots(sim):
+    reading, pace = ClusterReading(sim, Tail()), Pace(share=1e-9)
+    assert pace.is_due
+    with pace.spending(reading):
+        began = time.thread_time()
+        while time.thread_time() == began:
+            pass
+    assert (pace.is_due, reading.paced_secs > 0) == (False, True)
 
 
 def boom():

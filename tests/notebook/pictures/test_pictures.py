@@ -91,6 +91,10 @@ def test_ten_thousand_tasks_are_drawn_in_under_three_seconds(new_run):
     assert "10,000 of 10,000" in drawn
 
 
+def test_thousands_of_failures_do_not_get_a_mark_each(new_run):
+    assert run.gantt_svg(new_run(10_000, failed=range(1, 10_000, 2))).count("badline none") < 2000
+
+
 def test_the_leader_is_filled_and_has_a_second_ring_and_the_crashed_is_crossed(new_cluster, read):
     status = new_cluster(terms=3)
     drawn = panel.cluster_svg(status)
