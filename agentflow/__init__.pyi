@@ -8,6 +8,7 @@ from .check.linearizable import linearizable as linearizable
 from .check.properties import always as always
 from .check.properties import eventually as eventually
 from .check.properties import never as never
+from .cluster.apply import grid as grid
 from .cluster.cluster import Cluster as Cluster
 from .cluster.cluster import LeftRunning as LeftRunning
 from .cluster.cluster import connect as connect

@@ -15,13 +15,15 @@ from agentflow._util.suggestions import SuggestsNames
 from agentflow._util.views import Watchable
 from agentflow.check import History
 from agentflow.check.node_history import history_of_trace
+from agentflow.cluster.apply import apply_flow
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.handles import MasterHandle, Nodes, Request, WorkerHandle, await_reply, send_request
 from agentflow.cluster.keyvalue import KeyValueClient
 from agentflow.cluster.membership import Membership
 from agentflow.cluster.run import Cancelled, Run, draw, progress_of
 from agentflow.cluster.run_manager import RunManager
-from agentflow.cluster.submit import check_unambiguous, flow_of, map_flow
+from agentflow.cluster.stream import Stream
+from agentflow.cluster.submit import check_unambiguous, flow_of, map_flow, yield_to_function
 from agentflow.cluster.suggestions import OF_CLUSTER
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.callbacks import CallbackMachine
@@ -32,7 +34,6 @@ from agentflow.core.nodes.master import Master
 from agentflow.core.raft import Stored
 from agentflow.core.record import Record
 from agentflow.core.scheduling import QueueStats, Workflow
-from agentflow.core.scheduling.task_options import keywords_of
 from agentflow.deploy.backend import Backend
 from agentflow.deploy.checks import check_readable, checked_timeout
 from agentflow.deploy.custom_nodes import check_factory
@@ -206,20 +207,129 @@ class ClusterAPI(Watchable, SuggestsNames):
         [8, 9, 4]
         """
         self._backend.check_open()
-        own: dict[str, Any] = {
-            "chunksize": chunksize,
-            "idempotency_key": idempotency_key,
-            "commit_timeout": commit_timeout,
-            "keep": keep,
-            "reuse": reuse,
-        }
-        for option in own.keys() & keywords_of(fn):
-            if own[option] is not None:
-                options[option], own[option] = own[option], None
+        own = yield_to_function(
+            fn,
+            options,
+            chunksize=chunksize,
+            idempotency_key=idempotency_key,
+            commit_timeout=commit_timeout,
+            keep=keep,
+            reuse=reuse,
+        )
         flow = map_flow(fn, iterables, own["chunksize"], options)
         return self._runs.submit(
             flow, own["idempotency_key"], own["commit_timeout"], keep=own["keep"], reuse=own["reuse"]
         )
+
+    def apply(
+        self,
+        fn: Callable[..., Any],
+        rows: pd.DataFrame,
+        *,
+        chunksize: int | None = None,
+        idempotency_key: str | None = None,
+        commit_timeout: float | None = None,
+        keep: Keep = None,
+        reuse: Run | None = None,
+        **options: Any,
+    ) -> Run:
+        """Call a function on each row of a DataFrame, with the columns that its parameters name.
+
+        `run.wait().table()` returns the rows with their results and errors, and `run.result()` the list of results.
+
+        Parameters
+        ----------
+        fn : callable
+            The function. Each parameter gets the column, or else the level of the index, of its name; if there is none,
+            a keyword from `options` or its default. `**kwargs` gets all other columns.
+        rows : DataFrame
+            The rows, for example from `grid`. They are copied. A Series, a dict of columns and a list of dicts are
+            converted to a DataFrame.
+        chunksize : int, optional
+            The number of rows per task, for calls of less than a millisecond. If a call raises, the other rows of its
+            chunk are still computed and appear in the table. Retries and timeouts apply to whole chunks.
+        idempotency_key, commit_timeout, keep, reuse
+            As for `map`.
+        **options
+            Options of the tasks, as for `Workflow.map`, and keyword arguments that are the same for all rows.
+
+        Raises
+        ------
+        InvalidConfig
+            If a parameter has no column, keyword or default, or has both a column and a keyword. Nothing was started.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> def area(width, height): return width * height
+        >>> cluster = af.Simulation(masters=1, workers=2)
+        >>> cluster.apply(area, af.grid(width=[2, 3], height=[10])).wait().table()
+           width  height  result error
+        0      2      10      20  <NA>
+        1      3      10      30  <NA>
+        """
+        self._backend.check_open()
+        own = yield_to_function(
+            fn,
+            options,
+            getattr(rows, "columns", ()),
+            chunksize=chunksize,
+            idempotency_key=idempotency_key,
+            commit_timeout=commit_timeout,
+            keep=keep,
+            reuse=reuse,
+        )
+        flow = apply_flow(fn, rows, own["chunksize"], options)
+        # If a row fails, the results of the other chunks exist only as intermediate values.
+        keep = True if own["keep"] is None else own["keep"]
+        return self._runs.submit(
+            flow, own["idempotency_key"], own["commit_timeout"], keep=keep, reuse=own["reuse"]
+        )
+
+    def imap(
+        self,
+        fn: Callable[..., Any],
+        /,
+        *iterables: Iterable[Any],
+        buffersize: int | None = None,
+        **options: Any,
+    ) -> Stream:
+        """Call a function on each item and yield the results in order, reading only a bounded number of items ahead.
+
+        The iterable may be endless. The items are submitted in batches, each a run that is released once its results have
+        been read. A generator is read on a separate thread, so results arrive even while it waits for its next item.
+
+        Parameters
+        ----------
+        fn : callable
+            The function.
+        *iterables : iterable
+            The items. With several iterables, the function gets one item of each, as with the built-in `map`.
+        buffersize : int, optional
+            The most items that are read ahead of the results. By default four per slot and at least 16; for short calls it
+            grows, up to 4,096. If the function has a parameter of this name, the value goes to the function instead.
+        **options
+            Options of the tasks, as for `Workflow.map`.
+
+        Returns
+        -------
+        iterator
+            The results. A call that failed raises `TaskFailed` at its position, and the next `next()` continues with the
+            following item. An error of the iterable is raised after the results before it. Calling `close()`, dropping
+            the iterator, as `break` does, or interrupting it cancels the remaining calls.
+
+        Examples
+        --------
+        >>> import itertools, agentflow as af
+        >>> cluster = af.Simulation(masters=1, workers=2)
+        >>> squares = cluster.imap(lambda n: n * n, itertools.count(), buffersize=8)
+        >>> list(itertools.islice(squares, 5))
+        [0, 1, 4, 9, 16]
+        >>> squares.close()
+        """
+        self._backend.check_open()
+        size = yield_to_function(fn, options, buffersize=buffersize)["buffersize"]
+        return Stream(self._runs, fn, iterables, size, options)
 
     def as_joblib(self, *, n_jobs: int | None = -1, **options: Any) -> AbstractContextManager[Any]:
         """Make this cluster joblib's backend in the calling thread, and thus scikit-learn's.

@@ -32,7 +32,7 @@ from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.waiting import Watcher
 
-__all__ = ["COMPLETED", "ResultReader", "ResultSource", "raised_by", "wait_for"]
+__all__ = ["COMPLETED", "ResultReader", "ResultSource", "raised_by", "reason_of", "wait_for"]
 
 COMPLETED: Final = int(StateCode.COMPLETED)
 """A plain integer, because it is compared once for every result of a map."""
@@ -220,7 +220,7 @@ class ResultReader:
             )
         failure = self._failure(root)
         error = UpstreamFailed(
-            f"{name!r} of {run.id} never ran: {cause!r} before it failed: {_reason(run.errors.get(root))}",
+            f"{name!r} of {run.id} never ran: {cause!r} before it failed: {reason_of(run.errors.get(root))}",
             task=name,
             root=cause,
         ).with_traceback(failure.__traceback__)
@@ -236,7 +236,7 @@ class ResultReader:
         where = f" on {failure.worker}" if failure.attempt >= 0 else ""
         details = f"\n\n{with_cell_names(report.traceback)}" if report.traceback and raised is None else ""
         error = TaskFailed(
-            f"{name!r} of {run.id} failed{where}: {_reason(failure)}{details}",
+            f"{name!r} of {run.id} failed{where}: {reason_of(failure)}{details}",
             task=name,
             attempt=failure.attempt,
             worker=failure.worker,
@@ -294,6 +294,7 @@ def raised_by(failure: TaskFailed) -> BaseException:
     return failure if raised is None else raised.with_traceback(failure.__traceback__)
 
 
-def _reason(failure: TaskFailure | None) -> str:
+def reason_of(failure: TaskFailure | None) -> str:
+    """Return the type and message of a failure's exception."""
     report = (failure or _UNKNOWN_FAILURE).report
     return f"{report.type}: {report.message}" if report.message else report.type

@@ -315,10 +315,11 @@ class Retention:
 
 
 def _calls_size(flow: Workflow) -> int:
-    """Estimate the bytes held by the arguments and closures of a workflow's calls."""
+    """Estimate the bytes held by the arguments and closures of a workflow's calls, and by its rows."""
     sample = list(islice(flow.calls.values(), SAMPLED_CALLS))
     held = [(call.args, call.kwargs, list(_closure_values(call.fn))) for call in sample]
-    return sum(map(size_bytes, held)) * len(flow.calls) // len(sample) if sample else 0
+    calls = sum(map(size_bytes, held)) * len(flow.calls) // len(sample) if sample else 0
+    return calls + sum(map(size_bytes, flow.rows.values()))
 
 
 def _closure_values(fn: Any) -> Iterable[Any]:

@@ -8,15 +8,16 @@ import os
 import sys
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator
 from pathlib import Path
-from typing import Any, Literal, Protocol, Self
+from typing import TYPE_CHECKING, Any, Literal, Protocol, Self
 
 from agentflow._util.short_tracebacks import errors_end_at_caller
 from agentflow._util.suggestions import SuggestsNames
 from agentflow._util.text import plural
 from agentflow._util.views import Watchable, find
-from agentflow.cluster.results import COMPLETED, ResultReader, ResultSource, wait_for
+from agentflow.cluster.results import COMPLETED, ResultReader, wait_for
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.cluster.suggestions import OF_RUN
+from agentflow.cluster.table import TableSource, table_of
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.origin import Origin
 from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow
@@ -42,6 +43,9 @@ from agentflow.observe.diagnosis import diagnose_task
 from agentflow.observe.explaining import Explanation
 from agentflow.observe.tables.frames import RunFrames
 from agentflow.observe.waiting import Watcher
+
+if TYPE_CHECKING:
+    import pandas as pd
 
 __all__ = ["Cancelled", "Run", "cluster_of", "draw", "progress_of"]
 
@@ -69,7 +73,7 @@ class Cancelled(int):
         return f"<{tasks} cancelled; still running in their threads: {', '.join(self.still_running)}>"
 
 
-class _Manager(ResultSource, Protocol):
+class _Manager(TableSource, Protocol):
     """The part of `RunManager` that a run uses."""
 
     cluster: Any
@@ -437,6 +441,38 @@ class Run(HasOutput, Watchable, SuggestsNames):
         """
         settled = [at for at, state in enumerate(bytes(self._progress.states)) if state in SETTLED]
         return self._read_all("skip", ResultReader(self._manager, self._progress, waits=False), settled)
+
+    def table(self, task: TaskId | TaskHandle | MapHandle | None = None) -> pd.DataFrame:
+        """Return the inputs, results and errors so far as one DataFrame, without waiting; `run.wait().table()` has all.
+
+        A run of `apply` has the index and columns of its rows. A run of `map` has one row per item, with the arguments
+        under the names of their parameters. Any other run has one row per task, indexed by its id.
+
+        Parameters
+        ----------
+        task : str or handle, optional
+            A map or task of a workflow, to get only its rows.
+
+        Returns
+        -------
+        DataFrame
+            The inputs, then `result`, then `error`. A result that is a dict or a Series is spread into one column per
+            key; one with the name of an input gets the suffix `_result`. `error` is text, such as `ValueError: ...`, for
+            a row that failed, was cancelled or lost its value. A row that has not finished has neither.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> def divide(n): return {"quotient": 7 // n, "rest": 7 % n}
+        >>> table = af.Simulation(masters=1, workers=1).map(divide, [2, 0]).wait().table()
+        >>> table.drop(columns="error")
+           n  quotient  rest
+        0  2         3     1
+        1  0      <NA>  <NA>
+        >>> table.error[1]
+        'ZeroDivisionError: ...'
+        """
+        return table_of(self._manager, self._progress, None if task is None else task_id_of(task))
 
     def _read_all(
         self, errors: Literal["raise", "skip", "return"], reader: ResultReader, tasks: Iterable[int]

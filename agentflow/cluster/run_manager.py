@@ -6,7 +6,7 @@ import asyncio
 import contextvars
 import functools
 import threading
-from collections.abc import Callable, Collection, Generator, Mapping
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from typing import Any, Final, cast
 
 import msgspec
@@ -16,16 +16,25 @@ from agentflow.cluster.retention import Retention, RunRegistry
 from agentflow.cluster.reuse import reusable
 from agentflow.cluster.run import Cancelled, Run, progress_of
 from agentflow.cluster.run_progress import RunProgress
+from agentflow.cluster.submit import map_flow
 from agentflow.core.control.commands import CancelRun, ForgetRun, RetryRun, SubmitRun, Tick
 from agentflow.core.control.placement import MAX_NESTING
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.client import Watch
 from agentflow.core.nodes.messages import Order, growth_of
 from agentflow.core.nodes.orders import order_again
-from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling import Call, Workflow
 from agentflow.deploy.backend import Backend, Callback
 from agentflow.deploy.checks import check_readable
-from agentflow.errors import InvalidConfig, NoSuchTask, ObjectLost, Refused, StorageFailed, Unknown
+from agentflow.errors import (
+    AgentflowError,
+    InvalidConfig,
+    NoSuchTask,
+    ObjectLost,
+    Refused,
+    StorageFailed,
+    Unknown,
+)
 from agentflow.execution.call_runner import InputsLost
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable, Keep, compile_flow
@@ -104,6 +113,16 @@ class RunManager:
         submit = functools.partial(self._submit, flow, key, timeout, keep, reuse, settings, tick)
         run: Run = submit() if spans is None else spans.submit(flow.name, submit, progress_of)
         return run
+
+    def submit_map(
+        self,
+        fn: Callable[..., Any],
+        columns: Sequence[Sequence[Any]],
+        options: dict[str, Any],
+        key: str | None,
+    ) -> Run:
+        """Submit a batch of a stream: one task for each row of `columns`."""
+        return self.submit(map_flow(fn, columns, None, options), key)
 
     def _submit(
         self,
@@ -254,6 +273,14 @@ class RunManager:
 
     def _has_calls(self, key: str) -> bool:
         return ("payload", key) in self.backend.calls.objects
+
+    def submitted_calls(self, run: RunProgress) -> Callable[[TaskId], Call | None]:
+        """Return a lookup of a run's calls as they were submitted; once those are gone, as its workflow has them."""
+        try:
+            table: CallTable = self.backend.calls.objects.get(("payload", run.key))
+        except AgentflowError:
+            return run.flow.calls.get
+        return lambda task: table.call_of(task) if task in table.position else None
 
     def task_names(self, run_id: RunId) -> Mapping[TaskId, str]:
         """Return the names of those tasks of a run whose names differ from their ids."""

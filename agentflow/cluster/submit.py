@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any
 
 from agentflow.core.scheduling import Workflow
@@ -11,7 +11,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.batches import map_in_batches
 
-__all__ = ["Spread", "check_unambiguous", "flow_of", "map_flow"]
+__all__ = ["Spread", "check_iterables", "check_unambiguous", "flow_of", "map_flow", "yield_to_function"]
 
 
 def flow_of(work: Workflow | Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Workflow:
@@ -39,6 +39,28 @@ def check_unambiguous(fn: Callable[..., Any], options: Mapping[str, Any]) -> Non
             )
 
 
+def yield_to_function(
+    fn: Callable[..., Any], options: dict[str, Any], filled: Container[str] = (), **own: Any
+) -> dict[str, Any]:
+    """Return a method's own options, after moving those that are parameters of the function to `options`.
+
+    The parameters in `filled` already have a value.
+    """
+    for option in own.keys() & keywords_of(fn):
+        if own[option] is not None and option not in filled:
+            options[option], own[option] = own[option], None
+    return own
+
+
+def check_iterables(iterables: Sequence[Any]) -> None:
+    """Raise unless each is an iterable other than text."""
+    for each in iterables:
+        if isinstance(each, str | bytes) or not isinstance(each, Iterable):
+            raise InvalidConfig(
+                f"a map takes a list, a range or another sequence, not {each!r}", field="iterables"
+            )
+
+
 def map_flow(
     fn: Callable[..., Any], iterables: Sequence[Iterable[Any]], chunksize: int | None, options: dict[str, Any]
 ) -> Workflow:
@@ -49,11 +71,7 @@ def map_flow(
     if len(iterables) == 1:
         items, call = iterables[0], fn
     else:
-        for each in iterables:
-            if isinstance(each, str | bytes) or not isinstance(each, Iterable):
-                raise InvalidConfig(
-                    f"a map takes a list, a range or another sequence, not {each!r}", field="iterables"
-                )
+        check_iterables(iterables)
         items, call = zip(*iterables, strict=False), Spread(fn)
     if chunksize is None:
         flow.map(call, items, **options)

@@ -25,12 +25,13 @@ _OF_BOTH: Final = suggestion_table(
         "attach(run_id)": "AsyncResult get_future get_job get_run get_task",
         "diagnose()": "health info scheduler_info status",
         "frames.tasks()": "tasks",
-        "map(function, items)": "group imap imap_unordered map_async starmap",
+        "imap(function, items)": "imap_unordered",
+        "map(function, items)": "group map_async starmap",
         "memory()": "has_what who_has",
         "remove_worker(worker)": "retire_workers scale_down",
         "runs": "futures jobs",
         "submit(function, *arguments)": (
-            "apply apply_async compute delayed enqueue execute persist remote run send_task spawn start task"
+            "apply_async compute delayed enqueue execute persist remote run send_task spawn start task"
         ),
         "submit(function, run): a run is an argument of others; run.result() gives its value": (
             "gather get put replicate result results scatter"
@@ -117,6 +118,7 @@ OF_RUN: Final = suggestion_table(
         "ok": "succeeded success successful",
         "release()": "delete forget",
         "result()": "compute fetch get get_result return_value value",
+        "table()": "dataframe df to_dataframe to_frame to_pandas",
         "wait()": "join wait_for_completion",
     }
 )

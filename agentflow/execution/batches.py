@@ -11,23 +11,43 @@ import inspect
 import itertools
 import types
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any
+from typing import Any, Final, TypeAlias
 
 from agentflow._util.numeric import whole
 from agentflow.core.references import is_private
-from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling import MapHandle, Workflow
 from agentflow.core.scheduling.map_items import is_stored, items_of, read_all, with_group_read
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.core.value_copies import is_constant
-from agentflow.errors import InvalidConfig
+from agentflow.errors import InvalidConfig, NotYet, TaskSkipped
 from agentflow.execution.arguments import Wrapper, shared_part
 from agentflow.execution.code_reading import read_only_parameters
+from agentflow.execution.failures import shorten
+from agentflow.executors.exceptions import copy_exception, message_of
 from agentflow.objects.copying import IMMUTABLE, CopyContext, has_immutable_items
 from agentflow.objects.lending import RepeatedLoan
 
-__all__ = ["InBatches", "as_yielded", "joined", "lookup_tables", "map_in_batches"]
+__all__ = [
+    "JOINED_SUFFIX",
+    "EveryItem",
+    "InBatches",
+    "Outcome",
+    "as_yielded",
+    "joined",
+    "lookup_tables",
+    "map_in_batches",
+    "outcomes_in",
+]
 
 SHOWN_CHARS = 200
+
+JOINED_SUFFIX: Final = "/all"
+"""Appended to the id of a map in chunks, to name the task that concatenates their results."""
+
+Outcome: TypeAlias = tuple[Any, str | None]
+"""The result of a call, and the text of its error. Either may be None."""
+
+_OUTCOMES: Final = "_agentflow_outcomes"
 
 
 class InBatches(Wrapper):
@@ -44,19 +64,72 @@ class InBatches(Wrapper):
         """Return the results for all items. An exception gets a note that identifies the item."""
         call, own = _separate(self.fn, items, kwargs)
         found: list[Any] = []
-        done = 0
         try:
-            for item in own:
-                found.append(call(item))
-                # The next call may change the result, if the function keeps it in a global or a closure.
-                kind = type(found[done])
-                if kind not in IMMUTABLE and (issubclass(kind, Workflow) or not is_private(found, done)):
-                    found[done] = _copy_result(found[done])
-                done += 1
+            _call_each(call, own, found)
         except Exception as error:
-            error.add_note(f"It was called with {repr(items[done])[:SHOWN_CHARS]}, item {done} of its batch.")
+            error.add_note(_called_with(items, len(found)))
             raise
         return found
+
+
+class EveryItem(InBatches):
+    """Like `InBatches`, but continues after a call has raised. Stored runs refer to this class by name.
+
+    The task still fails, with the first exception, so that it can be retried and is not cached. That exception carries
+    the outcomes of all items; see `outcomes_in`.
+    """
+
+    def __call__(self, items: list[Any], /, **kwargs: Any) -> list[Any]:
+        """Return the results for all items."""
+        call, own = _separate(self.fn, items, kwargs)
+        found: list[Any] = []
+        errors: dict[int, str] = {}
+        rest, first = iter(own), None
+        while len(found) < len(items):
+            try:
+                _call_each(call, rest, found)
+            except NotYet:
+                raise
+            except Exception as error:
+                report = f"{type(error).__qualname__}: {shorten(message_of(error))}"
+                errors[len(found)] = report.removesuffix(": ")
+                if first is None:
+                    first = _failure_of_chunk(error)
+                    first.add_note(_called_with(items, len(found)))
+                found.append(None)
+        if first is None:
+            return found
+        vars(first)[_OUTCOMES] = [(value, errors.get(at)) for at, value in enumerate(found)]
+        raise first
+
+
+def _failure_of_chunk(error: Exception) -> BaseException:
+    if isinstance(error, TaskSkipped):
+        return InvalidConfig(
+            "a call raised TaskSkipped, which can skip a task but not one call in a chunk; leave out chunksize=",
+            field="chunksize",
+        )
+    return copy_exception(error)  # the function may raise the same object in other chunks
+
+
+def outcomes_in(error: BaseException) -> list[Outcome] | None:
+    """Return a copy of the outcomes that the exception of an `EveryItem` task carries; None if it has none."""
+    outcomes = vars(error).get(_OUTCOMES)
+    return CopyContext().copy_all(outcomes) if type(outcomes) is list else None
+
+
+def _call_each(call: Callable[[Any], Any], items: Iterable[Any], found: list[Any]) -> None:
+    """Append the result of each call to `found`, until one raises."""
+    for done, item in enumerate(items, len(found)):
+        found.append(call(item))
+        # The next call may change the result, if the function keeps it in a global or a closure.
+        kind = type(found[done])
+        if kind not in IMMUTABLE and (issubclass(kind, Workflow) or not is_private(found, done)):
+            found.append(_copy_result(found.pop()))
+
+
+def _called_with(items: list[Any], at: int) -> str:
+    return f"It was called with {repr(items[at])[:SHOWN_CHARS]}, item {at} of its batch."
 
 
 def _copy_result(result: Any) -> Any:
@@ -154,9 +227,14 @@ def joined(batches: Iterable[Iterable[Any]]) -> list[Any]:
 
 
 def map_in_batches(
-    flow: Workflow, fn: Callable[..., Any], items: Any, size: Any, options: dict[str, Any]
-) -> None:
-    """Add a task for each chunk of `size` items, and a final task that concatenates their results."""
+    flow: Workflow,
+    fn: Callable[..., Any],
+    items: Any,
+    size: Any,
+    options: dict[str, Any],
+    kind: type[InBatches] = InBatches,
+) -> MapHandle:
+    """Add a task for each chunk of `size` items, and a final task that concatenates their results; return the chunks."""
     count = whole(size)
     if count is None or count < 1:
         raise InvalidConfig(
@@ -165,5 +243,6 @@ def map_in_batches(
     if isinstance(items, str | bytes) or not isinstance(items, Iterable):
         raise InvalidConfig(f"chunksize= divides a list or a range, not {items!r}", field="chunksize")
     items = items_of(items, count)
-    parts = flow.map(InBatches(fn), [items[at : at + count] for at in range(0, len(items), count)], **options)
-    flow.add(joined, parts, id=f"{parts.id}/all")
+    parts = flow.map(kind(fn), [items[at : at + count] for at in range(0, len(items), count)], **options)
+    flow.add(joined, parts, id=parts.id + JOINED_SUFFIX)
+    return parts

@@ -48,7 +48,7 @@ def _dumps(value: Any, /, *, buffer_callback: BufferCallback) -> bytes:
 
 
 def _check_tasks(table: CallTable) -> None:
-    """Raise `Unpicklable` for the first task that cannot be pickled."""
+    """Raise `Unpicklable` for the first task, or column of `Cluster.apply`, that cannot be pickled."""
     for name, at in table.position.items():
         task, call, wanted = name.removesuffix(ITEMS_SUFFIX), table.calls[at], table.retry_on.get(at)
         if call is not None:
@@ -57,3 +57,10 @@ def _check_tasks(table: CallTable) -> None:
                 pack(functools.partial(call.fn, *call.args, **call.kwargs), f"task {task!r}", advice=_ADVICE)
         if wanted is not None:
             pack(wanted, f"retry_on= of task {task!r}", advice=_ADVICE)
+    for rows in table.about[0].rows.values() if isinstance(table.about, tuple) else ():
+        for column, values in rows.items():
+            pack(
+                values.tolist(),
+                f"the column {column!r}",
+                advice="drop it from the rows, which are stored with the run",
+            )

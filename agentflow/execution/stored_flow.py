@@ -27,6 +27,8 @@ __all__ = ["Columns", "SentHandles", "pack_flow", "unpack_flow"]
 def pack_flow(flow: Workflow, marks: CodeMarks | None) -> bytes:
     """Pickle a workflow without its calls."""
     made = outline(flow)
+    if flow.rows:
+        made.rows = flow.rows
     made.sources = {task: RunOutput(None, each.run, each.task) for task, each in flow.sources.items()}
     for handle in made.maps.values():
         ids = [each.id for each in handle._items]

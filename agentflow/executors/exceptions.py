@@ -81,6 +81,17 @@ def unpack_exception(data: bytes) -> BaseException:
     return made[0]
 
 
+def copy_exception(error: BaseException) -> BaseException:
+    """Return a shallow copy of an exception, with its traceback and chain, without calling its constructor."""
+    kind = type(error)
+    members = {} if isinstance(error, BaseExceptionGroup) else dict(_members(error))
+    made = _Anatomy(kind, kind.__qualname__, error.args, vars(error), members).make(list(_parts(error)))
+    vars(made)["__notes__"] = list(getattr(error, "__notes__", ()))
+    for link in ("__traceback__", "__cause__", "__context__", "__suppress_context__"):
+        object.__setattr__(made, link, getattr(error, link))  # the class may be a frozen dataclass
+    return made
+
+
 def message_of(error: BaseException) -> str:
     """Return an exception's message, even if its `__str__` raises."""
     try:

@@ -243,6 +243,17 @@ class VirtualRunManager(RunManager):
     backend: VirtualBackend
     is_traced = False
 
+    def submit_map(  # noqa: D102
+        self,
+        fn: Callable[..., Any],
+        columns: Sequence[Sequence[Any]],
+        options: dict[str, Any],
+        key: str | None,
+    ) -> Run:
+        given = options if key is None else {**options, "idempotency_key": key}
+        with self.backend.recording(lambda: call_of("map", fn, *columns, **given)):
+            return super().submit_map(fn, columns, options, key)
+
     def cancel(self, run: RunId) -> Cancelled:  # noqa: D102
         with self.backend.recording(lambda: call_of("cancel", run)):
             return super().cancel(run)

@@ -15,7 +15,7 @@ import functools
 import importlib
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from types import FunctionType
+from types import FunctionType, MappingProxyType
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from agentflow._util.short_tracebacks import errors_end_at_caller
@@ -130,10 +130,13 @@ class Workflow(Viewable, SuggestsNames):
 
     _suggestions = OF_WORKFLOW
 
-    _hidden = frozenset({"calls", "expansions", "is_used", "maps", "parts", "sources", "use"})
+    _hidden = frozenset({"calls", "expansions", "is_used", "maps", "parts", "rows", "sources", "use"})
 
     origin: Origin | None = None
     """The file and commit from which `Workflow.from_git` loaded the workflow."""
+
+    rows: Mapping[TaskId, pd.DataFrame] = MappingProxyType({})
+    """For a map that `Cluster.apply` added, a copy of its rows."""
 
     _barriers: frozenset[TaskId] = frozenset()
     """The maps that also name their source in `after=`.
@@ -945,6 +948,7 @@ def outline(flow: Workflow) -> Workflow:
     """Return a copy of a workflow's tasks, dependencies and settings, without functions and arguments."""
     made, search = Workflow.__new__(Workflow), ArgumentSearch(HANDLE_TYPES)
     made.__dict__ = dict(vars(flow), calls={}, _functions={}, _search=search)
+    made.__dict__.pop("rows", None)
     made.tasks = Tasks(made._nodes, search, made._draw_anew)
 
     def own(handle: Any) -> Any:

@@ -1,0 +1,170 @@
+"""Implements `Run.table`: finds the inputs and the outcome of each row, without waiting for any task."""
+
+from __future__ import annotations
+
+import inspect
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Protocol
+
+from agentflow._util.late_annotations import signature_of
+from agentflow.cluster.results import ResultReader, ResultSource, reason_of
+from agentflow.cluster.run_progress import RunProgress
+from agentflow.cluster.submit import Spread
+from agentflow.core.control.runs import SETTLED, StateCode
+from agentflow.core.scheduling import Call, MapHandle, substitute
+from agentflow.errors import AgentflowError
+from agentflow.execution.batches import JOINED_SUFFIX, InBatches, Outcome, outcomes_in
+from agentflow.execution.compile import ITEMS_SUFFIX
+from agentflow.ids import TaskId
+from agentflow.objects.copying import CopyContext
+from agentflow.observe.tables.tidy import exact_column, tidy_table
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+__all__ = ["TableSource", "table_of"]
+
+
+class TableSource(ResultSource, Protocol):
+    """The part of `RunManager` that a table uses."""
+
+    def submitted_calls(self, run: RunProgress) -> Callable[[TaskId], Call | None]: ...  # noqa: D102
+
+
+def table_of(source: TableSource, run: RunProgress, task: TaskId | None) -> pd.DataFrame:
+    """Return the table of a map or a task. By default that is the run's only final map, or else every task."""
+    maps, reader = run.flow.maps, _RowReader(source, run)
+    if task is None and len(run.ends) == 1 and run.ends[0].removesuffix(JOINED_SUFFIX) in maps:
+        task = run.ends[0].removesuffix(JOINED_SUFFIX)
+    if task is None:
+        inputs, outcomes = reader.of_tasks(list(run.ids))
+    elif task not in maps:
+        inputs, outcomes = reader.of_tasks([run.ids[run.find(task)]])
+    elif maps[task].static:
+        inputs, outcomes = reader.of_map(maps[task])
+    else:
+        inputs, outcomes = reader.of_dynamic_map(task)
+    return tidy_table(inputs, [value for value, _ in outcomes], [error for _, error in outcomes])
+
+
+class _RowReader:
+    """Reads the inputs and outcomes of a run's rows. The inputs are copies, which the caller may modify."""
+
+    def __init__(self, source: TableSource, run: RunProgress) -> None:
+        self._source = source
+        self._run = run
+        self._results = ResultReader(source, run, waits=False)
+
+    def of_tasks(self, tasks: list[TaskId]) -> tuple[pd.DataFrame, list[Outcome]]:
+        """Return a row for each task. The arguments are its inputs if all tasks call the same function."""
+        import pandas as pd
+
+        calls = self._calls(tasks)
+        is_one_function = all(call.fn is calls[0].fn for call in calls)
+        inputs = _inputs(calls if is_one_function else [], len(tasks))
+        return inputs.set_axis(pd.Index(tasks, name="task")), list(map(self._outcome, tasks))
+
+    def of_map(self, handle: MapHandle) -> tuple[pd.DataFrame, list[Outcome]]:
+        """Return a row for each item of a map over existing items, which may be in chunks."""
+        tasks = [each.id for each in handle]
+        rows, calls = self._run.flow.rows.get(handle.id), self._calls(tasks)
+        is_chunked = handle.id + JOINED_SUFFIX in self._run.position
+        if not is_chunked:
+            outcomes = list(map(self._outcome, tasks))
+        elif (joined := self._outcome(handle.id + JOINED_SUFFIX)[0]) is not None:
+            outcomes = [(value, None) for value in joined]
+        elif calls or not tasks:
+            sizes = [len(call.args[0]) for call in calls]
+            outcomes = list(itertools.chain.from_iterable(map(self._outcomes_of_chunk, tasks, sizes)))
+        else:  # which rows a chunk had is known only from its call
+            return self.of_tasks(tasks)
+        if rows is None:
+            return _inputs(list(_item_calls(calls)), len(outcomes)), outcomes
+        return CopyContext().copy_all(rows), outcomes
+
+    def of_dynamic_map(self, task: TaskId) -> tuple[pd.DataFrame, list[Outcome]]:
+        """Return a row for each item of a map over another task's result; none until that result exists."""
+        names = (f"{task}[{at}]" for at in itertools.count())
+        tasks = list(itertools.takewhile(self._run.position.__contains__, names))
+        gathered, error = self._outcome(task)
+        if error is not None and not tasks:
+            return self.of_tasks([task])
+        outcomes = (
+            list(map(self._outcome, tasks)) if gathered is None else [(each, None) for each in gathered]
+        )
+        items, call = self._outcome(task + ITEMS_SUFFIX)[0], self._run.flow.calls.get(task)
+        are_known = isinstance(items, list) and len(items) == len(outcomes)
+        calls = [Call(call.fn, (item,)) for item in items] if call is not None and are_known else []
+        return _inputs(calls, len(outcomes)), outcomes
+
+    def _calls(self, tasks: list[TaskId]) -> list[Call]:
+        """Return the calls of all these tasks, or none if some have no call or the calls were freed."""
+        calls = [call for call in map(self._source.submitted_calls(self._run), tasks) if call is not None]
+        return calls if len(calls) == len(tasks) else []
+
+    def _outcome(self, task: TaskId) -> Outcome:
+        run = self._run
+        at = run.position[task]
+        state = run.states[at]
+        if state == StateCode.FAILED:
+            return None, reason_of(run.errors.get(at))
+        if state not in SETTLED:
+            return None, None if run.lost is None else _text_of(run.lost)
+        try:
+            return self._results.read(at), None
+        except AgentflowError as error:
+            is_being_recomputed = run.states[at] not in SETTLED
+            return None, None if is_being_recomputed else _text_of(error)
+
+    def _outcomes_of_chunk(self, task: TaskId, size: int) -> list[Outcome]:
+        at = self._run.position[task]
+        values, error = self._outcome(task)
+        if values is not None:
+            return [(value, None) for value in values]
+        failure = self._run.errors.get(at) if self._run.states[at] == StateCode.FAILED else None
+        raised = None if failure is None else self._source.error_of(failure.attempt)
+        if raised is not None and (outcomes := outcomes_in(raised.error)) is not None:
+            return outcomes
+        return [(None, error if failure is None else f"{error} (in its chunk, {task!r})")] * size
+
+
+def _text_of(error: AgentflowError) -> str:
+    return f"{type(error).__name__}: {error}"
+
+
+def _item_calls(calls: list[Call]) -> Iterator[Call]:
+    """Yield the user's call for each item of a map, without the arguments that all items share."""
+    for call in calls:
+        fn, items = (call.fn.fn, call.args[0]) if isinstance(call.fn, InBatches) else (call.fn, call.args[:1])
+        for item in items:
+            args = item if isinstance(fn, Spread) else (item,)
+            yield Call(fn, args, {}, call.has_handles)
+
+
+def _inputs(calls: Sequence[Call], count: int) -> pd.DataFrame:
+    """Return the arguments of calls of one function, by parameter. The id of a task stands for its result."""
+    import pandas as pd
+
+    width = max((len(call.args) for call in calls), default=0)
+    columns: dict[str, list[Any]] = {}
+    names = _positional_names(calls[0].fn, width) if calls else []
+    for at, call in enumerate(calls):
+        for name, value in (*zip(names, call.args, strict=False), *call.kwargs.items()):
+            if name not in columns:
+                columns[name] = [None] * count
+            columns[name][at] = substitute(value, lambda handle: handle.id) if call.has_handles else value
+    copier = CopyContext()
+    copier.one_shots = []
+    copies = {name: exact_column(copier.copy_all(values)) for name, values in columns.items()}
+    return pd.DataFrame(copies, index=pd.RangeIndex(count))
+
+
+def _positional_names(fn: Callable[..., Any], count: int) -> list[str]:
+    """Return the names of a function's first parameters; `item`, or `item_0` and so on, where they are unknown."""
+    kinds = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+    try:
+        names = [name for name, each in signature_of(fn).parameters.items() if each.kind in kinds]
+    except (TypeError, ValueError):
+        names = []
+    return [*names[:count], *("item" if count == 1 else f"item_{at}" for at in range(len(names), count))]

@@ -1,0 +1,131 @@
+"""Joins inputs, results and errors into one DataFrame, with one row per call.
+
+Invariant: rows are matched by position and never by label, so the index may be anything. A missing result never changes
+the value of another: a column of integers with a gap is `Int64`, not `float64`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Hashable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from agentflow._util.rows import TEXT, Column, Schema, frame_of
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+__all__ = ["exact_column", "tidy_table"]
+
+RESULT: Final = "result"
+ERROR: Final = "error"
+
+SPARSE_COLUMNS: Final = 1000
+SPARSE_FILL: Final = 0.01
+"""Results are not spread if that would give more than `SPARSE_COLUMNS` columns with less than this share filled.
+
+If every row has keys of its own, the number of cells would grow with the square of the number of rows.
+"""
+
+_ERRORS: Final = Schema("errors", "", (Column(ERROR, TEXT, ""),))
+_SCALARS: Final = frozenset({bool, int, float, str})
+
+_Cells = dict[int, Any]
+"""The values of a column, by the position of their rows."""
+
+
+def tidy_table(inputs: pd.DataFrame, results: Sequence[Any], errors: Sequence[str | None]) -> pd.DataFrame:
+    """Return the inputs, followed by the results and an `error` column. None is a missing result or error.
+
+    Examples
+    --------
+    >>> import pandas as pd
+    >>> tidy_table(pd.DataFrame({"n": [4, 0]}), [{"n": 5, "half": 2}, None], [None, "ValueError: zero"])
+       n  n_result  half             error
+    0  4         5     2              <NA>
+    1  0      <NA>  <NA>  ValueError: zero
+    """
+    import pandas as pd
+
+    taken = {*inputs.columns, *inputs.index.names, ERROR}
+    names = [_free_name(each, "input", taken) if each == ERROR else each for each in inputs.columns]
+    taken.update(names)
+    spread = _spread(results)
+    reserved = taken | {name for name, _ in spread}
+    for name, _ in spread:
+        names.append(_free_name(name, RESULT, reserved) if name in taken else name)
+        taken.add(names[-1])
+        reserved.add(names[-1])
+    made = pd.DataFrame({at: _result_column(cells, len(inputs)) for at, (_, cells) in enumerate(spread)})
+    table = pd.concat([inputs.reset_index(drop=True), made, frame_of(_ERRORS, [errors])], axis=1)
+    table.index, table.columns = inputs.index.copy(), pd.Index([*names, ERROR], tupleize_cols=False)
+    return table
+
+
+def exact_column(values: Sequence[Any]) -> pd.Series[Any]:
+    """Return a column with exactly these values. It has a specific dtype only if they all have the same type.
+
+    Examples
+    --------
+    >>> exact_column([1, 2]).dtype, exact_column([1, 0.5, None]).tolist()
+    (dtype('int64'), [1, 0.5, None])
+    """
+    return _inferred(values) if len(set(map(type, values))) == 1 else _objects(values)
+
+
+def _free_name(name: Hashable, suffix: str, taken: Collection[Hashable]) -> Hashable:
+    while name in taken:
+        name = f"{name}_{suffix}"
+    return name
+
+
+def _spread(results: Sequence[Any]) -> list[tuple[Hashable, _Cells]]:
+    """Return the name and cells of each result column, in order of first appearance."""
+    import pandas as pd
+
+    whole: _Cells = {}
+    keyed: dict[Hashable, _Cells] = {}
+    spread_rows = 0
+    for at, result in enumerate(results):
+        if result is None:
+            continue
+        if type(result) not in _SCALARS and (
+            isinstance(result, Mapping) or (isinstance(result, pd.Series) and result.index.is_unique)
+        ):
+            spread_rows += 1
+            for key, value in result.items():
+                keyed.setdefault(key, {})[at] = value
+        else:
+            whole[at] = result
+    filled = sum(map(len, keyed.values()))
+    if len(keyed) > SPARSE_COLUMNS and filled < SPARSE_FILL * len(keyed) * spread_rows:
+        return [(RESULT, dict(enumerate(results)))]
+    return [*([(RESULT, whole)] if whole or not keyed else []), *keyed.items()]
+
+
+def _result_column(cells: _Cells, length: int) -> pd.Series[Any]:
+    """Return a column with the dtype that pandas infers from the values, or its nullable form if there are gaps."""
+    import pandas as pd
+
+    cells = {at: value for at, value in cells.items() if value is not None and value is not pd.NA}
+    column = _inferred(list(cells.values()))
+    if len(cells) == length:
+        return column
+    if column.dtype.kind in "iub":
+        column = column.convert_dtypes()
+    return column.set_axis(pd.Index(list(cells), dtype="int64")).reindex(range(length))
+
+
+def _inferred(values: Sequence[Any]) -> pd.Series[Any]:
+    column = _objects(values)
+    try:
+        return column.infer_objects()
+    except (UnicodeEncodeError, OverflowError):  # text with lone surrogates, or an integer beyond any float
+        return column
+
+
+def _objects(values: Sequence[Any]) -> pd.Series[Any]:
+    """Return a column with one value per cell, even if the values are lists, arrays or tables."""
+    import numpy as np
+    import pandas as pd
+
+    return pd.Series(np.fromiter(values, object, len(values)), dtype=object)
