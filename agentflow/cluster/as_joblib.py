@@ -122,7 +122,7 @@ class ClusterBackend(ParallelBackendBase):  # type: ignore[misc]
     def _plan(self) -> Plan:
         parallel, slots = self.parallel, self._slots()
         jobs = min(parallel.n_jobs, slots) if parallel.n_jobs > 0 else max(slots + 1 + parallel.n_jobs, 1)
-        if jobs < slots or str(parallel.pre_dispatch).replace(" ", "") != "2*n_jobs":
+        if str(parallel.pre_dispatch).replace(" ", "") != "2*n_jobs":
             ahead = 0
         elif parallel.return_generator:
             # The input may be endless, or wait for results. Programs of the second kind have to fix the batch size.
@@ -133,7 +133,15 @@ class ClusterBackend(ParallelBackendBase):  # type: ignore[misc]
         settings = self._settings
         if settings.keys().isdisjoint(_AFTER_A_CRASH):
             settings = _AFTER_A_CRASH | settings
-        return Plan(settings, jobs, jobs < slots, ahead, may_batch, self.nesting_level)
+        return Plan(
+            settings=settings,
+            jobs=jobs,
+            is_capped=jobs < slots,
+            ahead=ahead,
+            may_batch=may_batch,
+            may_resize=may_batch and parallel.batch_size == "auto",
+            level=self.nesting_level,
+        )
 
     def _is_in_callers_thread(self) -> bool:
         return not self.parallel.return_generator and self.parallel.timeout is None

@@ -1,8 +1,8 @@
 """Runs one call of a `joblib.Parallel` on a cluster.
 
 joblib passes a backend a few batches of calls, and one more for each that finishes. A run cannot grow, so
-`ParallelCall` reads ahead, and submits what it has read as one run. Each batch is a task, unless every call needs
-its own. Batches have one call until some have been measured.
+`ParallelCall` reads ahead, and submits what it has read as one run. If all calls fit in one run, each is a task.
+Otherwise the first runs are small and measure the calls, and later tasks make as many as take `BATCH_SECS`.
 
 Invariant: when a `ParallelCall` ends, for whatever reason, it cancels its unfinished runs.
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextvars
 import logging
+import math
 import threading
 import warnings
 from collections import deque
@@ -21,20 +22,20 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 from agentflow.cluster.results import ResultReader, raised_by
 from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_manager import RunManager
+from agentflow.core.control.runs import AttemptRow
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import AgentflowError, Closed, NoQuorum, TaskFailed, TimedOut, Unknown
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.joblib_calls import (
+    CallBatch,
     Delayed,
     JoblibTask,
     SklearnSettings,
-    batch_arguments,
     is_estimator,
     unwrap,
 )
 from agentflow.execution.slot_lending import lending
-from agentflow.ids import TaskId
 from agentflow.objects.sizes import size_bytes
 from agentflow.observe.diagnosis import diagnose_run
 
@@ -47,8 +48,18 @@ RUN_BYTES: Final = 256 << 20
 READ_SECS: Final = 1.0
 """Reading ahead for a run stops at this many tasks, this size of arguments that differ, or after this time."""
 
-BATCH_SECS: Final = 0.1
+BATCH_SECS: Final = 0.2
 """The target duration of a batch."""
+
+CALL_SECS: Final = 1e-5
+"""What a call costs apart from its function."""
+
+MEASURED_TASKS: Final = 32
+"""The duration of a call is estimated from this many tasks."""
+
+TASKS_PER_JOB: Final = 4
+GROWTH: Final = 4
+"""While batches grow, a run has `TASKS_PER_JOB` tasks for each job, of up to `GROWTH` times the calls that a job has made."""
 
 LARGE_BYTES: Final = 1 << 20
 """A result of this size is deleted from the store once joblib has it, so that it is not in memory twice."""
@@ -88,6 +99,8 @@ class Plan(NamedTuple):
         The number of tasks to read for the first run; it doubles with each run. With 0, joblib alone reads.
     may_batch : bool
         Whether a task may make several calls.
+    may_resize : bool
+        Whether the number of those calls is ours to choose.
     level : int
         joblib's nesting level.
     """
@@ -97,6 +110,7 @@ class Plan(NamedTuple):
     is_capped: bool
     ahead: int
     may_batch: bool
+    may_resize: bool
     level: int
 
 
@@ -111,7 +125,7 @@ class _Batch:
         self.notify = notify
 
 
-class _Task(NamedTuple):
+class _Piece(NamedTuple):
     """Consecutive calls of a batch. `number` is the first one's position among all calls, `offset` that in the batch."""
 
     calls: Sequence[Delayed]
@@ -121,12 +135,16 @@ class _Task(NamedTuple):
     offset: int
 
 
+_Task: TypeAlias = list[_Piece]
+
+
 class _Submitted:
     """A run and its unfinished tasks."""
 
-    def __init__(self, run: Run, tasks: dict[TaskId, _Task]) -> None:
+    def __init__(self, run: Run, tasks: list[_Task]) -> None:
         self.run = run
-        self.tasks = tasks
+        self.tasks = dict(enumerate(tasks))
+        self.sizes = [sum(len(piece.calls) for piece in task) for task in tasks]
         self.seen = 0
 
 
@@ -142,38 +160,44 @@ class ParallelCall:
         self._plan = plan
         self._caller = CallerSettings.capture()
         self._condition = threading.Condition()
-        self._waiting: deque[_Task] = deque()
+        self._waiting: deque[_Piece] = deque()
         self._submitted: list[_Submitted] = []
         self._changed: list[_Submitted] = []
         self._unfinished: dict[_Batch, None] = {}
         self._is_stopped = False
         self._failure: tuple[BaseException, TracebackType | None] | None = None
         self._ahead = plan.ahead
-        self._added = self._completed = self._running = 0
+        self._added = self._taken = self._completed = 0
+        self._running = 0
+        """The number of tasks on the cluster. The other counts are of calls."""
         self._refill_at = plan.jobs - 1 if plan.is_capped else plan.jobs
-        self._began = self._backend.clock()
+        self._call_secs = math.inf
+        self._measured = 0
 
     @property
     def batch_size(self) -> int:
-        """The number of calls that joblib should put in the next batch."""
-        if not (self._plan.may_batch and self._completed):
-            return 1
-        call_secs = (self._backend.clock() - self._began) * self._plan.jobs / self._completed
-        # A few short calls say little about the next ones.
-        return max(1, int(min(BATCH_SECS / max(call_secs, 1e-9), self._completed / self._plan.jobs)))
+        """The number of calls that the next task should make."""
+        return max(1, int(min(BATCH_SECS / self._call_secs, self._trusted_size)))
+
+    @property
+    def _trusted_size(self) -> float:
+        """The largest batch so far: a few short calls say little about the next ones."""
+        return GROWTH * self._completed / self._plan.jobs
 
     def add(self, calls: Sequence[Delayed], notify: Callable[[Outcome], None]) -> None:
         """Queue a batch. `notify` receives its outcome."""
         batch, first = _Batch(len(calls), notify), self._added
-        self._added += len(calls)
-        unwrapped, settings = zip(*map(unwrap, calls), strict=True)
+        unwrapped, settings = unwrap(calls)
         if self._plan.may_batch and (all(settings) or not any(settings)):
-            tasks = [_Task(unwrapped, settings[0], first, batch, 0)]
+            pieces = [_Piece(unwrapped, settings[0], first, batch, 0)]
         else:
-            tasks = [_Task([each], settings[at], first + at, batch, at) for at, each in enumerate(unwrapped)]
+            pieces = [
+                _Piece([each], settings[at], first + at, batch, at) for at, each in enumerate(unwrapped)
+            ]
         with self._condition:
             self._unfinished[batch] = None
-            self._waiting += tasks
+            self._waiting += pieces
+            self._added += len(calls)
             self._condition.notify_all()
 
     def run(self) -> None:
@@ -224,9 +248,9 @@ class ParallelCall:
     def _step(self) -> bool:
         """Submit what there is room for, wait for a change and deliver its results; return whether to go on."""
         if self._has_work():
-            self._read_ahead()
+            count = self._read_for_run()
             if not self._source.has_failed:
-                self._submit()
+                self._submit(self._take(count))
         if not self._source.has_failed:
             self._wait()
         if self._is_stopped or self._source.has_failed:
@@ -257,32 +281,59 @@ class ParallelCall:
 
     # --- Submitting -----------------------------------------------------------------------------------------
 
-    def _read_ahead(self) -> None:
+    def _read_for_run(self) -> int:
+        """Read the calls of the next run, and return the largest number of tasks that it may have."""
+        plan = self._plan
+        if plan.is_capped:
+            return plan.jobs - self._running
+        few, ahead = TASKS_PER_JOB * plan.jobs, self._ahead
+        self._ahead = min(2 * ahead, RUN_TASKS)
+        if not (self._taken and plan.may_resize):
+            self._read(ahead * len(self._waiting[0].calls))
+            return few if plan.may_resize and self._added >= RUN_TASKS else len(self._waiting)
+        is_growing = BATCH_SECS / self._call_secs > self._trusted_size
+        self._read((min(ahead, few) if is_growing else ahead) * self.batch_size)
+        return few if is_growing else len(self._waiting)
+
+    def _read(self, calls: int) -> None:
+        """Read until this many calls are waiting, or another limit is reached."""
         waiting, clock = self._waiting, self._backend.clock
         deadline, size, measured = clock() + READ_SECS, 0, 1
         # Arguments that all calls share are stored once, however many calls there are.
         seen = set(map(id, _arguments(waiting[0])))
-        while len(waiting) < self._ahead and clock() < deadline and not self._is_stopped:
-            for task in map(waiting.__getitem__, range(measured, count := len(waiting))):
-                new = {id(each): each for each in _arguments(task) if id(each) not in seen}
+        while self._added - self._taken < calls and len(waiting) < RUN_TASKS and clock() < deadline:
+            for piece in map(waiting.__getitem__, range(measured, count := len(waiting))):
+                new = {id(each): each for each in _arguments(piece) if id(each) not in seen}
                 seen.update(new)
-                size += len(task.calls) * sum(map(size_bytes, new.values()))
+                size += len(piece.calls) * sum(map(size_bytes, new.values()))
             measured = count
-            if size < RUN_BYTES:
+            if size < RUN_BYTES and not self._is_stopped:
                 self._source.read()
             if len(waiting) == count:
                 break
-        self._ahead = min(2 * self._ahead, RUN_TASKS)
 
-    def _submit(self) -> None:
-        plan = self._plan
-        count = min(len(self._waiting), plan.jobs - self._running) if plan.is_capped else len(self._waiting)
-        tasks = [self._waiting.popleft() for _ in range(count)]
-        flow, by_id = _flow_of(tasks, plan, min(plan.jobs, self._running + count + len(self._waiting)))
-        run = self._send(flow)
+    def _take(self, count: int) -> list[_Task]:
+        """Combine waiting pieces into at most `count` tasks."""
+        waiting, tasks = self._waiting, list[_Task]()
+        size = min(self.batch_size, (self._added - self._taken) // (TASKS_PER_JOB * self._plan.jobs))
+        while waiting and len(tasks) < count:
+            task = [waiting.popleft()]
+            calls, is_plain = len(task[0].calls), task[0].sklearn is None
+            while (
+                waiting and calls + len(waiting[0].calls) <= size and (waiting[0].sklearn is None) == is_plain
+            ):
+                task.append(waiting.popleft())
+                calls += len(task[-1].calls)
+            tasks.append(task)
+            self._taken += calls
+        return tasks
+
+    def _submit(self, tasks: list[_Task]) -> None:
+        plan, count = self._plan, len(tasks)
+        run = self._send(_flow_of(tasks, plan, min(plan.jobs, self._running + count + len(self._waiting))))
         if run is None:
             return
-        submitted = _Submitted(run, by_id)
+        submitted = _Submitted(run, tasks)
         self._running += count
         if not plan.is_capped:
             # The next run is read and submitted while the cluster still has work.
@@ -323,11 +374,13 @@ class ParallelCall:
         submitted.seen += len(settled)
         reader = ResultReader(self._runs, run, settled)
         for at in settled:
-            if (task := submitted.tasks.pop(run.ids[at], None)) is not None:
-                value = _read(reader, at)
+            if (task := submitted.tasks.pop(at, None)) is not None:
+                value = _result(reader, at)
                 if size_bytes(value) >= LARGE_BYTES:
                     self._runs.discard(run.attempts[at])
-                self._complete(task, value if len(task.calls) > 1 else [value])
+                self._complete(task, value if submitted.sizes[at] > 1 else [value])
+        if self._plan.may_resize and (self._completed > 2 * self._measured or not submitted.tasks):
+            self._measure(submitted)
         if not submitted.tasks:
             with self._condition:
                 self._submitted = [each for each in self._submitted if each is not submitted]
@@ -336,19 +389,32 @@ class ParallelCall:
         else:
             self._follow(submitted)
 
+    def _measure(self, submitted: _Submitted) -> None:
+        """Estimate the duration of a call from the latest attempts of a run."""
+
+        def latest() -> list[AttemptRow]:
+            run = self._backend.plane().runs.get(submitted.run.id)
+            return [] if run is None else run.history[-MEASURED_TASKS:]
+
+        self._measured, sizes = self._completed, submitted.sizes
+        if rows := [row for row in self._backend.read(latest) if row.task < len(sizes)]:
+            secs = sum(max(row.finished - row.started, 0.0) for row in rows)
+            self._call_secs = CALL_SECS + secs / sum(sizes[row.task] for row in rows)
+
     def _complete(self, task: _Task, results: list[Any]) -> None:
-        batch = task.batch
-        batch.results[task.offset : task.offset + len(results)] = results
-        batch.left -= len(results)
         self._running -= 1
         self._completed += len(results)
-        if not batch.left:
-            with self._condition:
-                del self._unfinished[batch]
-            batch.notify(batch.results)
+        for piece in task:
+            batch, start, count = piece.batch, piece.number - task[0].number, len(piece.calls)
+            batch.results[piece.offset : piece.offset + count] = results[start : start + count]
+            batch.left -= count
+            if not batch.left:
+                with self._condition:
+                    del self._unfinished[batch]
+                batch.notify(batch.results)
 
 
-def _read(reader: ResultReader, at: int) -> Any:
+def _result(reader: ResultReader, at: int) -> Any:
     """Return a task's result, or raise the exception of its function."""
     try:
         return reader.read(at)
@@ -357,29 +423,27 @@ def _read(reader: ResultReader, at: int) -> Any:
     raise error
 
 
-def _arguments(task: _Task) -> list[Any]:
-    """Return the function and arguments of a task's first call, as a sample."""
-    fn, args, kwargs = task.calls[0]
+def _arguments(piece: _Piece) -> list[Any]:
+    """Return the function and arguments of the first call, as a sample."""
+    fn, args, kwargs = piece.calls[0]
     return [fn, *args, *kwargs.values()]
 
 
-def _flow_of(tasks: list[_Task], plan: Plan, at_once: int) -> tuple[Workflow, dict[TaskId, _Task]]:
-    """Return a workflow that makes the calls, and its tasks by id."""
-    fn, args, _ = tasks[0].calls[0]
+def _flow_of(tasks: list[_Task], plan: Plan, at_once: int) -> Workflow:
+    """Return a workflow with these tasks, in order."""
+    fn, args, _ = tasks[0][0].calls[0]
     estimator = f"({type(args[0]).__name__})" if args and is_estimator(args[0]) else ""
-    flow, by_id = Workflow(f"joblib {name_of(fn)}{estimator}"), {}
-    functions: dict[tuple[str, bool, int], JoblibTask] = {}
+    flow = Workflow(f"joblib {name_of(fn)}{estimator}")
+    functions: dict[tuple[str, bool], JoblibTask] = {}
     for task in tasks:
-        fn, args, kwargs = task.calls[0]
-        name, is_batch = name_of(fn), len(task.calls) > 1
-        kind = name, is_batch, id(task.sklearn and task.sklearn.config)
-        if kind not in functions:
-            functions[kind] = JoblibTask(
-                name, is_batch=is_batch, level=plan.level, at_once=at_once, sklearn=task.sklearn
-            )
-        args, kwargs = (batch_arguments(task.calls), {}) if is_batch else ((fn, *args), kwargs)
-        handle = flow.add(functions[kind], *args, id=f"{name}[{task.number}]", kwargs=kwargs)
+        first, calls = task[0], [call for piece in task for call in piece.calls]
+        fn, args, kwargs = calls[0]
+        name = name_of(fn)
+        if (kind := (name, first.sklearn is None)) not in functions:
+            functions[kind] = JoblibTask(name, level=plan.level, at_once=at_once, sklearn=first.sklearn)
+        if len(calls) > 1:
+            fn, args, kwargs = CallBatch.run, (CallBatch.of(calls),), {}
+        handle = flow.add(functions[kind], fn, *args, id=f"{name}[{first.number}]", kwargs=kwargs)
         for setting, value in plan.settings.items():
             setattr(handle.node, setting, value)
-        by_id[handle.id] = task
-    return flow, by_id
+    return flow

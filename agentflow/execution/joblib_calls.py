@@ -10,17 +10,23 @@ object, as it does in joblib's processes.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from types import FunctionType
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.executors.log_records import process_id
 from agentflow.executors.thread_pools import sharing_cores
+from agentflow.objects.copying import IMMUTABLE, CopyContext, register_copier
+from agentflow.objects.sizes import size_bytes
 
-__all__ = ["Delayed", "JoblibTask", "SklearnSettings", "batch_arguments", "is_estimator", "unwrap"]
+__all__ = ["CallBatch", "Delayed", "JoblibTask", "SklearnSettings", "is_estimator", "unwrap"]
 
 Delayed: TypeAlias = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 """A function and its arguments, as `joblib.delayed` returns them."""
+
+_WRAPPERS: Final = "sklearn.utils.parallel"
 
 
 class SklearnSettings(NamedTuple):
@@ -33,14 +39,12 @@ class SklearnSettings(NamedTuple):
 
 
 class JoblibTask:
-    """The function of a task that makes one call, or a batch of calls. Stored runs refer to this class by name.
+    """The function of a task, which receives a function and its arguments. Stored runs refer to this class by name.
 
     Parameters
     ----------
     name : str
         The name of the user's function.
-    is_batch : bool
-        Whether the task receives the result of `batch_arguments`, and not a function followed by its arguments.
     level : int
         joblib's nesting level in the caller.
     at_once : int
@@ -49,11 +53,8 @@ class JoblibTask:
         The settings of calls that scikit-learn makes.
     """
 
-    def __init__(
-        self, name: str, *, is_batch: bool, level: int, at_once: int, sklearn: SklearnSettings | None
-    ) -> None:
+    def __init__(self, name: str, *, level: int, at_once: int, sklearn: SklearnSettings | None) -> None:
         self.__name__ = name
-        self._is_batch = is_batch
         self._level = level
         self._at_once = at_once
         self._sklearn = sklearn
@@ -62,19 +63,19 @@ class JoblibTask:
         self._process = process_id()
 
     def __call__(self, fn: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Make the call, or the calls of the batch."""
+        """Make the call."""
         with self._context():
-            return self._wrap(_call_each if self._is_batch else _call)(fn, args, kwargs)
+            return self._wrap(_call)(fn, args, kwargs)
 
     def parts(self) -> tuple[Any, ...]:
         """Return what the result can depend on, for the fingerprint."""
         if self._sklearn is None:
-            return (self._is_batch,)
+            return ()
         # Libraries add filters when they are imported, so the list varies. It matters only if a warning can raise.
         filters = list(self._sklearn.filters or ())
         while filters and filters[-1][0] != "error":
             filters.pop()
-        return self._is_batch, tuple(self._sklearn.config.items()), tuple(filters)
+        return tuple(self._sklearn.config.items()), tuple(filters)
 
     @contextlib.contextmanager
     def _context(self) -> Iterator[None]:
@@ -103,27 +104,60 @@ def _call(fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any])
     return fn(*args, **kwargs)
 
 
-def _call_each(functions: Sequence[Callable[..., Any]], columns: tuple[Any, ...], _: object) -> list[Any]:
-    positional, keywords = columns
-    if keywords is None:
-        return [fn(*args) for fn, args in zip(functions, positional, strict=True)]
-    return [fn(*args, **kwargs) for fn, args, kwargs in zip(functions, positional, keywords, strict=True)]
+class CallBatch:
+    """Several calls as one argument. Stored runs refer to this class by name.
+
+    A submission neither searches its contents for handles nor hashes them, and copies them only if they are mutable.
+    That would take longer than a short call.
+    """
+
+    __slots__ = ("_columns", "_is_immutable", "nbytes")
+
+    def __init__(self, columns: tuple[Any, Any, Any], is_immutable: bool, nbytes: int) -> None:
+        self._columns = columns
+        self._is_immutable = is_immutable
+        self.nbytes = nbytes
+
+    @classmethod
+    def of(cls, calls: Sequence[Delayed]) -> CallBatch:
+        """Combine calls."""
+        functions, positional, keywords = zip(*calls, strict=True)
+        parts = itertools.chain(functions, *positional, *map(dict.values, keywords))
+        is_immutable = IMMUTABLE.issuperset(map(type, parts))
+        return cls((functions, positional, keywords), is_immutable, len(calls) * size_bytes(calls[0]))
+
+    def run(self) -> list[Any]:
+        """Make the calls, and return their results."""
+        return [fn(*args, **kwargs) for fn, args, kwargs in zip(*self._columns, strict=True)]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return CallBatch, (self._columns, self._is_immutable, self.nbytes)
+
+    def copied_by(self, context: CopyContext) -> CallBatch:
+        """Return a batch whose arguments the receiver may modify."""
+        made = self if self._is_immutable else CallBatch(context.copy(self._columns), False, self.nbytes)
+        context.memo[id(self)] = made
+        return made
 
 
-def batch_arguments(calls: Sequence[Delayed]) -> tuple[Any, ...]:
-    """Return the arguments of a task that makes these calls. Columns are copied and pickled faster than rows."""
-    functions, positional, keywords = zip(*calls, strict=True)
-    return functions, positional, keywords if any(keywords) else None
+register_copier(lambda context, batch: batch.copied_by(context), CallBatch)
 
 
 # --- scikit-learn -------------------------------------------------------------------------------------------
 
 
-def unwrap(call: Delayed) -> tuple[Delayed, SklearnSettings | None]:
-    """Separate a call from the settings that scikit-learn has attached to it, if there are any."""
+def unwrap(calls: Sequence[Delayed]) -> tuple[Sequence[Delayed], Sequence[SklearnSettings | None]]:
+    """Separate calls from the settings that scikit-learn has attached to them, if there are any."""
+    if _WRAPPERS not in sys.modules or all(type(call[0]) is FunctionType for call in calls):
+        return calls, [None] * len(calls)
+    unwrapped, settings = zip(*map(_unwrap, calls), strict=True)
+    return unwrapped, settings
+
+
+def _unwrap(call: Delayed) -> tuple[Delayed, SklearnSettings | None]:
     fn, args, kwargs = call
     kind = type(fn)
-    if kind.__module__ != "sklearn.utils.parallel" or not {"function", "config"} <= vars(fn).keys():
+    if kind.__module__ != _WRAPPERS or not {"function", "config"} <= vars(fn).keys():
         return call, None
     state = vars(fn)
     fn = state["function"]

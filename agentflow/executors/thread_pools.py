@@ -51,10 +51,15 @@ class _ProcessLimits:
         self._lock = free_in_children(threading.Lock())
         self._tasks = 0
         self._replaced: list[tuple[Any, int]] = []
+        self._applied: object = None
 
     def enter(self, libraries: list[Any], threads: int) -> None:
         with self._lock:
             self._tasks += 1
+            # Each call into a library releases the GIL, which takes long to get back from busy tasks.
+            if self._applied == (libraries, threads):
+                return
+            self._applied = libraries, threads
             for library, count in _lower(libraries, threads):
                 if all(library.filepath != each.filepath for each, _ in self._replaced):
                     self._replaced.append((library, count))
@@ -62,8 +67,10 @@ class _ProcessLimits:
     def leave(self) -> None:
         with self._lock:
             self._tasks -= 1
-            while self._replaced and not self._tasks:
-                _set(*self._replaced.pop())
+            if not self._tasks:
+                self._applied = None
+                while self._replaced:
+                    _set(*self._replaced.pop())
 
 
 _process_limits: Final = _ProcessLimits()

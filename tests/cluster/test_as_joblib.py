@@ -106,11 +106,18 @@ def test_no_more_than_n_jobs_calls_run_at_once(sim, n_jobs):
 @pytest.mark.parametrize("batch_size", ["auto", 1, 7])
 @pytest.mark.parametrize("pre_dispatch", ["2*n_jobs", "all", 3])
 def test_results_do_not_depend_on_batches_and_runs(live, monkeypatch, batch_size, pre_dispatch):
-    monkeypatch.setattr("agentflow.cluster.as_joblib.RUN_TASKS", 10)
+    monkeypatch.setattr(joblib_runs, "RUN_TASKS", 10)
     calls = [delayed(divmod)(x, 7) if x % 5 else delayed(int)(str(x), base=16) for x in range(90)]
     with live.as_joblib():
         found = Parallel(batch_size=batch_size, pre_dispatch=pre_dispatch)(iter(calls))
     assert found == [fn(*args, **kwargs) for fn, args, kwargs in calls]
+
+
+def test_thousands_of_short_calls_take_few_tasks(live):
+    before = len(live.runs)
+    with live.as_joblib():
+        assert Parallel()(delayed(abs)(-x) for x in range(3000)) == list(range(3000))
+    assert sum(map(len, list(live.runs.values())[before:])) < 1500
 
 
 def test_short_calls_are_batched_unless_an_option_applies_to_each(sim):
@@ -294,6 +301,7 @@ def test_a_call_whose_process_is_killed_runs_again(tmp_path):
         assert Parallel()([delayed(die_once)(tmp_path / "mark")]) == ["done"]
 
 
+@pytest.mark.long
 def test_a_simulation_without_workers_does_not_wait_forever(sim):
     with sim.as_joblib(group="gpu"), pytest.raises(af.TimedOut, match="gpu"):
         Parallel()([delayed(abs)(1)])
