@@ -9,6 +9,7 @@ from .check.properties import always as always
 from .check.properties import eventually as eventually
 from .check.properties import never as never
 from .cluster.apply import grid as grid
+from .cluster.cache import Cache as Cache
 from .cluster.cluster import Cluster as Cluster
 from .cluster.cluster import LeftRunning as LeftRunning
 from .cluster.cluster import connect as connect

@@ -171,7 +171,9 @@ class ClusterAPI(Watchable, SuggestsNames):
                     "reuse": reuse,
                 },
             )
-        return self._runs.submit(flow, idempotency_key, commit_timeout, keep=keep, reuse=reuse)
+        return self._runs.submit(
+            flow, idempotency_key, commit_timeout, keep=keep, reuse=reuse, is_private=flow is not work
+        )
 
     def map(
         self,
@@ -218,7 +220,12 @@ class ClusterAPI(Watchable, SuggestsNames):
         )
         flow = map_flow(fn, iterables, own["chunksize"], options)
         return self._runs.submit(
-            flow, own["idempotency_key"], own["commit_timeout"], keep=own["keep"], reuse=own["reuse"]
+            flow,
+            own["idempotency_key"],
+            own["commit_timeout"],
+            keep=own["keep"],
+            reuse=own["reuse"],
+            is_private=True,
         )
 
     def apply(
@@ -974,6 +981,7 @@ class ClusterAPI(Watchable, SuggestsNames):
     @property
     def frames(self) -> ClusterFrames:
         """The cluster's tables as DataFrames, such as `frames.tasks()` and `frames.workers()`."""
+        self._runs.submit_answered()
         return ClusterFrames(self)
 
     def queue_stats(self) -> QueueStats:

@@ -16,11 +16,12 @@ from agentflow._util.forks import in_children
 from agentflow._util.late_annotations import signature_of
 from agentflow._util.paths import path_of
 from agentflow._util.short_tracebacks import errors_end_at_caller
-from agentflow._util.text import plural
+from agentflow._util.text import plural, short_repr
 from agentflow._util.views import ended
 from agentflow.check import Verdict
 from agentflow.check.decisions import DECISIONS, checked_decisions
 from agentflow.cluster.api import ClusterAPI
+from agentflow.cluster.cache import Cache, cache_of, outdated_frame
 from agentflow.cluster.checking import STEPS, check_cluster
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.local_backend import LocalBackend
@@ -40,6 +41,8 @@ from agentflow.ids import NodeId
 from agentflow.transport.network import Network
 
 if TYPE_CHECKING:
+    import pandas as pd
+
     from agentflow.cluster.as_executor import ClusterExecutor
     from agentflow.cluster.schedule import Schedule
     from agentflow.remote.backend import RemoteBackend
@@ -132,6 +135,10 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         The memory that this process may use, in bytes or as a size such as "4 GB". Above half of it, results spill to
         temporary files. The default is the limit of the machine, the container or `ulimit`; None never spills. A size
         cannot be combined with `objects`, where all results are files.
+    cache : str, path or Cache, optional
+        A folder in which results are kept by the fingerprint of their code and inputs, so that they outlive this program
+        and are not computed again; see `outdated`. A `Cache` sets the size limit too. Give tasks with effects
+        `cache=False`. At a home, it applies to the runs that this object submits.
 
     Examples
     --------
@@ -173,7 +180,9 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         home: str | os.PathLike[str] | None = None,
         linger_secs: float | None = None,
         memory_limit: int | str | None = "auto",
+        cache: str | os.PathLike[str] | Cache | None = None,
     ) -> None:
+        opened = cache_of(cache)
         limits = checked_limit("keep_bytes", keep_bytes), checked_limit("keep_runs", keep_runs)
         common: dict[str, Any] = {
             "masters": masters,
@@ -219,6 +228,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
                 self.home = backend.site.home
             else:
                 self.told_to_end = backend.site.stopped
+        runs.cache = opened
         super().__init__(backend, commands, runs)
         self._autoscalers: dict[str, Adaptive] = {}
         self._schedules: list[Schedule] = []
@@ -241,6 +251,56 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
     @speed.setter
     def speed(self, value: float) -> None:
         self._backend.set_speed(value)
+
+    # --- The cache ------------------------------------------------------------------------------------------
+
+    @property
+    def cache(self) -> Cache | None:
+        """The cluster's cache, which can list and clear its results; None if it has none."""
+        return self._runs.cache
+
+    def outdated(self, flow: Workflow) -> pd.DataFrame:
+        """Return the tasks that `submit(flow)` would not find in the cache, and why. Nothing is run or loaded.
+
+        Parameters
+        ----------
+        flow : Workflow
+            The workflow.
+
+        Returns
+        -------
+        DataFrame
+            One row for each such `task`, after its dependencies. Its `reason` names the function, variable, argument or file
+            that changed since the task's last result. `certain` is false if it runs only in case an earlier task gives
+            another result.
+
+        Raises
+        ------
+        InvalidConfig
+            If the cluster has no cache.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> def flow(number):
+        ...     made = af.Workflow("sums")
+        ...     made.add(str, made.add(abs, number))
+        ...     return made
+        >>> with tempfile.TemporaryDirectory() as folder, af.Cluster(masters=1, workers=1, cache=folder) as cluster:
+        ...     _ = cluster.submit(flow(1)).wait()
+        ...     cluster.outdated(flow(-1))
+          task                                   reason  certain
+        0  abs                 the argument `x` changed     True
+        1  str  it runs if the result of 'abs' changes    False
+        """
+        if not isinstance(flow, Workflow):
+            raise InvalidConfig(f"outdated takes a Workflow, not {short_repr(flow, 80)}", field="flow")
+        if self._runs.cache is None:
+            raise InvalidConfig(
+                "this cluster has no cache, so every task would run; af.Cluster(cache='folder') has one",
+                field="cache",
+            )
+        return outdated_frame(self._runs.cache, flow)
 
     # --- More ways to submit work ---------------------------------------------------------------------------
 
@@ -530,6 +590,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
             scaler.stop()
         for schedule in self._schedules:
             schedule.end()  # not `stop`: without a quorum, waiting for its submission would delay the closing
+        self._runs.submit_answered()
         _open.discard(self)
         warning = backend.close(shut_down=shut_down)
         self._runs.abandon_all()
@@ -587,6 +648,7 @@ def connect(
     trace_limit: int = 250_000,
     timeout: float = 15.0,
     replace: bool = False,
+    cache: str | os.PathLike[str] | Cache | None = None,
 ) -> Cluster:
     """Connect to a cluster whose nodes were started with `agentflow master` and `agentflow worker`.
 
@@ -609,6 +671,8 @@ def connect(
     replace : bool
         Close an existing connection of the same name or cell, and open a new one. Otherwise the same arguments return
         the existing connection.
+    cache : str, path or Cache, optional
+        As for `Cluster`. Only workers that see the folder under the same path, as the same user, store results in it.
 
     Returns
     -------
@@ -642,6 +706,7 @@ def connect(
         keep_runs=keep_runs,
         trace_limit=trace_limit,
         replace=replace,
+        cache=cache,
     )
 
 

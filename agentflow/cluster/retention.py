@@ -21,7 +21,7 @@ from typing import Any, Final
 from agentflow._util.forks import free_in_children
 from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_progress import RunProgress
-from agentflow.core.control.commands import ForgetRun
+from agentflow.core.control.commands import FIRST_CACHED, ForgetRun
 from agentflow.core.control.runs import RunState
 from agentflow.core.nodes.client import Command
 from agentflow.core.nodes.messages import growth_of
@@ -168,10 +168,16 @@ class Retention:
         """Each freed run, with its last attempt at that time. The values of later retries still exist."""
         self._unforgotten: list[RunId] = []
         self._foreign: set[RunId] = set()
+        self._cached: dict[RunId, tuple[set[AttemptId], int]] = {}
+        """For each run that uses a cache, the values that it found there at submission, and their size in the store."""
 
     def exempt(self, run_id: RunId) -> None:
         """Never free a run. It was submitted by another program, which may still hold it."""
         self._foreign.add(run_id)
+
+    def add_cached(self, run_id: RunId, attempts: Iterable[AttemptId], size: int) -> None:
+        """Count the values that a run took from a cache as its own."""
+        self._cached[run_id] = set(attempts), size
 
     def keep_sources(self, run: RunProgress, reused: RunId | None) -> None:
         """Keep the runs whose values `run` takes, until it has finished."""
@@ -185,6 +191,8 @@ class Retention:
 
     def is_freed(self, run_id: RunId, attempt: AttemptId) -> bool:
         """Return whether the value of an attempt was freed."""
+        if attempt >= FIRST_CACHED:
+            return run_id in self._freed and attempt not in self._orphans
         return attempt <= self._freed.get(run_id, -1) and attempt not in self._orphans
 
     def has_freed(self, run_id: RunId) -> bool:
@@ -253,12 +261,15 @@ class Retention:
 
     def _attempts_of(self, run_id: RunId) -> set[AttemptId]:
         state = self._tables.get(run_id)
-        return set() if state is None else {row.attempt for row in state.history}
+        own = set() if state is None else {row.attempt for row in state.history}
+        return own | self._cached[run_id][0] if run_id in self._cached else own
 
     def _size_of(self, state: RunState) -> int:
         run = self.registry.progress(state.id)
         # A run that was freed, attached and dropped again is counted without the values that it lost.
         values = sum(row.bytes for row in state.history if not self.is_freed(state.id, row.attempt))
+        if state.id in self._cached and state.id not in self._freed:
+            values += self._cached[state.id][1]
         return values + (0 if run is None else _calls_size(run.flow))
 
     def _record_taken_values(self, run_id: RunId) -> None:
@@ -272,7 +283,7 @@ class Retention:
         if run is None:
             return
         own = self._attempts_of(run_id)
-        self._freed[run_id] = max(own, default=-1)
+        self._freed[run_id] = max((each for each in own if each < FIRST_CACHED), default=-1)
         for attempt in own:
             if self._borrowers.get(attempt):
                 self._orphans.add(attempt)
@@ -294,7 +305,7 @@ class Retention:
             self.release_calls(run_id)
 
     def _delete(self, attempt: AttemptId) -> None:
-        for kind in ("value", "error"):
+        for kind in ("value", "error", "receipt") if self._cached else ("value", "error"):
             self._backend.calls.objects.delete((kind, attempt))
 
     def _drop_tables(self, runs: list[RunId]) -> None:
@@ -303,6 +314,7 @@ class Retention:
             self._free(run_id)
             self._backend.calls.objects.delete(("payload", self.registry[run_id].key))
             self._freed.pop(run_id, None)
+            self._cached.pop(run_id, None)
             del self.registry[run_id]
         again, self._unforgotten = self._unforgotten, []
         for run_id in runs + again:

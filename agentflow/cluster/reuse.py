@@ -14,6 +14,7 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling import Call, TriggerRule, Workflow
 from agentflow.deploy.backend import Backend
 from agentflow.errors import ObjectLost, Unpicklable
+from agentflow.execution.cache.values import CachedValue
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable
 from agentflow.execution.files import files_are_unchanged
@@ -53,12 +54,14 @@ def reusable(
         if attempt < 0 or sizes.get(attempt, 0) > NAMES_BYTES:
             return True
         try:
-            return files_are_unchanged(objects.kept(("value", attempt)).value)
+            value = objects.kept(("value", attempt)).value
         except (
             ObjectLost,
             Unpicklable,
         ):  # it is recomputed when needed, or only workers can unpickle it
             return True
+        # Whether a cached result is still good is for the cache to say, which then serves it.
+        return type(value) is not CachedValue and files_are_unchanged(value)
 
     current = _up_to_date(run, flow, same, has_its_files)
     found = {task: made[task] for task in current if task in made}
@@ -105,7 +108,7 @@ def _up_to_date(
         before = needs.dependencies
         if state[at] not in (StateCode.COMPLETED, StateCode.SKIPPED) or not up_to_date.issuperset(before):
             continue
-        if at in run.errors:  # it skipped itself, and may not this time
+        if not needs.cache or at in run.errors:  # it has effects, or skipped itself and may not this time
             continue
         is_tolerant = needs.when is not TriggerRule.ALL_SUCCESS and state[at] == StateCode.COMPLETED
         if is_tolerant and any(attempts[position[each]] > attempts[at] for each in before):

@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import functools
+import secrets
 import threading
-from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+import weakref
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from typing import Any, Final, cast
 
 import msgspec
 
+from agentflow.cluster.answered import AnsweredRun, submit_now
+from agentflow.cluster.cache import Cache, plan_of
 from agentflow.cluster.commands import Commands, UpdateBuffer
 from agentflow.cluster.retention import Retention, RunRegistry
 from agentflow.cluster.reuse import reusable
 from agentflow.cluster.run import Cancelled, Run, progress_of
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.cluster.submit import map_flow
-from agentflow.core.control.commands import CancelRun, ForgetRun, RetryRun, SubmitRun, Tick
+from agentflow.core.control.commands import FIRST_CACHED, CancelRun, ForgetRun, RetryRun, SubmitRun, Tick
 from agentflow.core.control.placement import MAX_NESTING
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.client import Watch
@@ -28,6 +33,7 @@ from agentflow.deploy.backend import Backend, Callback
 from agentflow.deploy.checks import check_readable
 from agentflow.errors import (
     AgentflowError,
+    Closed,
     InvalidConfig,
     NoSuchTask,
     ObjectLost,
@@ -35,6 +41,8 @@ from agentflow.errors import (
     StorageFailed,
     Unknown,
 )
+from agentflow.execution.cache.plan import Plan
+from agentflow.execution.cache.values import is_evicted, loaded
 from agentflow.execution.call_runner import InputsLost
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable, Keep, compile_flow
@@ -71,6 +79,8 @@ class RunManager:
     ----------
     registry : RunRegistry
         The runs that this process knows.
+    cache : Cache or None
+        The cache that its runs use.
     """
 
     is_traced = True
@@ -85,6 +95,10 @@ class RunManager:
         self.registry = RunRegistry() if retention is None else retention.registry
         self._commands = commands
         self._registering = threading.Lock()
+        self.cache: Cache | None = None
+        self._answered: weakref.WeakValueDictionary[str, Run] = weakref.WeakValueDictionary()
+        self._unreadable: set[AttemptId] = set()
+        """The values that could not be loaded from the cache."""
 
     # --- Submitting -----------------------------------------------------------------------------------------
 
@@ -98,11 +112,13 @@ class RunManager:
         reuse: Run | None = None,
         settings: CallerSettings | None = None,
         tick: Tick | None = None,
+        is_private: bool = False,
     ) -> Run:
         """Submit a workflow and return its run once a majority of the masters has stored it.
 
         `settings` are the library settings for its tasks; by default those of this thread. `tick` marks the run of a
-        schedule. `ClusterAPI.submit` documents the other parameters.
+        schedule. If no one else holds the workflow, `is_private`, the cache may answer it without the masters; see
+        `answered`. `ClusterAPI.submit` documents the other parameters.
         """
         if self.backend.must_await:
             later = functools.partial(
@@ -110,7 +126,13 @@ class RunManager:
             )
             return cast("Run", PendingRun(later))
         spans = spans_here() if self.is_traced else None
-        submit = functools.partial(self._submit, flow, key, timeout, keep, reuse, settings, tick)
+        plan = None if self.cache is None else plan_of(self.cache, flow, settings)
+        if plan is not None:
+            settings = plan.settings
+            is_plain = key is None and timeout is None and keep is None and reuse is None and spans is None
+            if is_private and is_plain and len(plan.hits) == len(flow) > 0:
+                return self._answer(flow, plan)
+        submit = functools.partial(self._submit, flow, key, timeout, keep, reuse, settings, tick, plan)
         run: Run = submit() if spans is None else spans.submit(flow.name, submit, progress_of)
         return run
 
@@ -124,6 +146,29 @@ class RunManager:
         """Submit a batch of a stream: one task for each row of `columns`."""
         return self.submit(map_flow(fn, columns, None, options), key)
 
+    def _answer(self, flow: Workflow, plan: Plan) -> Run:
+        key = self.backend.new_key()
+
+        def submit(run: Run) -> None:
+            if self.backend.closed:
+                raise Closed(
+                    f"the cluster was closed before it recorded {flow.name!r}; only its result can be read"
+                )
+            made = self._submit(flow, key, None, None, None, plan.settings, None, plan).wait(progress=False)
+            vars(run).update(vars(made))
+            self.registry[made.id] = run
+
+        run = self._answered[key] = AnsweredRun(flow, plan, submit)
+        return run
+
+    def submit_answered(self) -> None:
+        """Submit the runs that the cache has answered and that the program still holds, if the masters reply."""
+        if self._answered and not self.backend.must_await:
+            with contextlib.suppress(Refused, Unknown, Closed):  # each run raises it when it is asked
+                for key, run in list(self._answered.items()):
+                    submit_now(run)
+                    self._answered.pop(key, None)
+
     def _submit(
         self,
         flow: Workflow,
@@ -133,6 +178,7 @@ class RunManager:
         reuse: Run | None,
         settings: CallerSettings | None,
         tick: Tick | None,
+        plan: Plan | None,
         traceparent: str = "",
     ) -> Run:
         if key is not None and (not isinstance(key, str) or not key):
@@ -148,7 +194,13 @@ class RunManager:
                 )
         marks = marks_of(flow, is_thorough=reuse is not None)
         taken = None if reuse is None else self._reusable(flow, marks, reuse)
+        cached = {} if plan is None else _numbered(plan.hits)
+        taken = {**(taken or {}), **cached} if cached else taken
         command, table = compile_flow(flow, key=key, payload=key, keep=keep, taken=taken, settings=settings)
+        if plan is not None:
+            table.cache = plan.for_workers()
+            # With no budget at all, a batch would pass large results on without storing them.
+            command = msgspec.structs.replace(command, budget=command.budget or 1)
         table.about, table.traceparent = (flow, marks), traceparent
         command = self._completed(command, flow, tick)
         warn_of_copied_generators(command, table, sends_functions=self.backend.sends_functions())
@@ -163,6 +215,11 @@ class RunManager:
             except StorageFailed as error:
                 error.add_note(f"{flow.name!r} was not submitted")
                 raise
+        size = (
+            0
+            if plan is None
+            else sum(objects.put(("value", at), plan.hits[task]) for task, at in cached.items())
+        )
         updates = UpdateBuffer()
         try:
             run_id = self._commands.send(CLIENT, command, timeout, updates=updates)
@@ -172,6 +229,7 @@ class RunManager:
         except Refused:
             if is_first:
                 objects.delete(payload)
+            self._delete_values(cached.values())
             raise
 
         # Two threads may submit with the same key. They must share one `Run`, because the client sends updates only to
@@ -179,14 +237,21 @@ class RunManager:
         with self._registering:
             known = self.registry.get(run_id)
             if known is not None:
+                self._delete_values(cached.values())
                 self._check_same_work(known, table)
                 return known
             run = Run(run_id, flow, command.ids, key, self, tuple(table.ends))
             run.marks = marks
+            if plan is not None and self.retention is not None:
+                self.retention.add_cached(run_id, cached.values(), size)
             self.register(run, None if updates.is_unused else updates)
         if self.retention is not None and (flow.sources or reuse is not None):
             self.retention.keep_sources(progress_of(run), None if reuse is None else reuse.id)
         return run
+
+    def _delete_values(self, attempts: Iterable[AttemptId]) -> None:
+        for attempt in attempts:
+            self.backend.calls.objects.delete(("value", attempt))
 
     def _reusable(self, flow: Workflow, marks: CodeMarks, run: Run) -> dict[TaskId, AttemptId]:
         if not isinstance(run, Run) or run.id not in self.registry:
@@ -262,6 +327,7 @@ class RunManager:
 
     def all(self) -> dict[RunId, Run]:
         """Return all runs by id."""
+        self.submit_answered()
         return dict(self.registry)
 
     def count(self) -> int:
@@ -311,8 +377,28 @@ class RunManager:
         return int(count)
 
     def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]:
-        """Recompute those values that the store has lost, and return their tasks. Only shared stores lose values."""
-        return ()
+        """Recompute those values that have left the cache, and return their tasks. Only shared stores lose others."""
+        backend = self.backend
+        if not self._unreadable or backend.closed or backend.must_await or run.id not in self.registry:
+            return ()
+        lost = {task: attempt for task, attempt in values.items() if self._has_left_cache(attempt)}
+        if not lost or not self._has_calls(run.key):
+            return ()
+        self._run_again(run, lost)
+        return lost
+
+    def _has_left_cache(self, attempt: AttemptId) -> bool:
+        return attempt in self._unreadable or is_evicted(self.backend.calls.objects, attempt)
+
+    def _run_again(self, run: RunProgress, lost: Mapping[TaskId, AttemptId]) -> int:
+        """Have the masters recompute lost values, and follow the run again. Return the number of tasks."""
+        version, count, _ = self._commands.send(
+            CLIENT, RetryRun(run.id, tuple(lost), lost=tuple(lost.values()))
+        )
+        with self._registering:
+            if run.done and run.version < version and (handle := self.registry.get(run.id)) is not None:
+                self._follow(handle, run.resume())
+        return int(count)
 
     def local_call(self, run: RunProgress, at: int) -> Callable[[], Any]:
         """Return a function that runs a task in the calling thread, with its actual inputs and its locks."""
@@ -362,6 +448,8 @@ class RunManager:
         for attempt in attempts:
             objects.delete(("value", attempt))
             objects.delete(("error", attempt))
+            if self.cache is not None:
+                objects.delete(("receipt", attempt))
             objects.delete(("payload", growth_of(attempt)))
         if state is not None:
             objects.delete(("payload", state.payload))
@@ -382,7 +470,12 @@ class RunManager:
 
     def value_of(self, attempt: AttemptId) -> Any:
         """Return the value of an attempt."""
-        return self.backend.calls.objects.get(("value", attempt))
+        value = self.backend.calls.objects.get(("value", attempt))
+        try:
+            return loaded(value, attempt)
+        except ObjectLost:
+            self._unreadable.add(attempt)
+            raise
 
     def error_of(self, attempt: AttemptId) -> Raised | None:
         """Return the exception of an attempt, if it is still stored."""
@@ -446,6 +539,11 @@ class PendingRun:
 
     def __repr__(self) -> str:
         return "<run being submitted; await it>"
+
+
+def _numbered(tasks: Collection[TaskId]) -> dict[TaskId, AttemptId]:
+    """Give tasks attempt ids of their own. They start at random, because programs that share a cluster each choose some."""
+    return {task: at for at, task in enumerate(tasks, FIRST_CACHED + secrets.randbits(61))}
 
 
 def _listener(run: Run) -> Callback:

@@ -17,7 +17,7 @@ from agentflow.cluster.retention import Retention
 from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.run_progress import RunProgress
-from agentflow.core.control.commands import KeyGet, RetryRun
+from agentflow.core.control.commands import KeyGet
 from agentflow.core.control.runs import RunState
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import NoSuchTask, ObjectLost, Unpicklable
@@ -177,11 +177,9 @@ class SharedRunManager(RunManager):
         lost = {
             task: attempt
             for task, attempt in values.items()
-            if not (
-                attempt in self._discarded
-                or self.is_freed(run.id, attempt)
-                or is_intact(objects, ("value", attempt))
-            )
+            if attempt not in self._discarded
+            and not self.is_freed(run.id, attempt)
+            and (not is_intact(objects, ("value", attempt)) or self._has_left_cache(attempt))
         }
         if not lost:
             return ()
@@ -192,17 +190,12 @@ class SharedRunManager(RunManager):
                 "cannot be computed again: the run's functions and arguments are gone too; submit the work again"
             )
         try:
-            version, count, _ = self._commands.send(
-                CLIENT, RetryRun(run.id, tuple(lost), lost=tuple(lost.values()))
-            )
+            count = self._run_again(run, lost)
         except NoSuchTask:
             return ()
-        if count:
+        if count and self._unreadable.isdisjoint(lost.values()):
             fact = "%s has lost %s, as after a power cut; computing again, beginning with %r"
             _log.warning(fact, run.id, plural(count, "result"), next(iter(lost)))
-        with self._registering:
-            if run.done and run.version < version and (handle := self.registry.get(run.id)) is not None:
-                self._follow(handle, run.resume())
         return lost
 
 

@@ -82,7 +82,7 @@ OF_SIMULATION: Final = _OF_BOTH | suggestion_table(
     }
 )
 
-ARGUMENTS_OF_SIMULATION: Final = suggestion_table(
+_COMMON_ARGUMENTS: Final = suggestion_table(
     {
         "masters=": "n_masters num_masters",
         "network=af.Network(latency_ms=(1, 10))": "latency latency_ms delay delay_ms",
@@ -93,8 +93,13 @@ ARGUMENTS_OF_SIMULATION: Final = suggestion_table(
     }
 )
 
-ARGUMENTS_OF_CLUSTER: Final = ARGUMENTS_OF_SIMULATION | suggestion_table(
+ARGUMENTS_OF_SIMULATION: Final = _COMMON_ARGUMENTS | suggestion_table(
+    {"af.Cluster(cache=...): a simulation keeps nothing on disk, so that its seed alone repeats it": "cache"}
+)
+
+ARGUMENTS_OF_CLUSTER: Final = _COMMON_ARGUMENTS | suggestion_table(
     {
+        "cache='folder'": "cache_dir cachedir location",
         'executor="processes"': "processes",
         "home=": "data_dir folder path storage",
         "max_tasks=": "threads_per_worker nthreads threads slots concurrency",

@@ -30,12 +30,15 @@ from agentflow.errors import (
     TaskSkipped,
     Unpicklable,
 )
+from agentflow.execution.cache.keys import keys_of
+from agentflow.execution.cache.serving import Serving
+from agentflow.execution.cache.values import CachedValue, Loader, is_evicted, loaded
 from agentflow.execution.compile import CallTable, compile_growth, is_worth_retrying
 from agentflow.execution.failures import report_of, shorten, without_frames
 from agentflow.execution.tracing import spans_here
 from agentflow.executors.base import CallOutcome
 from agentflow.ids import AttemptId, RunId, TaskId
-from agentflow.objects.base import Key, ObjectStore, StoreUnavailable, is_intact
+from agentflow.objects.base import Key, ObjectStore, Reference, StoreUnavailable, is_intact
 from agentflow.objects.copying import IMMUTABLE, CopyContext
 from agentflow.objects.lending import MANY_READERS, READ_ONLY_BYTES, Loan, Result, StoredValue, combine
 from agentflow.objects.temporary_values import TemporaryValue
@@ -43,7 +46,7 @@ from agentflow.objects.temporary_values import TemporaryValue
 CALL, ITEM, EXPAND, COMPLETED = TaskKind.CALL, TaskKind.ITEM, TaskKind.EXPAND, Settlement.COMPLETED
 """Aliases for the hot path: looking up an enum member costs more than calling an empty function."""
 
-_STORED_AS_IT_IS: Final = IMMUTABLE | {StoredValue, TemporaryValue}
+_STORED_AS_IT_IS: Final = IMMUTABLE | {StoredValue, TemporaryValue, CachedValue}
 
 READ_ONLY = (
     f"Arrays of {READ_ONLY_BYTES >> 20} MiB or more are read-only if more than {MANY_READERS} tasks receive them; to modify "
@@ -152,6 +155,8 @@ class CallRunner:
         self.speed = speed
         self.max_result_bytes = max_result_bytes
         self._prepare = prepare
+        self._loader = Loader()
+        self._has_seen_cache = False
         self._latest: tuple[str, RunId, CallTable | None, float] = ("", "", None, 0.0)
         """The most recently used call table: its payload key, its run, the table, and when the entry expires."""
 
@@ -162,6 +167,8 @@ class CallRunner:
         private copy instead.
         """
         kind, table = order.kind, self.table(order)
+        if table.cache is not None and (hit := Serving(self.objects, order, table).find()) is not None:
+            return hit
         if kind is not CALL and kind not in CALLS:
             with reading_inputs(table.classes):
                 return self._combine(order)
@@ -180,14 +187,43 @@ class CallRunner:
                 error.args = (f"{error}. {READ_ONLY}",)
             raise
 
+    def serve(self, orders: Sequence[Order]) -> tuple[list[Completion], Sequence[Order]]:
+        """Complete the orders of a batch that are in the cache; return their completions, and the rest as a batch.
+
+        This is for calls that `perform` does not make here. An order whose input is yet to be computed in the batch has
+        no key yet, so it is returned to the leader.
+        """
+        try:
+            table = self.table(orders[0])
+        except AgentflowError:  # the attempts report it
+            return [], orders
+        if table.cache is None:
+            return [], orders
+        completions, rest, later = [], [], set[AttemptId]()
+        for order in orders:
+            began = self.clock()
+            if not later.isdisjoint(attempt for _, attempt in order.inputs):
+                completions.append(self.complete(order, CallOutcome(None, OrderReturned(), began, began)))
+            elif (hit := Serving(self.objects, order, table).find()) is not None:
+                completions.append(self.complete(order, CallOutcome(hit, None, began, self.clock())))
+                continue
+            else:
+                rest.append(order)
+            later.add(order.attempt)
+        if rest and rest[0] is not orders[0]:
+            rest = [msgspec.structs.replace(each, batch=rest[0].attempt) for each in rest]
+        return completions, rest
+
     def call_of(self, order: Order, *, pickled: bool = False) -> Callable[[], Any]:
         """Return the user's call with all arguments resolved, to be run by an executor.
 
         If it will be `pickled`, inputs that are stored in files are replaced by references, which the
         receiver resolves.
         """
-        refer = getattr(self.objects, "reference", None) if pickled else None
-        fn, args, kwargs = self._resolve(order, self.table(order), refer, lends=not pickled)
+        table = self.table(order)
+        # The receiver may be on a machine that does not see the cache.
+        refer = getattr(self.objects, "reference", None) if pickled and table.cache is None else None
+        fn, args, kwargs = self._resolve(order, table, refer, lends=not pickled)
         assert fn is not None, "only the user's functions are sent to executors"
         return functools.partial(fn, *args, **kwargs)
 
@@ -240,8 +276,11 @@ class CallRunner:
         if table is None or is_other or time.monotonic() > until:
             if is_other:
                 self._prepare()
+                if self._has_seen_cache:
+                    self._loader.clear()
             with reading_calls():
                 table = self.objects.get(("payload", order.payload))
+            self._has_seen_cache |= table.cache is not None
             self._latest = (order.payload, order.run, table, time.monotonic() + TABLE_CACHE_SECS)
         return table
 
@@ -273,7 +312,7 @@ class CallRunner:
             lent: tuple[Any, Any, Any] = CopyContext((hints,)).copy_all((call.fn, call.args, call.kwargs))
             return lent
         loan = Loan((hints,))
-        inputs = _Inputs(self.objects, order, table, loan, given, refer, consumes=lends)
+        inputs = _Inputs(self.objects, self._loader, order, table, loan, given, refer, consumes=lends)
         args = call.args
         if order.kind is CALL:
             lookup = inputs.lookup
@@ -346,7 +385,8 @@ class CallRunner:
 
     def _value(self, order: Order, task: int, attempt: AttemptId) -> StoredValue:
         try:
-            return self.objects.kept(("value", attempt))
+            kept = self.objects.kept(("value", attempt))
+            return self._loader.load(kept.value, attempt) if type(kept.value) is CachedValue else kept
         except ObjectLost:
             raise _inputs_lost(self.objects, order, task) from None
 
@@ -428,21 +468,35 @@ class CallRunner:
         """Store an attempt's return value. If that is a workflow, compile it and store its calls."""
         value, outcome.value = outcome.value, None
         kind, grown, size = type(value), None, 0
-        items = len(value.value) if order.kind is EXPAND else -1
+        items = -1
+        if order.kind is EXPAND:
+            items = len(value.receipt.items if kind is CachedValue else value.value)
         if kind is Unstored:
             size = value.size
         elif kind not in _STORED_AS_IT_IS and isinstance(value, Workflow) and order.kind in CALLS:
             grown, table = compile_growth(value)
             parent = self.table(order)
             table.traceparent, table.settings, table.code = parent.traceparent, parent.settings, parent.code
+            if parent.cache is not None:
+                table.cache = keys_of(value, parent.settings, parent.cache.path, parent.cache.max_bytes)[0]
             size = self.objects.put(("payload", growth_of(order.attempt)), table) if keep else 0
         elif keep:
+            serving = self._record(order, value, outcome) if self._has_seen_cache else None
             if kind not in _STORED_AS_IT_IS:
                 value = Result(value, functools.partial(self._count_readers, order))
-            size = self.objects.put(("value", order.attempt), value)
-            if self.max_result_bytes is not None and size > self.max_result_bytes:
-                self.objects.delete(("value", order.attempt))
-                raise _too_large(order, size, self.max_result_bytes)
+            try:
+                size = self.objects.put(("value", order.attempt), value)
+                if (
+                    self.max_result_bytes is not None
+                    and size > self.max_result_bytes
+                    and kind is not CachedValue
+                ):
+                    self.objects.delete(("value", order.attempt))
+                    raise _too_large(order, size, self.max_result_bytes)
+            except Exception:
+                if serving is not None:
+                    serving.withdraw()
+                raise
         started, finished, is_unstored = outcome.started, outcome.finished, kind is Unstored
         return Completion(
             order.attempt,
@@ -460,7 +514,19 @@ class CallRunner:
             is_unstored,
             (),
             outcome.peak_bytes,
+            kind is CachedValue,
         )
+
+    def _record(self, order: Order, value: Any, outcome: CallOutcome) -> Serving | None:
+        """Store a result in its run's cache, if there is one, and leave its receipt in the object store."""
+        table = self.table(order)
+        if table.cache is None:
+            return None
+        serving = Serving(self.objects, order, table)
+        self.objects.put(
+            ("receipt", order.attempt), serving.record(value, outcome.finished - outcome.started)
+        )
+        return serving
 
     def _count_readers(self, order: Order) -> int:
         """Count the tasks that receive an order's result as an argument.
@@ -494,8 +560,8 @@ class _Inputs:
 
     Parameters
     ----------
-    objects, order, table
-        The store, the attempt's order, and the calls of its run.
+    objects, loader, order, table
+        The store, the loader of cached values, the attempt's order, and the calls of its run.
     loan : Loan
         Copies the results afterwards.
     given : dict, optional
@@ -506,11 +572,23 @@ class _Inputs:
         Whether the attempt may take a result without a copy if it is the last reader.
     """
 
-    __slots__ = ("_found", "_given", "_last", "_loan", "_made_by", "_objects", "_order", "_refer", "_table")
+    __slots__ = (
+        "_found",
+        "_given",
+        "_last",
+        "_loader",
+        "_loan",
+        "_made_by",
+        "_objects",
+        "_order",
+        "_refer",
+        "_table",
+    )
 
     def __init__(
         self,
         objects: ObjectStore,
+        loader: Loader,
         order: Order,
         table: CallTable,
         loan: Loan,
@@ -520,6 +598,7 @@ class _Inputs:
         consumes: bool,
     ) -> None:
         self._objects = objects
+        self._loader = loader
         self._order = order
         self._table = table
         self._loan = loan
@@ -538,7 +617,7 @@ class _Inputs:
         if attempt is None:
             return _missing(self._order, handle.id, at)
         if self._refer is not None and (reference := self._refer(("value", attempt))) is not None:
-            return reference
+            return Reference(loaded, reference, attempt)  # the value may be that of a run with a cache
         return self.borrow(at, attempt)
 
     def borrow(self, task: int, attempt: AttemptId, *, is_shared: bool = True) -> Any:
@@ -550,6 +629,8 @@ class _Inputs:
             key = ("value", attempt)
             try:
                 kept = self._read(self._objects.take if attempt in self._last else self._objects.kept, key)
+                if type(kept.value) is CachedValue:
+                    kept = self._loader.load(kept.value, attempt)
             except ObjectLost:
                 raise _inputs_lost(self._objects, self._order, task, self._given or ()) from None
         is_read_only = is_shared and kept.is_large and self._table.count_readers(task) > MANY_READERS
@@ -571,7 +652,11 @@ def _inputs_lost(
     objects: ObjectStore, order: Order, task: int, given: Collection[AttemptId] = ()
 ) -> InputsLost:
     """Return an error that lists all missing inputs of an order. `task` is the one that was noticed first."""
-    lost = [each for each, maker in order.inputs if maker not in given and ("value", maker) not in objects]
+    lost = [
+        each
+        for each, maker in order.inputs
+        if maker not in given and (("value", maker) not in objects or is_evicted(objects, maker))
+    ]
     return InputsLost(tuple(each + order.base for each in lost or [task]))
 
 

@@ -158,7 +158,7 @@ class CodeHash(ValueHash):
             return
         elif kind is types.FunctionType or issubclass(kind, type):
             if self.is_new(value):
-                self._add_function(value) if kind is types.FunctionType else self._add_class(value)
+                self.add_function(value) if kind is types.FunctionType else self.add_class(value)
         elif kind is types.CodeType:
             self.write(b"code", reading_of(value).digest)
         elif kind is TaskHandle:
@@ -199,13 +199,18 @@ class CodeHash(ValueHash):
             if name not in self._generators:
                 self._generators.add(name)
                 if function is not module.seed or not self._is_unconditional:
-                    self.add(getattr(module, getter)())
+                    self.add_generator_state(name, getattr(module, getter)())
             return True
         return False
 
+    def add_generator_state(self, module: str, state: Any) -> None:
+        """Add the state of a module's global random generator."""
+        self.add(state)
+
     # --- functions ----------------------------------------------------------------------------------------------
 
-    def _add_function(self, fn: types.FunctionType) -> None:
+    def add_function(self, fn: types.FunctionType) -> None:
+        """Add a function that has no installed name, and what it uses."""
         code, module_name = fn.__code__, fn.__globals__.get("__name__")
         if code is _DISPATCHER:
             self.add(("singledispatch", fn.registry))  # type: ignore[attr-defined]
@@ -275,11 +280,16 @@ class CodeHash(ValueHash):
             self.write(b"written", type(value).__name__.encode())
         elif (variable := (use.scope, use.name, (use.path or ())[: -len(path) or None])) not in done:
             done.add(variable)
-            self.add(value)
+            self.add_variable(variable[2][-1] if variable[2] else use.name, value)
+
+    def add_variable(self, name: str, value: Any) -> None:
+        """Add the value of a variable that a function reads."""
+        self.add(value)
 
     # --- classes and modules ------------------------------------------------------------------------------------
 
-    def _add_class(self, cls: type) -> None:
+    def add_class(self, cls: type) -> None:
+        """Add a class that has no installed name."""
         inside = {name: each for name, each in vars(cls).items() if name not in _CLASS_BOOKKEEPING}
         # A dataclass without a docstring gets its signature as one, which may contain object addresses.
         doc = None if str(cls.__doc__).startswith(f"{cls.__name__}(") else cls.__doc__

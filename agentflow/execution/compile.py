@@ -29,6 +29,7 @@ from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
 from agentflow.core.scheduling.workflow import waits_for_whole_source
 from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
 from agentflow.execution.arguments import snapshot_calls, store_unpickled_calls
+from agentflow.execution.cache.keys import RunKeys
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.locks import checked_locks
 from agentflow.execution.stored_flow import Columns, SentHandles, pack_flow
@@ -79,6 +80,8 @@ class CallTable:
         The run's trace context, if it is traced. The spans of attempts are children of that span.
     settings : CallerSettings
         The library settings at submission.
+    cache : RunKeys or None
+        The keys of the run's results, if it uses a cache.
     classes : dict
         In an unpickled table, the user's classes that were pickled with it.
     code : bytes
@@ -88,8 +91,10 @@ class CallTable:
     """
 
     __slots__ = (
+        "_names",
         "_reader_counts",
         "about",
+        "cache",
         "calls",
         "classes",
         "code",
@@ -118,6 +123,8 @@ class CallTable:
         self.about: tuple[Workflow, CodeMarks] | bytes | None = None
         self.traceparent = ""
         self.settings = CallerSettings()
+        self.cache: RunKeys | None = None
+        self._names: list[TaskId] = []
         self.classes: Classes = {}
         self.code = b""
         self.shipped: Any = None
@@ -151,6 +158,12 @@ class CallTable:
         """Return a task's call as it was submitted, or None if it has no function. The caller must not modify it."""
         return self.calls[self.position.get(task + ITEMS_SUFFIX, self.position[task])]
 
+    def name_at(self, at: int) -> TaskId:
+        """Return the id of the task at a position."""
+        if not self._names:
+            self._names = list(self.position)
+        return self._names[at]
+
     def __deepcopy__(self, memo: object) -> CallTable:
         return self
 
@@ -161,10 +174,11 @@ class CallTable:
             calls = Columns(list, Call, *zip(*map(msgspec.structs.astuple, calls), strict=True))
         about = pack_flow(*self.about) if isinstance(self.about, tuple) else self.about
         parts = calls, self.position, self.retry_on, self.ends, tuple(self.lent), about
+        rest = (self.traceparent, self.settings, *([] if self.cache is None else [self.cache]))
         if self.code:
-            return _read_table_with_code, (self.code, *parts, self.traceparent, self.settings)
-        if self.settings.values:
-            return _read_table, (*parts, self.traceparent, self.settings)
+            return _read_table_with_code, (self.code, *parts, *rest)
+        if self.settings.values or self.cache is not None:
+            return _read_table, (*parts, *rest)
         # Omit trailing arguments that have their defaults, since earlier releases do not accept them.
         return _read_table, (*parts, self.traceparent) if self.traceparent else parts
 
@@ -185,9 +199,10 @@ def _read_table(
     about: bytes | None,
     traceparent: str = "",
     settings: CallerSettings | None = None,
+    cache: RunKeys | None = None,
 ) -> CallTable:
     table = CallTable(calls, position, retry_on, ends, store_unpickled_calls(calls, changeable))
-    table.about, table.traceparent = about, traceparent
+    table.about, table.traceparent, table.cache = about, traceparent, cache
     table.settings, table.classes = settings or table.settings, classes_in_use()
     return table
 

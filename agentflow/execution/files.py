@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Self, TypeAlias
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["File", "Stamp", "files_are_unchanged", "files_in", "stamp_of"]
+__all__ = ["File", "Stamp", "files_are_unchanged", "files_in", "path_now", "stamp_of"]
 
 Stamp: TypeAlias = tuple[int, int] | tuple[int, int, str] | None
 """A file's size and modification time in nanoseconds, plus the base folder for a relative `File`; None if it
@@ -31,13 +31,14 @@ class _Origin(NamedTuple):
 
 
 class File(str):
-    """The path of an existing file, which `reuse=` checks for changes.
+    """The path of an existing file, which the cache and `reuse=` check for changes.
 
     It is a `str`, so it works wherever a path does.
 
-    As an argument, it declares that the task reads the file: `submit(flow, reuse=run)` runs the task again if
+    As an argument, it declares that the task reads the file: the task runs again if
     the file has changed. As a result, it declares that the task wrote the file: the task runs again if the
-    file was changed or deleted.
+    file was changed or deleted. The cache compares contents, also those of a folder; `reuse=` compares the size and
+    modification time.
 
     A relative path refers to the working directory in which the `File` was created. A task or reader with a
     different working directory gets the absolute path.
@@ -113,11 +114,17 @@ def _path_here(origin: _Origin) -> str:
     return absolute if origin.host == socket.gethostname() or os.path.exists(absolute) else origin.name
 
 
+def path_now(path: str) -> str:
+    """Return a path that leads to the file from the current working directory."""
+    origin = path._origin if isinstance(path, File) else None
+    return path if origin is None else _path_here(origin)
+
+
 def stamp_of(path: str) -> Stamp:
     """Return a file's current stamp."""
     origin = path._origin if isinstance(path, File) else None
     try:
-        seen = os.stat(path if origin is None else _path_here(origin))
+        seen = os.stat(path_now(path))
     except OSError:
         return None
     stamp = seen.st_size, seen.st_mtime_ns

@@ -18,12 +18,12 @@ import itertools
 import math
 import sys
 import types
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
 from agentflow.core.scheduling.argument_search import ATOMS
-from agentflow.execution.code_hash import CodeHash, Scope, variables_named
+from agentflow.execution.code_hash import CodeHash, variables_named
 from agentflow.execution.code_origin import installed_name, is_local
 from agentflow.execution.files import File
 from agentflow.execution.value_hash import ArgumentHash, Budget, is_code
@@ -80,6 +80,8 @@ class Fingerprinter:
     ----------
     is_thorough : bool
         Hash everything at once, however large it is.
+    hasher : callable
+        Creates the `CodeHash` for each piece of code.
 
     Examples
     --------
@@ -90,11 +92,12 @@ class Fingerprinter:
     (True, False)
     """
 
-    def __init__(self, *, is_thorough: bool = False) -> None:
+    def __init__(self, *, is_thorough: bool = False, hasher: Callable[[Budget], CodeHash] = CodeHash) -> None:
+        self._hasher = hasher
         self._code_bytes = math.inf if is_thorough else CODE_BYTES
         self._budget = Budget(math.inf if is_thorough else ARGUMENT_BYTES)
         # All by `id`; each entry keeps its object alive.
-        self._code: dict[int, tuple[Any, _CodeMark, list[Scope]]] = {}
+        self._code: dict[int, tuple[Any, _CodeMark, CodeHash]] = {}
         self._arguments: dict[int, tuple[Any, bytes | tuple[str, ...], ArgumentHash]] = {}
         self._found: dict[int, tuple[Any, list[Any]]] = {}
         self._strings: dict[int, tuple[Any, list[str]]] = {}
@@ -109,7 +112,7 @@ class Fingerprinter:
         values = (*call.args, *call.kwargs.values())
         if self._budget.left > 0 and not (is_code(call.fn) and _WITHOUT_CODE.issuperset(map(type, values))):
             try:
-                data, hashes = self._hash_data(call)
+                data, hashes, _ = self._hash_data(call)
             except TooLarge:
                 self._budget.left -= (
                     ARGUMENT_BYTES // 16
@@ -117,17 +120,37 @@ class Fingerprinter:
             except Incomparable as error:
                 return b"", b"", error.reason("an argument")
             else:
-                code = _code_in(hashes)
-                marks = [self._queried(code, call), *map(self.code_mark, code)]
-                return (data, *_join(marks))
+                return (data, *_join(self._marks(_code_in(hashes), call)))
         code = self._find_code(call)
         key = tuple(map(id, code))
         known = self._postponed.get(key)
         if known is None:
-            known = [self._queried(code, call), *map(self.code_mark, code)]
+            known = self._marks(code, call)
             if self.is_shared(known):
                 self._postponed[key] = known
         return known
+
+    def thorough(self, call: Call) -> tuple[Fingerprint, Sequence[bytes], list[Any]]:
+        """Return a call's fingerprint at once, the digests of its function and arguments, and the code that was hashed."""
+        try:
+            data, hashes, digests = self._hash_data(call)
+        except Incomparable as error:
+            return Fingerprint(b"", b"", error.reason("an argument")), (), []
+        code = _code_in(hashes)
+        return (
+            Fingerprint(data, *_join(self._marks(code, call))),
+            digests,
+            code + (self._queried(code, call) or []),
+        )
+
+    def data_and_code(self, value: Any) -> tuple[bytes, list[Any]]:
+        """Return the digest of the data in a value, empty if it is incomparable, and the code found in it."""
+        hashed = ArgumentHash(self._budget)
+        try:
+            digest = hashed.digest_of(value)
+        except Incomparable:
+            digest = b""
+        return digest, _code_in([hashed])
 
     def is_shared(self, mark: Mark) -> bool:
         """Return whether a mark is also valid for the same code with any other plain arguments."""
@@ -138,7 +161,7 @@ class Fingerprinter:
         if not isinstance(mark, list):
             return Fingerprint(*mark)
         try:
-            data, hashes = self._hash_data(call)
+            data, hashes, _ = self._hash_data(call)
             for each in set(hashes) - self._private:
                 each.check_private()
                 self._private.add(each)
@@ -165,15 +188,20 @@ class Fingerprinter:
         """Hash a piece of code and everything that it reaches."""
         known = self._code.get(id(code))
         if known is None:
-            hashed, kind = CodeHash(Budget(self._code_bytes)), type(code).__name__
+            hashed, kind = self._hasher(Budget(self._code_bytes)), type(code).__name__
             try:
                 mark = kind, hashed.digest_of(code), ""
             except Incomparable as error:
                 mark = kind, b"", error.reason("its function")
-            known = self._code[id(code)] = code, mark, hashed.scopes
+            known = self._code[id(code)] = code, mark, hashed
         return known[1]
 
-    def _hash_data(self, call: Call) -> tuple[bytes, list[ArgumentHash]]:
+    def hash_of(self, code: Any) -> CodeHash:
+        """Return the object that has hashed a piece of code."""
+        self.code_mark(code)
+        return self._code[id(code)][2]
+
+    def _hash_data(self, call: Call) -> tuple[bytes, list[ArgumentHash], Sequence[bytes]]:
         """Hash each argument separately, so that calls share the work, unless they have a mutable part in common."""
         values = _parts(call)
         digests, hashes = zip(*map(self._hash_argument, values), strict=True)
@@ -181,7 +209,7 @@ class Fingerprinter:
         if len(mutable) > 1 and _overlap(mutable):
             digests, hashes = zip(self._hash_argument(values), strict=True)
         shape = ascii((len(call.args), *call.kwargs)).encode()
-        return hashlib.sha256(b"".join((shape, *digests))).digest(), list(hashes)
+        return hashlib.sha256(b"".join((shape, *digests))).digest(), list(hashes), digests
 
     def _hash_argument(self, value: Any) -> tuple[bytes, ArgumentHash]:
         known = self._arguments.get(id(value))
@@ -213,23 +241,23 @@ class Fingerprinter:
             found += known[1]
         return found
 
-    def _scopes(self, code: list[Any]) -> list[Scope]:
-        for each in code:
-            self.code_mark(each)
-        return [scope for each in code for scope in self._code[id(each)][2]]
+    def _marks(self, code: list[Any], call: Call) -> list[_CodeMark]:
+        """Return the mark of the globals that a call queries, followed by those of its code."""
+        queried = self._queried(code, call)
+        first = ("", b"", "") if queried is None else ("", *_join(list(map(self.code_mark, queried))))
+        return [first, *map(self.code_mark, code)]
 
-    def _queried(self, code: list[Any], call: Call) -> _CodeMark:
-        """Hash the globals that strings in the arguments refer to, if the code evaluates strings."""
-        scopes = self._scopes(code)
+    def _queried(self, code: list[Any], call: Call) -> list[Any] | None:
+        """Return the globals that strings in the arguments refer to; None unless the code evaluates strings."""
+        scopes = [scope for each in code for scope in self.hash_of(each).scopes]
         if not scopes:
-            return "", b"", ""
+            return None
         strings: list[str] = []
         for value in _parts(call):
             if id(value) not in self._strings:
                 self._strings[id(value)] = value, _strings_in(value)
             strings += self._strings[id(value)][1]
-        marks = list(map(self.code_mark, variables_named(scopes, strings).values()))
-        return ("", *_join(marks))
+        return list(variables_named(scopes, strings).values())
 
 
 def _parts(call: Call) -> tuple[Any, ...]:

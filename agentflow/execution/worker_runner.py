@@ -126,6 +126,12 @@ class WorkerRunner:
     def start(self, work: Order | Sequence[Order]) -> None:
         """Start an order or a batch. Completions are passed to `done`."""
         orders = (work,) if isinstance(work, Order) else work
+        if not self._is_here:
+            served, orders = self._calls.serve(orders)
+            if served:
+                self._done([(each.attempt, each) for each in served])
+            if not orders:
+                return
         first = orders[0]
         self.orders.update({order.attempt: order for order in orders})
         try:

@@ -83,6 +83,13 @@ def dumps(value: Any, buffer_callback: BufferCallback | None = None) -> bytes:
     return buffer.getvalue()
 
 
+def dumps_with(reduce: Reducer, value: Any, /, *, buffer_callback: BufferCallback) -> bytes:
+    """Pickle a value, with a reducer of its own for functions, classes and modules."""
+    buffer = io.BytesIO()
+    _with(_pickler(), reduce)(buffer, buffer_callback=buffer_callback).dump(value)
+    return buffer.getvalue()
+
+
 def add_reducer(reduce: Reducer) -> None:
     """Register a reducer for functions, classes and modules, for the lifetime of this process."""
     _reducers.append(reduce)

@@ -91,11 +91,16 @@ def _return_freed_memory() -> None:
         libc.malloc_trim(ctypes.c_size_t(0))
 
 
-def _parse(limit: Any) -> int:
-    size = number(limit)
-    if isinstance(limit, str) and (match := _SIZE.fullmatch(limit)):
+def bytes_in(size: Any) -> float | None:
+    """Return the bytes in a number or in text such as "4 GB"; None for anything else."""
+    if isinstance(size, str) and (match := _SIZE.fullmatch(size)):
         digits, unit, is_binary = match.groups("")
-        size = float(digits) * (1024 if is_binary else 1000) ** _UNITS[unit.lower()]
+        return float(float(digits) * (1024 if is_binary else 1000) ** _UNITS[unit.lower()])
+    return number(size)
+
+
+def _parse(limit: Any) -> int:
+    size = bytes_in(limit)
     if size is None or not 1000 <= size < 2**63:
         raise InvalidConfig(
             f"memory_limit must be a number of bytes from 1,000 up, a size such as '4 GB', 'auto' or None, not {limit!r}",

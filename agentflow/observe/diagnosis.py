@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import suppress
+
 import msgspec
 
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.deploy.backend import Backend
-from agentflow.ids import RunId, TaskId
+from agentflow.errors import AgentflowError
+from agentflow.execution.cache.values import receipt_of
+from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.observe.explaining import (
     ClusterSnapshot,
     Explanation,
@@ -16,6 +21,7 @@ from agentflow.observe.explaining import (
     first_left,
     locks_of,
 )
+from agentflow.observe.explaining.findings import Finding
 
 __all__ = ["diagnose_cluster", "diagnose_message", "diagnose_run", "diagnose_task", "snapshot_of"]
 
@@ -43,9 +49,33 @@ def diagnose_task(backend: Backend, run: RunId, task: TaskId) -> Explanation:
     """Explain what a task is waiting for, or how it ended."""
     locks = backend.read(lambda: locks_of(backend.plane(), run, task))
     leases = backend.leases(locks) if locks else {}  # a database query, so not on the loop
-    return backend.read(
+    found = backend.read(
         lambda: explain_task(msgspec.structs.replace(snapshot_of(backend), leases=leases), run, task)
     )
+    return (
+        Explanation([*found.findings, *_storage(backend, run, task)]) if found.cause == "completed" else found
+    )
+
+
+def _storage(backend: Backend, run: RunId, task: TaskId) -> Iterator[Finding]:
+    """Say whether a computed result went into a cache, if its run has one."""
+
+    def attempt() -> AttemptId:
+        state = backend.plane().runs.get(run)
+        return -1 if state is None else state.value[state.ids.index(task)]
+
+    with suppress(
+        AgentflowError
+    ):  # the store is closed or unavailable, and the explanation stands without this
+        receipt = receipt_of(backend.calls.objects, backend.read(attempt))
+        if receipt is not None and receipt.note:
+            yield Finding(
+                "not_stored",
+                f"Its result was not stored in the cache: {receipt.note}.",
+                {"why": receipt.note},
+            )
+        elif receipt is not None and receipt.token:
+            yield Finding("stored", "Its result was stored in the cache.", {})
 
 
 def diagnose_run(backend: Backend, run: RunId) -> Explanation:

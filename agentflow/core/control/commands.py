@@ -22,6 +22,9 @@ from agentflow.core.control.identity import BeginEra, DiskSeen
 from agentflow.core.origin import Origin
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId
 
+FIRST_CACHED = 1 << 62
+"""The values that a submission takes from a cache have attempt ids from here on. The plane's own stay below."""
+
 
 class Settlement(IntEnum):
     """How one attempt ended, as its worker reports it."""
@@ -147,7 +150,7 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
     budget : int
         How many bytes of values that no task needs any more are retained; -1 retains all.
     taken : tuple
-        Tasks that reuse the value of an attempt of another run, each with that attempt.
+        Tasks that reuse the value of an attempt of another run, each with that attempt; see also `FIRST_CACHED`.
     sources : tuple
         Placeholders that take the outcome of a task of another run, each with that run and task.
     level : int
@@ -320,6 +323,8 @@ class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_de
         disk format 1 have none.
     peak_bytes : int
         The peak resident memory of the attempt's process, or 0 if it is unknown.
+    is_cached : bool
+        Whether the worker found the value in a cache, and did not call the function.
     """
 
     attempt: AttemptId
@@ -337,6 +342,7 @@ class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_de
     is_unstored: bool = False
     lost_values: tuple[AttemptId, ...] = ()
     peak_bytes: int = 0
+    is_cached: bool = False
 
     @property
     def has_value(self) -> bool:

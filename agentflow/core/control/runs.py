@@ -17,6 +17,7 @@ import msgspec
 
 from agentflow.core.control.commands import (
     CALLS,
+    FIRST_CACHED,
     AttemptState,
     ErrorReport,
     SubmitRun,
@@ -67,6 +68,7 @@ class AttemptRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stdout: str = ""
     batch: AttemptId = 0
     peak_bytes: int = 0
+    is_cached: bool = False
 
 
 class Cost(msgspec.Struct, array_like=True, gc=False):
@@ -260,6 +262,13 @@ class RunState(msgspec.Struct):
     def kind(self, task: int) -> TaskKind:
         """Return a task's kind."""
         return self.kinds.get(task, TaskKind.CALL)
+
+    def is_cached(self, task: int, last: AttemptRow | None) -> bool:
+        """Return whether a task's value came from a cache, given its last attempt."""
+        value = self.value[task]
+        if value >= FIRST_CACHED:
+            return task not in self.borrowed
+        return last is not None and last.is_cached and last.attempt == value
 
     def is_excused(self, task: int, before: int) -> bool:
         """Return whether a task may run even if the dependency `before` did not complete.

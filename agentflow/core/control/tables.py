@@ -231,6 +231,7 @@ class Tables:
                     completion.stdout,
                     batch,
                     completion.peak_bytes,
+                    completion.is_cached,
                 )
             )
             values[task] = attempt

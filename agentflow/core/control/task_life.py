@@ -65,6 +65,7 @@ def end_attempt(
             completion.stdout,
             live.batch,
             completion.peak_bytes,
+            completion.is_cached,
         )
     run.history.append(row)
     if tables.directing:

@@ -370,6 +370,8 @@ def completed(run: RunState, task: int) -> Finding:
     """Report where a task completed, or that its result was reused."""
     name = run.ids[task]
     row = last_attempt(run, task)
+    if run.is_cached(task, row):
+        return Finding("cached", f"{name!r} did not run: its result came from the cache.", {"task": name})
     if row is None or row.state is not AttemptState.COMPLETED or task in run.borrowed:
         return Finding(
             "taken_over",

@@ -206,6 +206,7 @@ def task_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]]:
                 row.bytes if row is not None and row.state is AttemptState.COMPLETED else None,
                 run.function_name(task) or None,
                 progress,
+                run.is_cached(task, row),
             )
 
 

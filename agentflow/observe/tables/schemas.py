@@ -70,6 +70,7 @@ TASKS: Final = Schema(
             NUMBER,
             "finished share from 0 to 1: 0 before the first attempt, 1 if completed, otherwise as last reported",
         ),
+        Column("cached", FLAG, "whether the result came from the cache"),
     ),
 )
 

@@ -1,0 +1,178 @@
+"""`Cache`, the public face of the result cache. The guide of `agentflow.execution.cache` describes how it works."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from agentflow._util.paths import path_of
+from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling.task_options import name_of
+from agentflow.errors import InvalidConfig
+from agentflow.execution.cache.folder import folder_at
+from agentflow.execution.cache.keys import keys_of
+from agentflow.execution.cache.outdated import Outdated, outdated
+from agentflow.execution.cache.plan import Plan
+from agentflow.execution.caller_settings import CallerSettings
+from agentflow.objects.memory_limit import bytes_in
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+__all__ = ["Cache", "cache_of", "outdated_frame", "plan_of"]
+
+_COLUMNS: Final = ("task", "function", "workflow", "bytes", "run_s", "created_at", "used_at", "key")
+
+
+class Cache:
+    """A folder of results that outlive the program; see `Cluster(cache=...)`.
+
+    Several programs may use one folder at the same time. It is created if it does not exist.
+
+    Parameters
+    ----------
+    folder : str or path
+        The folder. Results are pickles, so it must belong to you, and no one else may be able to write to it.
+    max_bytes : int, str or None
+        The size limit, in bytes or as a size such as "500 MB"; None for no limit. A write that exceeds it evicts the least
+        recently used results.
+
+    Raises
+    ------
+    InvalidConfig
+        If the folder cannot be created, others can write to it, or it has the format of a later agentflow.
+
+    Examples
+    --------
+    >>> import tempfile, agentflow as af
+    >>> folder = tempfile.TemporaryDirectory()
+    >>> with af.Cluster(masters=1, workers=1, cache=af.Cache(folder.name, max_bytes="1 GB")) as cluster:
+    ...     cluster.submit(pow, 2, 10).result()
+    1024
+    >>> cluster.cache.entries().task.tolist()
+    ['pow']
+    >>> cluster.cache.clear()
+    >>> cluster.cache.size_bytes
+    0
+    >>> folder.cleanup()
+    """
+
+    def __init__(self, folder: str | os.PathLike[str], max_bytes: int | str | None = "10 GB") -> None:
+        limit = bytes_in(max_bytes)
+        if max_bytes is not None and (limit is None or not 1 <= limit < 2**63):
+            raise InvalidConfig(
+                f"max_bytes must be a positive number of bytes, a size such as '500 MB', or None, not {max_bytes!r}",
+                field="max_bytes",
+            )
+        if isinstance(folder, str) and (not folder or "://" in folder):
+            raise InvalidConfig(
+                f"cache={folder!r}: name a folder on a disk that is mounted here, such as 'cache'",
+                field="cache",
+            )
+        self._max_bytes = None if limit is None else int(limit)
+        self._folder = folder_at(os.path.realpath(path_of(folder, "cache")))
+        self._folder.prepare()
+
+    @property
+    def folder(self) -> Path:
+        """The absolute path of the folder."""
+        return Path(self._folder.path)
+
+    @property
+    def max_bytes(self) -> int | None:
+        """The size limit."""
+        return self._max_bytes
+
+    @property
+    def size_bytes(self) -> int:
+        """The total size of the entries."""
+        return self._folder.size_bytes()
+
+    def entries(self) -> pd.DataFrame:
+        """List the results, most recently used first, without loading them.
+
+        Returns
+        -------
+        DataFrame
+            The `task`, `function` and `workflow` that computed each, its `bytes`, the `run_s` that it took, `created_at`,
+            `used_at`, and its `key`.
+        """
+        import pandas as pd
+
+        rows = [
+            (
+                entry.task,
+                entry.function,
+                entry.workflow,
+                size,
+                entry.secs,
+                entry.created,
+                used,
+                entry.key.hex(),
+            )
+            for entry, _, size, used in self._folder.results()
+        ]
+        table = pd.DataFrame(rows, columns=list(_COLUMNS)).astype({"bytes": "int64", "run_s": "float64"})
+        for column in ("created_at", "used_at"):
+            table[column] = pd.to_datetime(table[column], unit="s", utc=True)
+        return table.sort_values("used_at", ascending=False, ignore_index=True)
+
+    def clear(self, function: Any = None) -> None:
+        """Delete all results, or those of one function. Runs that still need one compute it again.
+
+        Parameters
+        ----------
+        function : callable or str, optional
+            The function, or its name as in `entries()`.
+        """
+        if function is None:
+            self._folder.clear()
+            return
+        if not isinstance(function, str) and not callable(function):
+            raise InvalidConfig(f"clear takes a function or its name, not {function!r}", field="function")
+        name = function if isinstance(function, str) else name_of(function)
+        for found in self._folder.results():
+            if found.entry.function == name:
+                self._folder.remove(found.entry.key)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Cache) and (self.folder, self.max_bytes) == (other.folder, other.max_bytes)
+
+    def __hash__(self) -> int:
+        return hash(self.folder)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Cache, (self._folder.path, self._max_bytes)
+
+    def __repr__(self) -> str:
+        return f"Cache({self._folder.path!r}, max_bytes={self._max_bytes})"
+
+
+def cache_of(given: Any) -> Cache | None:
+    """Validate the `cache` of a cluster."""
+    if isinstance(given, bool):
+        if given:
+            raise InvalidConfig("cache=True: name the folder, as in cache='cache'", field="cache")
+        return None
+    return given if given is None or isinstance(given, Cache) else Cache(given)
+
+
+def plan_of(cache: Cache, flow: Workflow, settings: CallerSettings | None) -> Plan:
+    """Look a workflow up. `settings` are its library settings; by default those of this thread."""
+    folder = cache._folder
+    plan = Plan(
+        flow, CallerSettings.capture() if settings is None else settings, folder.path, cache.max_bytes
+    )
+    if len(plan.hits) < len(flow.calls):
+        folder.prepare()  # it may have been deleted, which is a way to clear it
+    return plan
+
+
+def outdated_frame(cache: Cache, flow: Workflow) -> pd.DataFrame:
+    """Implement `Cluster.outdated`."""
+    import pandas as pd
+
+    flow.validate()
+    keys, _ = keys_of(flow, CallerSettings.capture(), cache._folder.path, cache.max_bytes)
+    return pd.DataFrame(list(outdated(flow, keys)), columns=list(Outdated._fields)).astype({"certain": bool})

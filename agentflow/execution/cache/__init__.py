@@ -1,0 +1,17 @@
+"""The result cache of `Cluster(cache=...)`: results on disk, found by the fingerprint of code and inputs.
+
+The *key* of a result combines the fingerprint of its call with the *receipt* of each dependency. A receipt has the digest
+of a value, so a task whose inputs were computed again to the same values keeps its key.
+
+How a run uses the cache:
+
+1. At submission, `keys.keys_of` takes the fingerprints, with `survey`, which also notes what each call reaches.
+2. `plan.Plan` looks up every task whose dependencies were found too. The masters get these tasks as completed, and the
+   object store gets a `values.CachedValue` for each: a reference that is loaded only when something reads it.
+3. Workers look up the other tasks once their inputs exist (`serving.Serving.find`), and store what they compute
+   (`Serving.record`). They leave each receipt in the object store, beside the value.
+
+An entry may vanish at any time. Its value then counts as lost, and is recomputed like any other lost value.
+
+`folder` has the format on disk, and evicts. `outdated` compares a workflow with the entries, to say why a task would run.
+"""

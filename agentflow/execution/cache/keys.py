@@ -1,0 +1,294 @@
+"""The keys of a run's results.
+
+Invariant: two results have the same key only if their calls have the same fingerprint and library settings, the values
+that they take have the same digests, and the tasks that they only wait for have not run in between. The ids and
+options of tasks do not count.
+
+Calls of one workflow that are alike in all this are numbered, so that a hundred repetitions of a simulation stay a
+hundred results.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import os
+import platform
+import zlib
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from agentflow import __version__
+from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
+from agentflow.core.scheduling.task_options import name_of
+from agentflow.execution.cache.folder import FORMAT, CacheFolder, Entry, folder_at
+from agentflow.execution.cache.survey import Reach, Survey, Watch, file_digest
+from agentflow.execution.cache.values import CachedValue, Receipt
+from agentflow.execution.caller_settings import CallerSettings
+from agentflow.execution.code_origin import version_of
+from agentflow.execution.files import File
+from agentflow.execution.fingerprint import Fingerprinter, code_digest
+from agentflow.execution.value_parts import Incomparable
+from agentflow.ids import TaskId
+from agentflow.objects.value_files import is_whole_value
+
+__all__ = ["CallKey", "Makeup", "RunKeys", "Surveyor", "combined", "digest_of", "gathered", "keys_of"]
+
+_VERSIONS: Final = {
+    "the version of Python": zlib.crc32(platform.python_version().encode()),
+    "the version of agentflow": zlib.crc32(__version__.encode()),
+}
+_SALT: Final = f"{FORMAT} {__version__}".encode()
+_INPUTS: Final = Workflow("inputs")
+"""The workflow of the numbered handles that replace those of a call."""
+
+
+def digest_of(*parts: Any) -> bytes:
+    """Return the digest of some bytes, numbers, strings and sequences of these."""
+    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
+
+
+class Makeup(msgspec.Struct, frozen=True, array_like=True):
+    """Checksums of what went into a key, by which `outdated` names a change. Arguments are by position or keyword."""
+
+    parts: dict[str, int]
+    arguments: dict[int | str, int]
+    inputs: tuple[int, ...]
+
+
+class CallKey(msgspec.Struct, frozen=True, array_like=True):
+    """The part of a key that is known at submission.
+
+    Attributes
+    ----------
+    digest : bytes
+        The digest of the call; empty if it is never cached, for the reason in `doubt`.
+    takes, after : tuple of str
+        The tasks whose values it takes, in order, and those that it only waits for. A map's source is in neither.
+    function : str
+        The name of its function.
+    arguments : dict
+        As in `Makeup`. Position 0 is the function.
+    reaches : tuple of Reach
+        What its code reaches.
+    """
+
+    digest: bytes = b""
+    doubt: str = ""
+    takes: tuple[TaskId, ...] = ()
+    after: tuple[TaskId, ...] = ()
+    function: str = ""
+    arguments: dict[int | str, int] = {}
+    reaches: tuple[Reach, ...] = ()
+
+    def inputs(self, receipt: Callable[[TaskId], Receipt | None]) -> list[bytes]:
+        """Return what each task of `takes` and `after` adds to the key; empty bytes where that is unknown."""
+        return [
+            *(each.digest if each else b"" for each in map(receipt, self.takes)),
+            *(each.token if each else b"" for each in map(receipt, self.after)),
+        ]
+
+    def key(self, inputs: Sequence[bytes], item: bytes | None = None) -> bytes:
+        """Return the key of the result, for a map that of one item; empty if it has none."""
+        if not self.digest or not all(inputs) or item == b"":
+            return b""
+        return digest_of(self.digest, inputs, item) if inputs or item else self.digest
+
+    def makeup(self, inputs: Sequence[bytes]) -> Makeup:
+        """Return the makeup of the key."""
+        parts = {name: checksum for reach in self.reaches for name, checksum in reach.parts.items()}
+        return Makeup(parts, self.arguments, tuple(map(zlib.crc32, inputs)))
+
+
+class RunKeys(msgspec.Struct, dict=True):
+    """What a run needs to use a cache. It is stored with the run's calls.
+
+    Attributes
+    ----------
+    path, max_bytes
+        The folder and its limit.
+    workflow : str
+        The name of the workflow.
+    calls : dict
+        The `CallKey` of each task that has a function.
+    classes : dict
+        The user's classes that the calls reach, by digest.
+    run : bytes
+        Identifies the run. It never takes its own entries, so a first run calls the same functions as one without a cache.
+    served : frozenset of str
+        The tasks that were found at submission. If one is started anyway, it is meant to be computed.
+    """
+
+    path: str
+    max_bytes: int | None
+    workflow: str
+    calls: dict[TaskId, CallKey]
+    classes: dict[bytes, type]
+    run: bytes
+    served: frozenset[TaskId] = frozenset()
+
+    @property
+    def folder(self) -> CacheFolder:
+        """The folder."""
+        return folder_at(self.path)
+
+    @functools.cached_property
+    def class_digests(self) -> dict[int, bytes]:
+        """The digest of each of `classes`, by its `id`."""
+        return {id(cls): digest for digest, cls in self.classes.items()}
+
+    def find(self, key: bytes, *, is_used: bool = True) -> CachedValue | None:
+        """Return a reference to the result with this key, if the cache has one that is still valid."""
+        found = self.folder.find(key, is_used=is_used) if key else None
+        if found is None or found.entry.run == self.run or self.flaw(found.entry):
+            return None
+        if found.packed is not None and not is_whole_value(found.packed):
+            return None
+        entry = found.entry
+        classes = {digest: self.classes[digest] for digest in entry.classes} if entry.classes else None
+        receipt = Receipt(entry.digest, entry.token, entry.items, "", True)
+        return CachedValue(receipt, self.path, key, found.size, found.packed, classes)
+
+    def flaw(self, entry: Entry) -> str:
+        """Return why the value of an entry is out of date although its key fits, or ""."""
+        for version in entry.versions:
+            if version_of(package := version.partition(" ")[0]) != version:
+                return f"the version of {package} changed"
+        for digest in entry.classes:
+            if digest not in self.classes:
+                return "the class of its result changed"
+        path = self.changed_file(entry.files)
+        return path and f"its result {path} {'changed' if os.path.exists(path) else 'is missing'}"
+
+    def changed_file(self, files: Iterable[tuple[bytes, bytes]]) -> str:
+        """Return the first of these paths whose file does not have the digest beside it, or ""."""
+        for path, digest in files:
+            try:
+                if file_digest(path, self.folder) != digest:
+                    return os.fsdecode(path)
+            except Incomparable:
+                return os.fsdecode(path)
+        return ""
+
+    def items_key(self, source: Receipt | None) -> bytes:
+        """Return the key of the list of items in a value; empty unless that value is in the cache."""
+        return digest_of("items", source.digest) if source and source.token else b""
+
+
+def combined(digests: Sequence[bytes]) -> bytes:
+    """Return a digest of several, or empty bytes if one of them is unknown."""
+    return digest_of("all", digests) if all(digests) else b""
+
+
+def gathered(parts: Sequence[Receipt], *, is_hit: bool = False) -> Receipt:
+    """Return the receipt of the list of a map's results."""
+    digests = tuple(each.digest for each in parts)
+    return Receipt(combined(digests), combined([each.token for each in parts]), digests, is_hit=is_hit)
+
+
+class Surveyor:
+    """Takes the fingerprints of calls and values with `Survey`.
+
+    Attributes
+    ----------
+    surveyed : dict
+        For each piece of code by its `id`: the code, its digest, its survey and its reach.
+    """
+
+    def __init__(self, folder: CacheFolder) -> None:
+        self.fingerprinter = Fingerprinter(is_thorough=True, hasher=lambda budget: Survey(budget, folder))
+        self.surveyed: dict[int, tuple[Any, bytes, Survey, Reach]] = {}
+
+    def reach(self, code: Any) -> Reach:
+        """Return what a piece of code reaches."""
+        known = self.surveyed.get(id(code))
+        if known is None:
+            digest, survey = self.fingerprinter.code_mark(code)[1], self.fingerprinter.hash_of(code)
+            assert isinstance(survey, Survey), "the fingerprinter makes these"
+            known = self.surveyed[id(code)] = code, digest, survey, survey.reach()
+        return known[3]
+
+    def watch(self) -> None:
+        """Give each reach a `Watch` of its code."""
+        for code, digest, survey, reach in self.surveyed.values():
+            if digest and type(code) is not File:
+                reach.watch = Watch(code, survey, digest)
+
+    def classes(self) -> dict[bytes, type]:
+        """Return the user's classes in the code so far, by digest. Classes that cannot be told apart are left out."""
+        found = {id(cls): cls for _, _, survey, _ in self.surveyed.values() for cls in survey.classes}
+        digests = [self.fingerprinter.code_mark(cls)[1] for cls in found.values()]
+        return {
+            digest: cls
+            for digest, cls in zip(digests, found.values(), strict=True)
+            if digest and digests.count(digest) == 1
+        }
+
+
+def keys_of(
+    flow: Workflow, settings: CallerSettings, path: str, max_bytes: int | None
+) -> tuple[RunKeys, Surveyor]:
+    """Return the keys of a workflow's calls in their current state, and the surveyor that took them."""
+    surveyor = Surveyor(folder_at(path))
+    salt, common, doubt = _of_settings(settings)
+    ids, dependencies, nodes = flow.parts()
+    uncached = {node.id for _, node in nodes if not node.cache}
+    calls: dict[TaskId, CallKey] = {}
+    repeats: dict[tuple[Any, ...], int] = {}
+    for task, before in zip(ids, dependencies, strict=True):
+        call = flow.calls.get(task)
+        if call is None:
+            continue
+        if task in uncached or doubt:
+            surveyor.reach(call.fn)  # the results of later tasks may hold instances of its classes
+            calls[task] = CallKey(doubt="it has cache=False" if task in uncached else doubt)
+            continue
+        source = flow.expansions.get(task)
+        call, takes = _anonymous(call, is_map=source is not None) if call.has_handles else (call, ())
+        fingerprint, digests, code = surveyor.fingerprinter.thorough(call)
+        if fingerprint.doubt:
+            calls[task] = CallKey(doubt=fingerprint.doubt)
+            continue
+        after: tuple[TaskId, ...] = ()
+        if before:
+            taken = set(takes) if source is None else {*takes, source.id}
+            after = tuple(each for each in before if each not in taken)
+        alike = (fingerprint, takes, after, None if source is None else source.id)
+        count = repeats[alike] = repeats.get(alike, 0) + 1
+        names = (*range(len(call.args) + 1), *call.kwargs)
+        calls[task] = CallKey(
+            digest_of(salt, fingerprint.data, fingerprint.code, count),
+            "",
+            takes,
+            after,
+            name_of(call.fn),
+            dict(zip(names, map(zlib.crc32, digests), strict=False)),
+            (common, *map(surveyor.reach, code)),
+        )
+    return RunKeys(path, max_bytes, flow.name, calls, surveyor.classes(), os.urandom(16)), surveyor
+
+
+def _of_settings(settings: CallerSettings) -> tuple[bytes, Reach, str]:
+    """Return what library settings add to every key, their reach, and the reason if they are incomparable."""
+    if not settings.values:
+        return _SALT, Reach(_VERSIONS), ""
+    digests = {f"the {kind}": code_digest(values) for kind, values in sorted(settings.values.items())}
+    doubt = next((f"{kind} cannot be compared" for kind, digest in digests.items() if not digest), "")
+    parts = {kind: zlib.crc32(digest) for kind, digest in digests.items()}
+    return digest_of(_SALT, digests), Reach(_VERSIONS | parts), doubt
+
+
+def _anonymous(call: Call, *, is_map: bool) -> tuple[Call, tuple[TaskId, ...]]:
+    """Replace the handles of a call by numbered ones. Return it, and the tasks in the order of their numbers."""
+    numbered: dict[TaskId, TaskHandle] = {}
+
+    def number(handle: TaskHandle | MapHandle) -> Any:
+        if isinstance(handle, MapHandle) and handle.static:
+            return [number(each) for each in handle]
+        return numbered.setdefault(handle.id, TaskHandle(_INPUTS, str(len(numbered))))
+
+    item = (TaskHandle(_INPUTS, "item"),) if is_map else ()
+    args, kwargs = substitute(call.args[is_map:], number), substitute(call.kwargs, number)
+    return Call(call.fn, (*item, *args), kwargs), tuple(numbered)

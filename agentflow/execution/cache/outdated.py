@@ -1,0 +1,166 @@
+"""Says which tasks of a workflow would run, and why. It loads no value, and writes no result."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from agentflow._util.late_annotations import signature_of
+from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling.signatures import PassesKeywords
+from agentflow.execution.cache.folder import Entry
+from agentflow.execution.cache.keys import CallKey, Makeup, RunKeys, combined, gathered
+from agentflow.execution.cache.plan import AFTER_FAILURE, in_order
+from agentflow.execution.cache.serving import NO_VALUE
+from agentflow.execution.cache.survey import changed_parts
+from agentflow.execution.cache.values import Receipt
+from agentflow.ids import TaskId
+
+__all__ = ["Outdated", "outdated"]
+
+NAMED: Final = 5
+"""A reason names at most this many changes."""
+
+_ABSENT: Final = "it has no result in the cache"
+
+
+class Outdated(NamedTuple):
+    """A task that would run. It is `certain` to, unless that depends on the results of other tasks."""
+
+    task: TaskId
+    reason: str
+    certain: bool = True
+
+
+def outdated(flow: Workflow, keys: RunKeys) -> Iterator[Outdated]:
+    """Yield the tasks of a workflow that would not be served from the cache, each after its dependencies."""
+    forecast = _Forecast(flow, keys)
+    for task, before, rule in in_order(flow):
+        if task not in keys.calls:
+            forecast.pass_on(task, before)
+        elif rule in AFTER_FAILURE:
+            yield Outdated(task, "it runs if a dependency fails", certain=False)
+        else:
+            yield from forecast.of(task)
+
+
+class _Forecast:
+    """Follows a workflow through the cache, as its submission and its workers would."""
+
+    def __init__(self, flow: Workflow, keys: RunKeys) -> None:
+        self._flow = flow
+        self._keys = keys
+        self._receipts: dict[TaskId, Receipt] = {}
+
+    def pass_on(self, task: TaskId, before: Sequence[TaskId]) -> None:
+        """Account for a task without a function."""
+        if task not in self._flow.sources:
+            self._receipts[task] = Receipt(NO_VALUE, combined([self._receipt(each).token for each in before]))
+
+    def of(self, task: TaskId) -> Iterator[Outdated]:
+        """Yield a task, or those items of a map, that would run."""
+        call, source = self._keys.calls[task], self._flow.expansions.get(task)
+        if call.doubt:
+            yield Outdated(task, call.doubt)
+            return
+        inputs = call.inputs(self._receipt)
+        if source is None:
+            items: Sequence[tuple[TaskId, bytes | None]] = [(task, None)]
+        elif (digests := self._items_in(source.id)) is not None:
+            items = [(f"{task}[{at}]", digest) for at, digest in enumerate(digests)]
+        else:
+            own = self._own_changes(task, f"{task}[0]", call, inputs)
+            yield Outdated(task, own or f"it runs for new items of {source.id!r}", certain=bool(own))
+            return
+        found = []
+        for name, item in items:
+            key = call.key(inputs, item)
+            if (hit := self._keys.find(key, is_used=False)) is not None:
+                found.append(hit.receipt)
+            else:
+                yield self._why(task, name, call, inputs, key)
+        if len(found) == len(items):
+            self._receipts[task] = found[0] if source is None else gathered(found)
+
+    def _receipt(self, task: TaskId) -> Receipt:
+        return self._receipts.get(task) or Receipt()
+
+    def _items_in(self, task: TaskId) -> Sequence[bytes] | None:
+        source = self._receipt(task)
+        if source.items is not None:
+            return source.items
+        found = self._keys.find(self._keys.items_key(source), is_used=False)
+        return None if found is None else found.receipt.items
+
+    def _why(
+        self, task: TaskId, name: TaskId, call: CallKey, inputs: Sequence[bytes], key: bytes
+    ) -> Outdated:
+        if key and (found := self._keys.folder.find(key, is_used=False)) is not None:
+            return Outdated(name, self._keys.flaw(found.entry) or "its entry in the cache is damaged")
+        if own := self._own_changes(task, name, call, inputs):
+            return Outdated(name, own)
+        unknown = [at for at, digest in enumerate(inputs) if not digest]
+        if not unknown:
+            return Outdated(name, _ABSENT if name == task else f"{_ABSENT} for its item")
+        if unknown[-1] >= len(call.takes):
+            return Outdated(
+                name, f"it runs whenever {call.after[unknown[-1] - len(call.takes)]!r} does", False
+            )
+        return Outdated(name, f"it runs if the result of {call.takes[unknown[0]]!r} changes", certain=False)
+
+    def _own_changes(self, task: TaskId, name: TaskId, call: CallKey, inputs: Sequence[bytes]) -> str:
+        """Name what differs from the result that a task used last, apart from inputs that are not known yet."""
+        latest = self._latest
+        entry = latest.get((name, self._keys.workflow, None)) or latest.get((name, None, call.function))
+        if entry is None:
+            return _ABSENT
+        old, new = msgspec.msgpack.decode(entry.makeup, type=Makeup), call.makeup(inputs)
+        changes = [f"{part} changed" for part in changed_parts(old.parts, new.parts)]
+        fn = self._flow.calls[task].fn
+        for which in {**old.arguments, **new.arguments}:
+            # Another function or file is an argument that differs too, but its name says more.
+            if old.arguments.get(which) != new.arguments.get(which) and not (which == 0 and changes):
+                changes.append(f"{_argument(fn, which)} changed")
+        if len(old.inputs) != len(inputs):
+            changes.append("its dependencies changed")
+        else:
+            for at, (other, was, digest) in enumerate(
+                zip((*call.takes, *call.after), old.inputs, inputs, strict=True)
+            ):
+                if digest and was != zlib.crc32(digest):
+                    changes.append(
+                        f"the result of {other!r} changed" if at < len(call.takes) else f"{other!r} ran again"
+                    )
+        more = f", and {len(changes) - NAMED:,} more" if len(changes) > NAMED else ""
+        return ", ".join(changes[:NAMED]) + more
+
+    @cached_property
+    def _latest(self) -> dict[tuple[TaskId, str | None, str | None], Entry]:
+        """The most recently used entry of each task id, within each workflow and for each function."""
+        latest: dict[tuple[TaskId, str | None, str | None], Entry] = {}
+        for found in sorted(
+            (each._replace(packed=None) for each in self._keys.folder.results()), key=lambda each: each.used
+        ):
+            if (entry := found.entry).makeup:
+                latest[entry.task, entry.workflow, None] = latest[entry.task, None, entry.function] = entry
+        return latest
+
+
+def _argument(fn: Any, which: int | str) -> str:
+    """Name an argument, given its keyword or its position from 1. Position 0 is the function."""
+    if isinstance(which, str):
+        return f"the argument `{which}`"
+    if not which:
+        return "its function"
+    if isinstance(fn, PassesKeywords):
+        return "its items"
+    with suppress(TypeError, ValueError, IndexError):  # it has no signature, or takes fewer arguments
+        parameter = list(signature_of(fn).parameters.values())[which - 1]
+        if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
+            return f"the argument `{parameter.name}`"
+    return f"argument {which}"

@@ -1,0 +1,243 @@
+"""A worker's use of the cache: it looks a task up before calling it, and stores the result afterwards.
+
+Both happen in the worker itself, whatever runs its calls, so an executor needs no access to the folder. A result that
+cannot be stored does not fail its task; the receipt says why.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+
+from agentflow._util.sent_classes import reading_inputs
+from agentflow._util.text import a_kind, shorten
+from agentflow.core.control.commands import CALLS, TaskKind
+from agentflow.core.nodes.messages import Order, sendable
+from agentflow.errors import InvalidConfig, ObjectLost
+from agentflow.execution.cache.folder import Entry
+from agentflow.execution.cache.keys import CallKey, RunKeys, Surveyor, combined, digest_of, gathered
+from agentflow.execution.cache.values import CachedValue, Receipt, pack, receipt_of
+from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
+from agentflow.ids import AttemptId, TaskId
+from agentflow.objects.base import ObjectStore
+from agentflow.objects.temporary_values import plain_value
+
+__all__ = ["NO_VALUE", "Serving"]
+
+NO_VALUE: Final = digest_of("a task without a function")
+
+_GATHERS: Final = (TaskKind.GATHER, TaskKind.OPTIONAL_GATHER)
+_UNKNOWN: Final = Receipt()
+
+
+class Serving:
+    """The cache as one attempt sees it.
+
+    Parameters
+    ----------
+    objects : ObjectStore
+        The store that has the receipts of its inputs.
+    order : Order
+        The attempt.
+    table : CallTable
+        The calls of its run, which has a cache.
+    """
+
+    def __init__(self, objects: ObjectStore, order: Order, table: CallTable) -> None:
+        assert table.cache is not None, "the caller has checked"
+        self._objects = objects
+        self._order = order
+        self._table = table
+        self._keys: RunKeys = table.cache
+        self._made_by = dict(order.inputs)
+        # The positions of a join refer to the workflow that its task returned, which has no call for it.
+        name = "" if order.kind is TaskKind.JOIN else table.name_at(order.call)
+        self._task = name if order.kind is TaskKind.CALL else name.removesuffix(ITEMS_SUFFIX)
+        self._written = b""
+
+    # --- Before the call ------------------------------------------------------------------------------------
+
+    def find(self) -> CachedValue | None:
+        """Return the result if the cache has it. Only the first attempt at a task looks: a retry is meant to run."""
+        order, keys = self._order, self._keys
+        if order.number != 1 or order.attempt < 0 or order.missing:
+            return None
+        if order.kind in _GATHERS:
+            return self._find_gathered()
+        call = keys.calls.get(self._task)
+        if call is None or self._task in keys.served:
+            return None
+        if order.kind is TaskKind.EXPAND:
+            return self._find_items(call)
+        return keys.find(call.key(call.inputs(self._receipt), self._item())) if order.kind in CALLS else None
+
+    def _find_gathered(self) -> CachedValue | None:
+        parts: list[CachedValue] = []
+        for attempt in self._results_of_items():
+            if (part := self._reference(attempt)) is None:
+                return None
+            parts.append(part)
+        receipt = gathered([part.receipt for part in parts], is_hit=True)
+        return CachedValue(receipt, size=sum(part.size for part in parts), parts=tuple(parts))
+
+    def _find_items(self, call: CallKey) -> CachedValue | None:
+        """Return the items of a map if no task will read them, since the results for all of them are in the cache."""
+        keys, (attempt, source) = self._keys, self._source()
+        found = self._reference(attempt) if source.items is not None else keys.find(keys.items_key(source))
+        if found is None:
+            return None
+        inputs = call.inputs(self._receipt)
+        return found if all(keys.find(call.key(inputs, item)) for item in found.receipt.items or ()) else None
+
+    def _reference(self, attempt: AttemptId) -> CachedValue | None:
+        """Return the value of an attempt if it came from the cache, without reading any other."""
+        if not self._receipt_of(attempt).is_hit:
+            return None
+        try:
+            value: CachedValue = self._objects.kept(("value", attempt)).value
+        except ObjectLost:  # the attempt reports it
+            return None
+        return value
+
+    # --- After the call -------------------------------------------------------------------------------------
+
+    def record(self, value: Any, secs: float) -> Receipt:
+        """Store a result in the cache if it may be, and return its receipt."""
+        order = self._order
+        if type(value) is CachedValue:
+            return value.receipt
+        if order.kind in _GATHERS:
+            return gathered([self._receipt_of(attempt) for attempt in self._results_of_items()])
+        if order.kind is TaskKind.STREAMED_EXPAND:
+            return _UNKNOWN
+        call = self._keys.calls.get(self._task)
+        if call is None and order.kind is TaskKind.CALL:
+            tokens = [self._receipt_of(attempt).token for _, attempt in order.inputs]
+            return Receipt(NO_VALUE, b"" if order.missing else combined(tokens))
+        with reading_inputs(self._table.classes):
+            value = plain_value(value)
+        if call is not None and order.kind is TaskKind.EXPAND:
+            return self._record_items(value, call)
+        digest, files = self._digest(value, Surveyor(self._keys.folder))
+        if call is None:
+            return Receipt(digest, note="it returned a workflow, whose tasks are cached instead")
+        inputs = call.inputs(self._receipt)
+        key = call.key(inputs, self._item())
+        if why := self._why_not(call, inputs, key, secs):
+            return Receipt(digest, note=why)
+        makeup = msgspec.msgpack.encode(call.makeup(inputs))
+        return self._write(
+            Entry(key, digest, function=call.function, secs=secs, files=files, makeup=makeup), value
+        )
+
+    def withdraw(self) -> None:
+        """Remove what `record` has stored, because the attempt failed after all."""
+        if self._written:
+            self._keys.folder.remove(self._written)
+
+    def _record_items(self, items: list[Any], call: CallKey) -> Receipt:
+        source = self._source()[1]
+        if source.items is not None or not call.digest:
+            return Receipt(items=source.items)
+        surveyor, counts = Surveyor(self._keys.folder), Counter[bytes]()
+        digests: list[bytes] = []
+        files: dict[bytes, bytes] = {}
+        for at, item in enumerate(items):
+            digest, inside = self._digest(item, surveyor)
+            digest = digest or (source.token and digest_of(source.token, at))
+            counts[digest] += 1
+            digests.append(digest and digest_of(digest, counts[digest]))
+            files.update(inside)
+        if not (key := self._keys.items_key(source)):
+            return Receipt(items=tuple(digests))
+        entry = Entry(
+            key, combined(digests), items=tuple(digests), function=call.function, files=tuple(files.items())
+        )
+        return self._write(entry, items)
+
+    def _why_not(self, call: CallKey, inputs: Sequence[bytes], key: bytes, secs: float) -> str:
+        if call.doubt:
+            return call.doubt
+        if self._order.missing:
+            return "it ran without the results of some dependencies"
+        for at, task in enumerate((*call.takes, *call.after)):
+            if not inputs[at] and at < len(call.takes):
+                return f"the result of {task!r}, which it takes, cannot be compared"
+            if not inputs[at]:
+                return f"it waits for {task!r}, which is not cached"
+        if not key:
+            return "its item cannot be compared"
+        for reach in call.reaches:
+            if part := self._keys.changed_file(reach.files) or (reach.watch and reach.watch.change(secs)):
+                return f"{part} changed after the task was submitted"
+        return ""
+
+    def _digest(self, value: Any, surveyor: Surveyor) -> tuple[bytes, tuple[tuple[bytes, bytes], ...]]:
+        """Return the digest of a value, empty if it is incomparable, and its files."""
+        known = self._keys.class_digests
+        data, code = surveyor.fingerprinter.data_and_code(value)
+        digests = [known.get(id(each)) or surveyor.fingerprinter.code_mark(each)[1] for each in code]
+        files = [file for each in code if id(each) not in known for file in surveyor.reach(each).files]
+        return combined([data, *digests]), tuple(files)
+
+    def _write(self, entry: Entry, value: Any) -> Receipt:
+        keys, token = self._keys, os.urandom(16)
+        try:
+            packed = pack(value, keys.class_digests)
+        except Exception as error:
+            note = f"its result, {a_kind(value)}, cannot be pickled ({shorten(str(error), 200)})"
+            return Receipt(entry.digest, items=entry.items, note=note)
+        whole = msgspec.structs.replace(
+            entry,
+            digest=entry.digest or token,  # an incomparable value equals only itself
+            token=token,
+            run=keys.run,
+            workflow=sendable(keys.workflow),
+            task=self._order.id,
+            created=time.time(),
+            versions=packed.versions,
+            classes=packed.classes,
+        )
+        try:
+            if keys.folder.write(whole, packed.parts, keys.max_bytes):
+                self._written = whole.key
+                return Receipt(whole.digest, token, whole.items)
+            note = f"its result is larger than the cache's limit of {keys.max_bytes:,} bytes"
+        except FileNotFoundError:
+            note = f"its worker does not see the folder {keys.path}"
+        except (OSError, InvalidConfig) as error:
+            note = f"its worker cannot write to {keys.path} ({error})"
+        return Receipt(entry.digest, items=entry.items, note=note)
+
+    # --- Inputs ---------------------------------------------------------------------------------------------
+
+    def _receipt(self, task: TaskId) -> Receipt:
+        return self._receipt_of(self._made_by.get(self._table.position[task], -1))
+
+    def _receipt_of(self, attempt: AttemptId) -> Receipt:
+        return (receipt_of(self._objects, attempt) if attempt >= 0 else None) or _UNKNOWN
+
+    def _source(self) -> tuple[AttemptId, Receipt]:
+        """Return the attempt and the receipt of the value that a map goes over."""
+        call = self._table.calls[self._order.call]
+        assert call is not None, "an expander has the call of its map"
+        attempt = self._made_by.get(self._table.position[call.args[0].id], -1)
+        return attempt, self._receipt_of(attempt)
+
+    def _item(self) -> bytes | None:
+        """Return the digest of a map's item; None for a task of its own."""
+        order = self._order
+        if order.kind is TaskKind.CALL:
+            return None
+        receipt = self._receipt_of(order.inputs[0][1])
+        if order.kind is TaskKind.STREAMED_ITEM:
+            return receipt.digest
+        return b"" if receipt.items is None else receipt.items[order.item]
+
+    def _results_of_items(self) -> list[AttemptId]:
+        return [attempt for _, attempt in sorted(self._order.inputs[1:])]

@@ -1,0 +1,241 @@
+"""Takes the fingerprint of code for the cache, and notes what the code reaches.
+
+The digest is that of `CodeHash`, with two differences, because an entry outlives its program. A `File` counts by its
+contents, so that writing it again unchanged does not matter. Code that draws from a global random generator has no
+digest, because the state of that generator in a worker is unknown.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import os
+import stat
+import time
+import types
+import zlib
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+
+from agentflow.errors import InvalidConfig
+from agentflow.execution.cache.folder import CacheFolder, Entry
+from agentflow.execution.code_hash import CodeHash
+from agentflow.execution.code_reading import reading_of
+from agentflow.execution.files import File, path_now
+from agentflow.execution.value_hash import Budget
+from agentflow.execution.value_parts import Incomparable
+
+__all__ = ["Reach", "Survey", "Watch", "changed_parts", "file_digest"]
+
+REMEMBERED_BYTES: Final = 1 << 18
+"""The digest of a file of this size is kept in the cache, so that the file is read again only after a change."""
+
+SETTLED_SECS: Final = 0.05
+COARSE_SETTLED_SECS: Final = 2.0
+"""A file that changed within this time can change again without getting a later timestamp."""
+
+CHEAP_SECS: Final = 0.002
+"""Code that is hashed within this time is checked after every task."""
+
+
+class Survey(CodeHash):
+    """A `CodeHash` that notes what it visits.
+
+    Attributes
+    ----------
+    parts : dict
+        A checksum of each function, class, variable, file and package on its own, by its name in messages. They only
+        serve to say what has changed.
+    files : dict
+        The digest of each `File`, by its absolute path.
+    classes, functions : list
+        The user's classes and functions.
+    """
+
+    def __init__(self, budget: Budget, folder: CacheFolder) -> None:
+        super().__init__(budget)
+        self.parts: dict[str, int] = {}
+        self.files: dict[bytes, bytes] = {}
+        self.classes: list[type] = []
+        self.functions: list[types.FunctionType] = []
+        self.folder = folder
+        self._checksum = 0
+
+    def write(self, tag: bytes, data: Any = b"") -> None:  # noqa: D102
+        super().write(tag, data)
+        if tag == b"installed":
+            module, _, version = data.partition(b":")[0].partition(b" ")
+            if version:
+                self.parts[f"the version of {module.partition(b'.')[0].decode()}"] = zlib.crc32(version)
+        elif tag != b"again":  # its number depends on the other parts
+            self._checksum = zlib.crc32(data, self._checksum)
+
+    def add_other(self, value: Any) -> None:  # noqa: D102
+        if type(value) is File:
+            path = os.fsencode(os.path.abspath(path_now(value)))
+            digest = self.files[path] = file_digest(path, self.folder)
+            self.parts[str(value)] = zlib.crc32(digest)
+            super().write(b"file", os.fsencode(value) + digest)
+        elif value is os.environ:
+            self._add_part("the environment", super().add_other, value)
+        else:
+            super().add_other(value)
+
+    def add_function(self, fn: types.FunctionType) -> None:  # noqa: D102
+        self.functions.append(fn)
+        if fn.__name__ == "<lambda>":  # it counts for the variable that holds it
+            super().add_function(fn)
+        else:
+            self._add_part(f"`{fn.__code__.co_qualname.rpartition('>.')[2]}`", super().add_function, fn)
+
+    def add_class(self, cls: type) -> None:  # noqa: D102
+        self.classes.append(cls)
+        self._add_part(f"`{cls.__name__}`", super().add_class, cls)
+
+    def add_variable(self, name: str, value: Any) -> None:  # noqa: D102
+        self._add_part(f"`{name}`", self.add, value)
+
+    def add_generator_state(self, module: str, state: Any) -> None:  # noqa: D102
+        raise Incomparable(
+            f"the code draws from the global generator of {module}",
+            "pass a seed as an argument, and make a generator from it",
+        )
+
+    def _add_part(self, name: str, add: Callable[[Any], None], value: Any) -> None:
+        outer, self._checksum = self._checksum, 0
+        add(value)
+        if self._checksum:
+            self.parts.setdefault(name, self._checksum)
+        self._checksum = outer
+
+    def reach(self) -> Reach:
+        """Return the findings that a run keeps."""
+        rest = {"something that it uses": self._checksum} if self._checksum else {}
+        return Reach(self.parts | rest, tuple(self.files.items()))
+
+
+class Reach(msgspec.Struct):
+    """The `parts` and `files` of a `Survey`, and a `Watch` of its code where that is necessary."""
+
+    parts: dict[str, int]
+    files: tuple[tuple[bytes, bytes], ...] = ()
+    watch: Watch | None = None
+
+
+def changed_parts(old: dict[str, int], new: dict[str, int]) -> list[str]:
+    """Return the names of the parts that differ, or else of those that are new.
+
+    Examples
+    --------
+    >>> changed_parts({"f": 1, "g": 2}, {"f": 1, "g": 3, "h": 4}), changed_parts({"f": 1}, {"f": 1, "h": 4})
+    (['g'], ['h'])
+    """
+    return [name for name in new if old.get(name, new[name]) != new[name]] or [
+        name for name in new if name not in old
+    ]
+
+
+class Watch:
+    """Detects that code has changed since its fingerprint was taken.
+
+    A task in this process, or in one that it started, sees helpers and globals as they are when it runs. Its result must
+    not be stored under the fingerprint of other code. A pickled run has a copy of its code, so a watch unpickles as None.
+
+    Parameters
+    ----------
+    code : Any
+        The code.
+    survey : Survey
+        The survey of it.
+    digest : bytes
+        Its digest.
+    """
+
+    def __init__(self, code: Any, survey: Survey, digest: bytes) -> None:
+        self._code = code
+        self._digest = digest
+        self._folder, self._parts, self._functions = survey.folder, survey.parts, survey.functions
+        self._bound = self._variables()
+        self._change = ""
+        self._cost = self._next_check = 0.0
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(None), ()
+
+    def change(self, task_secs: float) -> str:
+        """Return the name of a part that has changed, or "", after a task that took this long.
+
+        Hashing large globals may take much longer than a task. It then gets a tenth of the time, and in between only
+        assignments to the variables are noticed.
+        """
+        began = time.monotonic()
+        is_due = self._cost < max(CHEAP_SECS, task_secs) or began >= self._next_check
+        bound = self._variables()
+        if not self._change and (is_due or list(map(id, bound)) != list(map(id, self._bound))):
+            survey, digest = Survey(Budget(math.inf), self._folder), b""
+            with suppress(Incomparable):  # it was comparable before, so it has changed
+                digest = survey.digest_of(self._code)
+            if digest != self._digest:
+                self._change = next(iter(changed_parts(self._parts, survey.parts)), "something that it uses")
+            self._bound, self._cost = bound, time.monotonic() - began
+            self._next_check = began + 10 * self._cost
+        return self._change
+
+    def _variables(self) -> list[Any]:
+        found: list[Any] = []
+        for fn in self._functions:
+            uses = reading_of(fn.__code__).uses
+            found += [
+                fn.__globals__.get(use.name) for use in uses if use.scope == "global" and not use.is_store
+            ]
+            for cell in fn.__closure__ or ():
+                with suppress(ValueError):  # not assigned yet
+                    found.append(cell.cell_contents)
+        return found
+
+
+def file_digest(path: bytes, folder: CacheFolder) -> bytes:
+    """Return the digest of a file's contents, or of the names and contents of all files in a folder; empty if it is missing.
+
+    Raises
+    ------
+    Incomparable
+        If it cannot be read, or is a device or a pipe.
+    """
+    try:
+        seen = os.stat(path)
+        if stat.S_ISDIR(seen.st_mode):
+            inside = [
+                (name, file_digest(os.path.join(path, name), folder)) for name in sorted(os.listdir(path))
+            ]
+            return hashlib.sha256(b"folder" + msgspec.msgpack.encode(inside)).digest()
+        if stat.S_ISREG(seen.st_mode):
+            return _contents(path) if seen.st_size < REMEMBERED_BYTES else _remembered(path, seen, folder)
+        why = "is not a regular file"
+    except FileNotFoundError:
+        return b""
+    except OSError as error:
+        why = f"cannot be read ({error.strerror})"
+    raise Incomparable(f"{os.fsdecode(path)} {why}", "pass the data instead")
+
+
+def _remembered(path: bytes, seen: os.stat_result, folder: CacheFolder) -> bytes:
+    version = (path, seen.st_ino, seen.st_size, seen.st_mtime_ns, seen.st_ctime_ns)
+    key = hashlib.sha256(ascii(version).encode()).digest()
+    if (found := folder.find(key)) is not None:
+        return found.entry.digest
+    wait_secs = SETTLED_SECS if seen.st_mtime_ns % 10**9 else COARSE_SETTLED_SECS
+    is_settled = time.time() - max(seen.st_mtime, seen.st_ctime) > wait_secs
+    digest = _contents(path)
+    if is_settled:
+        with suppress(OSError, InvalidConfig):  # the file is then read again next time
+            folder.write(Entry(key, digest), (), None)
+    return digest
+
+
+def _contents(path: bytes) -> bytes:
+    with open(path, "rb") as file:
+        return hashlib.file_digest(file, "sha256").digest()

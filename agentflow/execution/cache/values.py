@@ -1,0 +1,170 @@
+"""Results as the cache stores them, and the references to them that a run holds instead.
+
+A class from a notebook or script is stored as its digest. An instance comes back as one of the reading run's class with
+that digest, so it passes `isinstance` after a restart.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from agentflow.core.control.commands import FIRST_CACHED
+from agentflow.errors import ObjectLost, Unpicklable
+from agentflow.execution.cache.folder import folder_at
+from agentflow.execution.code_origin import is_local, version_of
+from agentflow.executors.pickling import dumps_with
+from agentflow.ids import AttemptId
+from agentflow.objects.base import ObjectStore, lost
+from agentflow.objects.copying import register_shared
+from agentflow.objects.lending import StoredValue, keep
+from agentflow.objects.read_cache import CACHE_BYTES, ReadCache
+from agentflow.objects.value_files import Damaged, pack_value, pickle_value, unpack_value
+
+__all__ = ["CachedValue", "Loader", "Packed", "Receipt", "is_evicted", "loaded", "pack", "receipt_of"]
+
+_classes: Final[ContextVar[Mapping[bytes, type]]] = ContextVar("agentflow_cached_classes")
+
+
+class Receipt(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What the keys of later tasks need to know about a result.
+
+    Attributes
+    ----------
+    digest : bytes
+        Equal digests mean equal values. Empty if unknown.
+    token : bytes
+        Identifies the execution that produced it, for tasks that wait for it without taking its value. Empty if the
+        result is not in the cache.
+    items : tuple of bytes, optional
+        For the list of a dynamic map's items or results, the digest of each.
+    note : str
+        Why the result is not in the cache.
+    is_hit : bool
+        Whether the object store holds a `CachedValue` for it.
+    """
+
+    digest: bytes = b""
+    token: bytes = b""
+    items: tuple[bytes, ...] | None = None
+    note: str = ""
+    is_hit: bool = False
+
+
+class CachedValue(msgspec.Struct, frozen=True, array_like=True):
+    """Stands for a result in the cache, or for the list of such `parts`. `packed` is the value if it is small."""
+
+    receipt: Receipt
+    folder: str = ""
+    key: bytes = b""
+    size: int = 0
+    packed: bytes | None = None
+    classes: Mapping[bytes, type] | None = None
+    parts: tuple[CachedValue, ...] | None = None
+
+    def load(self, attempt: AttemptId) -> Any:
+        """Return a private copy of the value, which is that of `attempt`, or raise `ObjectLost`."""
+        if self.parts is not None:
+            return [part.load(attempt) for part in self.parts]
+        token = _classes.set(self.classes or {})
+        try:
+            return unpack_value(
+                self.packed or folder_at(self.folder).packed_value(self.key, self.receipt.digest)
+            )
+        except (Damaged, Unpicklable) as error:
+            folder_at(self.folder).remove(self.key)
+            raise lost(("value", attempt), f"cannot be read from the cache ({error})") from None
+        except OSError:
+            raise lost(("value", attempt), f"is not in the cache in {self.folder} any more") from None
+        finally:
+            _classes.reset(token)
+
+
+register_shared(CachedValue, Receipt)
+
+
+def loaded(value: Any, attempt: AttemptId) -> Any:
+    """Return the value that the object store's value of an attempt stands for."""
+    return value.load(attempt) if type(value) is CachedValue else value
+
+
+def receipt_of(objects: ObjectStore, attempt: AttemptId) -> Receipt | None:
+    """Return the receipt of an attempt's value; None if its run did not use a cache."""
+    try:
+        if attempt >= FIRST_CACHED:
+            found: Receipt = objects.kept(("value", attempt)).value.receipt
+        elif ("receipt", attempt) in objects:
+            found = objects.kept(("receipt", attempt)).value
+        else:
+            return None
+    except ObjectLost:
+        return None
+    return found
+
+
+def is_evicted(objects: ObjectStore, attempt: AttemptId) -> bool:
+    """Return whether a value was found in the cache at submission, and has left it since."""
+    if attempt < FIRST_CACHED or ("value", attempt) not in objects:
+        return False
+    value: CachedValue = objects.kept(("value", attempt)).value
+    return value.packed is None and folder_at(value.folder).find(value.key) is None
+
+
+class Loader:
+    """Loads cached values for tasks. One that is asked for a second time is kept, since more readers may follow."""
+
+    def __init__(self) -> None:
+        self._recent: ReadCache[AttemptId, StoredValue | bool] = ReadCache(CACHE_BYTES)
+
+    def load(self, value: CachedValue, attempt: AttemptId) -> StoredValue:
+        """Return the value in the form of `ObjectStore.kept`, or raise `ObjectLost`."""
+        known = self._recent.get(attempt)
+        if isinstance(known, StoredValue):
+            return known
+        if known is None:
+            self._recent.add(attempt, True, CACHE_BYTES >> 10)
+            return StoredValue(value.load(attempt))
+        kept = keep(value.load(attempt), value.size)
+        self._recent.add(attempt, kept, value.size)
+        return kept
+
+    def clear(self) -> None:
+        """Free the values that are kept."""
+        self._recent.forget_where(lambda *_: True)
+
+
+class Packed(NamedTuple):
+    """The parts of a value's file, and the `versions` and `classes` of its `Entry`."""
+
+    parts: list[bytes | memoryview]
+    versions: tuple[str, ...]
+    classes: tuple[bytes, ...]
+
+
+def pack(value: Any, digests: Mapping[int, bytes]) -> Packed:
+    """Pickle a value. `digests` has those of the run's classes, by `id`. A class's own code may raise anything."""
+    packages: set[str] = set()
+    classes: list[bytes] = []
+
+    def reduce(code: Any, usual: Callable[[Any], Any]) -> Any:
+        if (digest := digests.get(id(code))) is not None:
+            classes.append(digest)
+            return _class_with, (digest,)
+        module = getattr(code, "__module__", None)
+        if isinstance(module, str) and not is_local(module):
+            packages.add(module.partition(".")[0])
+        return usual(code)
+
+    parts = pack_value(*pickle_value(value, functools.partial(dumps_with, reduce)))
+    versions = map(version_of, sorted(packages - sys.stdlib_module_names - {"agentflow"}))
+    return Packed(parts, tuple(versions), tuple(classes))
+
+
+def _class_with(digest: bytes) -> type:
+    """Return the reading run's class. Entries refer to this function by name."""
+    return _classes.get()[digest]

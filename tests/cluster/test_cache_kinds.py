@@ -1,0 +1,88 @@
+"""The cache on every kind of cluster."""
+
+import multiprocessing
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+
+import pytest
+from cached import Notebook, cached_tasks, reasons
+
+pytestmark = pytest.mark.real_time
+
+SOURCE = """
+    from dataclasses import dataclass
+
+    class Table:
+        def __init__(self, rows): self.rows, self.padding = rows, bytes(100_000)
+        def __setstate__(self, state): called("unpickle"); vars(self).update(state)
+
+    @dataclass(frozen=True)
+    class Total:
+        value: int
+
+    def tidy(row): return abs(row)
+    def load(): called("load"); return Table([1, -2, 3, 3])
+    def clean(table): called("clean"); return [tidy(row) for row in table.rows]
+    def square(row): called("square"); return row * row
+    def total(rows, table): called("total"); return Total(sum(rows) + len(table.rows))
+    def show(total): called("show"); return isinstance(total, Total), total
+
+    flow = af.Workflow("sales")
+    table = flow.add(load)
+    flow.add(show, flow.add(total, flow.map(square, flow.add(clean, table)), table))
+"""
+
+
+@pytest.fixture(params=["threads", "processes", "thread pool", "process pool", "files", "home"])
+def cluster(request, tmp_path):
+    pools = {
+        "thread pool": lambda: ThreadPoolExecutor(2),
+        "process pool": lambda: ProcessPoolExecutor(1, multiprocessing.get_context("spawn")),
+    }
+    pool = pools[request.param]() if request.param in pools else None
+    settings = {
+        "processes": {"executor": "processes", "max_tasks": 1},
+        "files": {"objects": tmp_path / "objects"},
+        "home": {"home": tmp_path / "home"},
+    }.get(request.param, {} if pool is None else {"executor": pool})
+    made = Notebook(tmp_path).cluster(**settings)
+    yield made
+    made.shutdown()
+    if pool is not None:
+        pool.shutdown()
+
+
+def test_only_what_an_edit_changes_is_computed_again(cluster, tmp_path):
+    book = Notebook(tmp_path)
+
+    def run_all(expected, **edits):
+        names = book.restart(SOURCE, **edits)
+        run = cluster.submit(names["flow"])
+        assert run.result(timeout=120) == (True, names["Total"](expected))
+        return run, book.calls()
+
+    def computed(calls):
+        return [each for each in calls if each != "unpickle"]
+
+    run, calls = run_all(27)
+    assert computed(calls) == ["clean", "load", "show", *["square"] * 4, "total"]
+    assert cached_tasks(run) == []
+    assert run.explain("load").causes == ("completed", "stored")
+
+    assert reasons(cluster, book.restart(SOURCE)["flow"]) == {}
+    run, calls = run_all(27)
+    assert calls == []
+    assert cached_tasks(run) == sorted(run.tasks)
+    assert (run.explain("load").cause, run.explain("show").cause) == ("cached", "cached")
+    assert run.result("square") == [1, 4, 9, 9]
+
+    same = "def tidy(row): return max(row, -row)"
+    assert reasons(cluster, book.restart(SOURCE, tidy=same)["flow"])["clean"] == "`tidy` changed"
+    assert computed(run_all(27, tidy=same)[1]) == ["clean"]
+
+    calls = run_all(23, tidy="def tidy(row): return max(row, 0)")[1]
+    assert computed(calls) == ["clean", "show", "square", "total"]
+
+    cluster.cache.clear()
+    assert run.result("load", timeout=120).rows == [1, -2, 3, 3]
+    assert computed(book.calls()) == ["load"]
+    assert cluster.check()
