@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import sys
+import warnings
 from collections.abc import Callable, Iterator, Sequence
 from types import FunctionType
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -34,8 +35,7 @@ class SklearnSettings(NamedTuple):
 
     wrapper: type
     config: dict[str, Any]
-    filters: Sequence[tuple[Any, ...]] | None
-    """None before scikit-learn 1.7."""
+    filters: Sequence[tuple[Any, ...]]
 
 
 class JoblibTask:
@@ -57,9 +57,7 @@ class JoblibTask:
         self.__name__ = name
         self._level = level
         self._at_once = at_once
-        self._sklearn = sklearn
-        if sklearn is not None and sklearn.filters is not None:
-            self._sklearn = sklearn._replace(filters=tuple(sklearn.filters))
+        self._sklearn = None if sklearn is None else sklearn._replace(filters=tuple(sklearn.filters))
         self._process = process_id()
 
     def __call__(self, fn: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -72,7 +70,7 @@ class JoblibTask:
         if self._sklearn is None:
             return ()
         # Libraries add filters when they are imported, so the list varies. It matters only if a warning can raise.
-        filters = list(self._sklearn.filters or ())
+        filters = list(self._sklearn.filters)
         while filters and filters[-1][0] != "error":
             filters.pop()
         return tuple(self._sklearn.config.items()), tuple(filters)
@@ -163,7 +161,8 @@ def _unwrap(call: Delayed) -> tuple[Delayed, SklearnSettings | None]:
     fn = state["function"]
     if fn is getattr(sys.modules.get("sklearn.model_selection._validation"), "_fit_and_score", None):
         kwargs = _without_search(args, kwargs)
-    return (fn, args, kwargs), SklearnSettings(kind, state["config"], state.get("warning_filters"))
+    filters = state.get("warning_filters", warnings.filters)  # attached since scikit-learn 1.7
+    return (fn, args, kwargs), SklearnSettings(kind, state["config"], filters)
 
 
 def _without_search(args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
