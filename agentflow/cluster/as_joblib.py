@@ -129,7 +129,9 @@ class ClusterBackend(ParallelBackendBase):  # type: ignore[misc]
             ahead = 2 * jobs if parallel.batch_size == "auto" else 0
         else:
             ahead = RUN_TASKS
-        may_batch = self._settings.keys() <= _OF_BATCHES
+        # Batches depend on timing, so a later program would not find them in a cache.
+        is_cached = self._runs.cache is not None and self._settings.get("cache", True)
+        may_batch = not is_cached and self._settings.keys() <= _OF_BATCHES
         settings = self._settings
         if settings.keys().isdisjoint(_AFTER_A_CRASH):
             settings = _AFTER_A_CRASH | settings

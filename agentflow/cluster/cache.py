@@ -11,7 +11,7 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.folder import folder_at
-from agentflow.execution.cache.keys import keys_of
+from agentflow.execution.cache.keys import Repeats, keys_of
 from agentflow.execution.cache.outdated import Outdated, outdated
 from agentflow.execution.cache.plan import Plan
 from agentflow.execution.caller_settings import CallerSettings
@@ -158,11 +158,15 @@ def cache_of(given: Any) -> Cache | None:
     return given if given is None or isinstance(given, Cache) else Cache(given)
 
 
-def plan_of(cache: Cache, flow: Workflow, settings: CallerSettings | None) -> Plan:
+def plan_of(cache: Cache, flow: Workflow, settings: CallerSettings | None, repeats: Repeats | None) -> Plan:
     """Look a workflow up. `settings` are its library settings; by default those of this thread."""
     folder = cache._folder
     plan = Plan(
-        flow, CallerSettings.capture() if settings is None else settings, folder.path, cache.max_bytes
+        flow,
+        CallerSettings.capture() if settings is None else settings,
+        folder.path,
+        cache.max_bytes,
+        repeats,
     )
     if len(plan.hits) < len(flow.calls):
         folder.prepare()  # it may have been deleted, which is a way to clear it

@@ -14,7 +14,7 @@ import logging
 import math
 import threading
 import warnings
-from collections import deque
+from collections import ChainMap, deque
 from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
@@ -26,6 +26,7 @@ from agentflow.core.control.runs import AttemptRow
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import AgentflowError, Closed, NoQuorum, TaskFailed, TimedOut, Unknown
+from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.joblib_calls import (
     CallBatch,
@@ -159,6 +160,7 @@ class ParallelCall:
         self._source = source
         self._plan = plan
         self._caller = CallerSettings.capture()
+        self._repeats: Repeats = {}
         self._condition = threading.Condition()
         self._waiting: deque[_Piece] = deque()
         self._submitted: list[_Submitted] = []
@@ -346,14 +348,18 @@ class ParallelCall:
         """Submit a workflow. Work that is under way is not given up for lack of a leader."""
         key = None
         while not self._is_stopped:
+            repeats = ChainMap({}, self._repeats)  # only the submission that succeeds counts
             try:
                 self._backend.check_open()
-                return self._runs.submit(flow, key, settings=self._caller)
+                run = self._runs.submit(flow, key, settings=self._caller, repeats=repeats)
             except (NoQuorum, Unknown) as error:
                 if self._backend.moves_time or not (self._running or self._completed):
                     raise
                 key = getattr(error, "key", key)
                 self._backend.wait(self._condition, lambda: self._is_stopped, RESUBMIT_SECS)
+            else:
+                self._repeats.update(repeats.maps[0])
+                return run
         return None
 
     # --- Delivering -----------------------------------------------------------------------------------------

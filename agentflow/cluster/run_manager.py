@@ -41,6 +41,7 @@ from agentflow.errors import (
     StorageFailed,
     Unknown,
 )
+from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.cache.plan import Plan
 from agentflow.execution.cache.values import is_evicted, loaded
 from agentflow.execution.call_runner import InputsLost
@@ -113,12 +114,14 @@ class RunManager:
         settings: CallerSettings | None = None,
         tick: Tick | None = None,
         is_private: bool = False,
+        repeats: Repeats | None = None,
     ) -> Run:
         """Submit a workflow and return its run once a majority of the masters has stored it.
 
         `settings` are the library settings for its tasks; by default those of this thread. `tick` marks the run of a
         schedule. If no one else holds the workflow, `is_private`, the cache may answer it without the masters; see
-        `answered`. `ClusterAPI.submit` documents the other parameters.
+        `answered`. `repeats` counts the calls of the job that the workflow is a part of, for the cache's keys.
+        `ClusterAPI.submit` documents the other parameters.
         """
         if self.backend.must_await:
             later = functools.partial(
@@ -126,7 +129,7 @@ class RunManager:
             )
             return cast("Run", PendingRun(later))
         spans = spans_here() if self.is_traced else None
-        plan = None if self.cache is None else plan_of(self.cache, flow, settings)
+        plan = None if self.cache is None else plan_of(self.cache, flow, settings, repeats)
         if plan is not None:
             settings = plan.settings
             is_plain = key is None and timeout is None and keep is None and reuse is None and spans is None

@@ -58,8 +58,10 @@ def test_a_forest_is_fitted_on_the_cluster_and_predicts_in_the_caller(cluster):
 def test_calls_get_the_configuration_and_the_warning_filters(cluster):
     with cluster.as_joblib(), sklearn.config_context(working_memory=7):
         assert Parallel()([delayed(sklearn.get_config)()])[0]["working_memory"] == 7
-        with warnings.catch_warnings(action="ignore"), pytest.raises(ConvergenceWarning):
-            Parallel()([delayed(LogisticRegression(max_iter=1).fit)(X, Y)])
+        with warnings.catch_warnings(action="ignore"):
+            warnings.simplefilter("error", ConvergenceWarning)
+            with pytest.raises(ConvergenceWarning):
+                Parallel()([delayed(LogisticRegression(max_iter=1).fit)(X, Y)])
 
 
 def test_a_search_survives_a_killed_worker(sim):

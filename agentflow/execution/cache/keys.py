@@ -15,8 +15,8 @@ import hashlib
 import os
 import platform
 import zlib
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterable, MutableMapping, Sequence
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -34,7 +34,17 @@ from agentflow.execution.value_parts import Incomparable
 from agentflow.ids import TaskId
 from agentflow.objects.value_files import is_whole_value
 
-__all__ = ["CallKey", "Makeup", "RunKeys", "Surveyor", "combined", "digest_of", "gathered", "keys_of"]
+__all__ = [
+    "CallKey",
+    "Makeup",
+    "Repeats",
+    "RunKeys",
+    "Surveyor",
+    "combined",
+    "digest_of",
+    "gathered",
+    "keys_of",
+]
 
 _VERSIONS: Final = {
     "the version of Python": zlib.crc32(platform.python_version().encode()),
@@ -43,6 +53,9 @@ _VERSIONS: Final = {
 _SALT: Final = f"{FORMAT} {__version__}".encode()
 _INPUTS: Final = Workflow("inputs")
 """The workflow of the numbered handles that replace those of a call."""
+
+Repeats: TypeAlias = MutableMapping[tuple[Any, ...], int]
+"""The number of alike calls so far. Workflows that are parts of one job share it, and so continue the numbering."""
 
 
 def digest_of(*parts: Any) -> bytes:
@@ -228,7 +241,7 @@ class Surveyor:
 
 
 def keys_of(
-    flow: Workflow, settings: CallerSettings, path: str, max_bytes: int | None
+    flow: Workflow, settings: CallerSettings, path: str, max_bytes: int | None, repeats: Repeats | None = None
 ) -> tuple[RunKeys, Surveyor]:
     """Return the keys of a workflow's calls in their current state, and the surveyor that took them."""
     surveyor = Surveyor(folder_at(path))
@@ -236,7 +249,7 @@ def keys_of(
     ids, dependencies, nodes = flow.parts()
     uncached = {node.id for _, node in nodes if not node.cache}
     calls: dict[TaskId, CallKey] = {}
-    repeats: dict[tuple[Any, ...], int] = {}
+    repeats = {} if repeats is None else repeats
     for task, before in zip(ids, dependencies, strict=True):
         call = flow.calls.get(task)
         if call is None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from agentflow.core.scheduling import TaskDependencyGraph, TriggerRule, Workflow
-from agentflow.execution.cache.keys import RunKeys, keys_of
+from agentflow.execution.cache.keys import Repeats, RunKeys, keys_of
 from agentflow.execution.cache.values import CachedValue, Receipt
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.ids import TaskId
@@ -31,9 +31,16 @@ class Plan:
         that a run has the same tasks with and without a cache.
     """
 
-    def __init__(self, flow: Workflow, settings: CallerSettings, path: str, max_bytes: int | None) -> None:
+    def __init__(
+        self,
+        flow: Workflow,
+        settings: CallerSettings,
+        path: str,
+        max_bytes: int | None,
+        repeats: Repeats | None,
+    ) -> None:
         self.settings = settings
-        self.keys, surveyor = keys_of(flow, settings, path, max_bytes)
+        self.keys, surveyor = keys_of(flow, settings, path, max_bytes, repeats)
         self.hits: dict[TaskId, CachedValue] = {}
         for task, before, rule in in_order(flow):
             call = self.keys.calls.get(task)
