@@ -16,7 +16,7 @@ def test_a_command_is_a_task_and_what_it_writes_is_kept(at_home, tmp_path):
     flow.add(af.shell, ["sort", "words"], cwd=tmp_path, id="sorted", after=made)
     run = at_home.submit(flow)
     assert (run.result("made", SOON).strip(), run.result("sorted", SOON)) == ("2", "a\nb")
-    assert run.frames.attempts().stdout[0].split() == ["2", "made"]
+    assert sorted(run.frames.attempts().stdout[0].split()) == ["2", "made"]  # two pipes have no common order
 
 
 def test_a_command_that_fails_says_why(anywhere):
@@ -34,3 +34,9 @@ def test_it_reads_what_it_is_given_and_nothing_else():
         af.shell("kill -9 $$")
     with pytest.raises(af.InvalidConfig, match="a command is a line"):
         af.shell("")
+
+
+def test_much_input_and_output_do_not_block_each_other():
+    text = "größe\n" * 100_000
+    assert af.shell("cat", text=text) + "\n" == text
+    assert af.shell("printf 'a\\r\\nb\\377'", text=text) == "a\nb\\xff"
