@@ -87,4 +87,6 @@ def recover(paths: Mapping[NodeId, Path], survivors: Survivors) -> Path:
                 with contextlib.suppress(FileNotFoundError):
                     os.rename(folder / name, kept / name)
             save_to(path, master, write)
+    if (home := Home(folder.parent)).exists and home.output_folder.exists():
+        shutil.rmtree(home.output_folder)  # the ids of the lost attempts will be given to new ones
     return kept

@@ -6,7 +6,7 @@ closed. `lock run` exits with the status of its command.
 
 `commands` declares the commands, `help` formats their help, and `exit_status` turns their errors into a status.
 
-Most commands are implemented in the module of the same name. `operate` has those that inspect a running cluster, and
+Most commands are implemented in the module of the same name. `operate` has the others that inspect a running cluster, and
 `backups` has backup, restore and recovery. `output` prints text and tables, `signals` waits for a signal to stop, and
 `guarded_command` runs the command of `lock run`.
 """

@@ -341,6 +341,26 @@ def runs(
 
 @app.command(rich_help_panel=_OPERATE)
 @exits_with_status
+def logs(
+    place: Annotated[str, _PLACE],
+    run: Annotated[str | None, typer.Argument(metavar="[RUN]", help="Id of a run; by default all.")] = None,
+    task: Annotated[
+        str | None, typer.Argument(metavar="[TASK]", help="Id of a task; by default all.")
+    ] = None,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Keep printing until RUN finishes, or until interrupted.")
+    ] = False,
+    tls: Annotated[Path | None, _TLS] = None,
+    json: Annotated[bool, typer.Option("--json", help="Print one JSON object per line.")] = False,
+) -> int:
+    """Print what tasks have printed or logged, including those that are still running."""
+    from agentflow.cli.logs import run_logs
+
+    return run_logs(place, run, task, tls, follow=follow, as_json=json)
+
+
+@app.command(rich_help_panel=_OPERATE)
+@exits_with_status
 def watch(
     place: Annotated[str, _PLACE],
     tls: Annotated[Path | None, _TLS] = None,

@@ -29,6 +29,8 @@ Running:
 - `shipping` packs calls and values for a worker process, and `process_batch` runs a batch there.
 - `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it
   waits.
+- `live_output` collects the output and progress of running attempts, `tqdm_bars` takes progress from tqdm, and
+  `usage` measures the workers' CPU and memory.
 - `current_task`, `once_per_process` and `shell` are for use in tasks. `tracing` and `spans` support
   OpenTelemetry.
 

@@ -19,6 +19,7 @@ import msgspec
 from agentflow._util.forks import free_in_children
 from agentflow.executors.captured_output import join_parts, render_carriage_returns
 from agentflow.executors.output_buffer import (
+    ATTEMPT,
     BUFFER_BYTES,
     HEADER,
     BufferPool,
@@ -197,7 +198,8 @@ class OutputBoard:
     def _copy(self, key: int | str, memory: Memory) -> None:
         with self._lock:
             header = bytes(memory[: HEADER.size])
-            if header == self._headers.get(key) or (found := read_buffer(memory)) is None:
+            is_known = header == self._headers.get(key) and self.get(HEADER.unpack(header)[ATTEMPT])
+            if is_known or (found := read_buffer(memory)) is None:
                 return
             self._headers[key] = header
             text = render_carriage_returns(join_parts(found.head, found.left_out, found.tail))

@@ -19,6 +19,7 @@ Read `base` first, then `threads`, `remote` and `futures`. `pickling`, `packing`
 `log_records` serialize what passes between processes. `spawning` sets up new processes, `nested_processes`
 lets tasks start their own, and `own_modules` detects edits to the user's modules. `thread_pools` limits
 BLAS and OpenMP for tasks that share a process.
+`output_buffer` makes a task's output readable while it runs, and `peak_memory` measures its memory.
 """
 
 from agentflow.executors.base import CallOutcome, InlineRunner, Runner, perform

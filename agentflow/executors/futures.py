@@ -19,7 +19,8 @@ resources of the  none                none              `client.           `RayE
 engine                                                  get_executor(      num_gpus=1, ...)`   view
                                                         resources=...)`
 stdout, stderr    stored with the attempt and not shown elsewhere, if the engine can import agentflow. Output of
-                  a task's own threads is captured only with processes; that of its subprocesses never is
+                  a task's own threads is captured only with processes; that of its subprocesses never is.
+                  It is readable while the task runs if the engine's worker shares this temporary folder
 log records       reach the program's handlers, at its levels: immediately from threads and processes, and
                   when the task finishes from other engines
 CPU time          of the thread       of the process    of the thread      of the thread       of the thread

@@ -88,8 +88,8 @@ class OutputBuffer:
         memory, counts, length = self._memory, self._counts, len(text)
         if memory is None:
             return
-        if length > 2 * HALF_BYTES:
-            text = text[:HALF_BYTES] + text[-HALF_BYTES:]
+        if length > 3 * HALF_BYTES:  # keep enough to overflow the ring, so that readers see the gap
+            text = text[:HALF_BYTES] + text[-2 * HALF_BYTES :]
         data, at = text.encode("utf-8", "backslashreplace"), counts[WRITTEN]
         counts[RESERVED] = end = at + len(data)
         while data:

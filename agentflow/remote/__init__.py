@@ -12,7 +12,8 @@ node kills its process, and reading a node returns a local mirror of its state.
    `operations`. `members` tracks the set of masters, and `shared_faults` synchronizes injected network faults.
 3. Before each read, `Mirrors.refresh` sends a `StatusRequest` to every node and applies its `NodeReport`.
    `MasterMirror` holds a master's state, `PlaneReplica` applies the masters' log to a local control plane,
-   and `MergedTrace` combines the events of all processes.
+   and `MergedTrace` combines the events of all processes. Workers' reports include the output of running
+   tasks, and their CPU and memory use, which `telemetry` reads.
 4. Functions, arguments and results are files that all processes can reach; `values` locates them.
    `submission_checks` enforces size limits and compares library versions before work is sent.
 5. Agents run in client processes, and `agent_bus` connects them: directly at a home, where `agent_registry`

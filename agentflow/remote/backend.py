@@ -15,6 +15,7 @@ from agentflow.core.nodes.master import MasterConfig
 from agentflow.core.record import Record
 from agentflow.deploy.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
 from agentflow.deploy.realtime_backend import RealtimeBackend, display_name
+from agentflow.deploy.telemetry import Telemetry
 from agentflow.errors import Closed, InvalidConfig, Refused
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.compile import CallTable
@@ -32,6 +33,7 @@ from agentflow.remote.nodes import ProcessDeployment, ProcessHost, RemoteNodes
 from agentflow.remote.resources import is_out_of_files
 from agentflow.remote.shared_faults import SharedFaults
 from agentflow.remote.submission_checks import WorkerVersions, check_sizes
+from agentflow.remote.telemetry import RemoteTelemetry
 from agentflow.runtime.loops import LoopThread
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.runtime.trace import Trace
@@ -208,6 +210,13 @@ class RemoteBackend(RealtimeBackend):
             self._refreshing = self._refresh_in_background()
 
         driver.call(connect)
+        self._telemetry = RemoteTelemetry(
+            self.mirrors,
+            self.site.home,
+            connected=self._connected,
+            refresh=lambda: self.read(lambda: None),
+            may_block=lambda: not (self.closed or self.loops.is_on_loop),
+        )
 
     def run(self, coroutine: Coroutine[Any, Any, _T]) -> _T:
         """Run a coroutine on the loop and wait for its result."""
@@ -306,6 +315,12 @@ class RemoteBackend(RealtimeBackend):
     def records(self) -> Iterator[Record]:  # noqa: D102
         return self.read(super().records)
 
+    def telemetry(self) -> Telemetry:  # noqa: D102
+        return self._telemetry
+
+    def _connected(self) -> set[NodeId]:
+        return set() if self.closed else self.driver.call(lambda: {peer.id for peer in self.links.peers()})
+
     def refusals(self) -> dict[NodeId, tuple[Tally, ...]]:  # noqa: D102
         found = {node: report.refused for node, report in self.site.nodes.reports().items()}
         return {**found, self.process: self.links.refused.tallies()}
@@ -348,7 +363,7 @@ class RemoteBackend(RealtimeBackend):
 
     def _machines(self) -> Machines:
         """Return which nodes respond, and what they report about their machines."""
-        nodes, connected = self.site.nodes, {peer.id for peer in self.links.peers()}
+        nodes, connected = self.site.nodes, self._connected()
         states = {node: nodes.state(node) for node in nodes.ids}
         late = [node for node in states if node in connected and self.mirrors.is_late(node)]
         reports = {

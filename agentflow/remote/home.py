@@ -268,6 +268,11 @@ class Home:
         """Return the folder with a node's or client's certificate."""
         return self.folder / "certs" / name
 
+    @property
+    def output_folder(self) -> Path:
+        """The folder with a subfolder for each worker, which holds the output buffers of its running tasks."""
+        return self.folder / "output"
+
     def log_of(self, node_id: NodeId) -> Path:
         """Return the path of a node's log."""
         return self.folder / "nodes" / f"{node_id}.log"

@@ -15,6 +15,8 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import Any, Final, Protocol
 
+import msgspec
+
 from agentflow.core.control.commands import decode
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.snapshot import load
@@ -25,6 +27,7 @@ from agentflow.core.nodes.plane_clock import PlaneClock
 from agentflow.core.raft import Entry, RaftMachine
 from agentflow.core.raft.report import copy_of
 from agentflow.errors import AgentflowError
+from agentflow.execution.live_output import KEPT_CHARS, RecentOutputs
 from agentflow.ids import Index, NodeId
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.operations import (
@@ -49,6 +52,10 @@ ANSWER_SECS: Final = 60.0
 
 MAX_PAGES: Final = 50
 """The most consecutive reports that are requested from a node in one refresh."""
+
+
+MIN_OUTPUT_CHARS: Final = 1 << 20
+"""The workers share `KEPT_CHARS` equally, but each may keep at least this much."""
 
 
 class Requester(Protocol):
@@ -129,6 +136,7 @@ class _NodeView:
     def __init__(self) -> None:
         self.report: NodeReport | None = None
         self.next_record = -1
+        self.output_seen = 0
         self.skew = 0.0
         """The node's clock minus this process's."""
         self.mirror: MasterMirror | None = None
@@ -169,6 +177,8 @@ class Mirrors:
         self._queued: asyncio.Task[None] | None = None
         self.tables_bytes = 0
         """The last measured size of the masters' tables."""
+        self.outputs: dict[NodeId, RecentOutputs] = {}
+        """The live output that each worker has reported, kept after it exits. No worker can change another's."""
 
     def report(self, node_id: NodeId) -> NodeReport | None:
         """Return a node's last report, or None if it has not reported since it started."""
@@ -192,6 +202,7 @@ class Mirrors:
     def forget_all(self) -> None:
         """Discard all mirrors and the replica, because they belong to another history."""
         self._views.clear()
+        self.outputs = {}
         self.replica = PlaneReplica()
 
     # --- polling --------------------------------------------------------------------------------------------
@@ -253,12 +264,16 @@ class Mirrors:
         for _ in range(MAX_PAGES):
             last = Entry(0, 0) if view.mirror is None else view.mirror.last
             asked = StatusRequest(
-                last.index, last.term, self.replica.applied if for_image else -1, view.next_record
+                last.index,
+                last.term,
+                self.replica.applied if for_image else -1,
+                view.next_record,
+                view.output_seen,
             )
             sent_at = 0.0 if self._now is None else self._now()
             try:
                 answer = unpack_answer(await self._links.request(node, pack(asked), ANSWER_SECS))
-            except AgentflowError:
+            except (AgentflowError, msgspec.MsgspecError):  # an invalid reply counts as none
                 view.is_late = True
                 return
             view.is_late = False
@@ -289,6 +304,12 @@ class Mirrors:
             if view.mirror is None:
                 view.mirror = MasterMirror(node, self._config, self.replica.plane)
             more = view.mirror.update(report.master, self.replica.plane, view.skew) or more
+        if report.worker is not None:
+            recent = self.outputs.setdefault(node, RecentOutputs())
+            for output in report.worker.outputs:
+                recent.put(output, max(KEPT_CHARS // len(self.outputs), MIN_OUTPUT_CHARS))
+            view.output_seen = report.worker.output_seen
+            more = report.worker.has_more_output or more
         return more
 
     def _advance_replica(self) -> list[NodeId]:

@@ -15,6 +15,8 @@ import msgspec
 from agentflow.core.nodes.messages import Order
 from agentflow.core.raft import ConfigChange, Entry, Transfer
 from agentflow.core.raft.report import RaftReport
+from agentflow.execution.live_output import LiveOutput
+from agentflow.execution.usage import Usage
 from agentflow.ids import AttemptId, Index, NodeId, RunId, Term
 from agentflow.transport.tcp import Tally
 
@@ -50,12 +52,15 @@ class StatusRequest(msgspec.Struct, frozen=True, tag="look", array_like=True):
         this master.
     seen : int
         The sequence number of the first trace record that the client lacks, or -1 for the newest page.
+    output_seen : int
+        The `output_seen` of this worker's last report. Clients of older releases send -1, and get no output.
     """
 
     last: Index = 0
     last_term: Term = 0
     applied: Index = -1
     seen: int = -1
+    output_seen: int = -1
 
 
 FaultsVersion: TypeAlias = tuple[int, str]
@@ -129,7 +134,10 @@ class MasterReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
-    """The tasks of a worker and what they are waiting for. See `ClusterSnapshot`."""
+    """The tasks of a worker and what they are waiting for. See `ClusterSnapshot`.
+
+    `outputs` is a page of the live output that has changed; see `RecentOutputs.since`.
+    """
 
     running: tuple[Order, ...] = ()
     asking: dict[AttemptId, tuple[str, ...]] = {}
@@ -137,6 +145,10 @@ class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
     trouble: str = ""
     queued: tuple[AttemptId, ...] = ()
     waits: dict[AttemptId, tuple[RunId, bool]] = {}
+    outputs: tuple[LiveOutput, ...] = ()
+    output_seen: int = 0
+    has_more_output: bool = False
+    usage: Usage | None = None
 
 
 class NodeReport(msgspec.Struct, frozen=True, tag="sight", array_like=True):

@@ -17,6 +17,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Wait
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.launcher import RunnerLauncher
+from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks, UnsharedLocks
 from agentflow.executors import ExecutorSpec, ProcessRunner, Runner, runner_for
 from agentflow.executors.nested_processes import pickle_main_by_value
@@ -121,9 +122,21 @@ def worker_launcher(
         start_guest = functools.partial(GuestProcess, as_guest, tuple(sys.path), clock, report_wait)
         projects = Projects(home, objects, start_guest, call_runner.forget, is_guest=is_guest)
     locks = ClusterLocks(locks_url, lock_ttl_secs, is_checked=True) if locks_url else UnsharedLocks()
+    board = OutputBoard("" if home is None else _output_folder(home, name), deletes=not is_guest)
     if executor == "threads":
-        return RunnerLauncher(call_runner, make, locks, report_wait, projects)
-    return _ThreadedLauncher(call_runner, make, locks, None, projects)
+        return RunnerLauncher(call_runner, make, locks, report_wait, projects, board)
+    return _ThreadedLauncher(call_runner, make, locks, None, projects, board)
+
+
+def _output_folder(home: Home, name: NodeId) -> str:
+    """Create the folder in which the output of a worker's tasks outlives it; return "" if that fails."""
+    try:
+        for folder in (home.output_folder, home.output_folder / name):
+            folder.mkdir(mode=0o700, exist_ok=True)
+    except OSError as error:
+        _log.warning("%s keeps the output of running tasks in memory only: %s", name, error)
+        return ""
+    return str(home.output_folder / name)
 
 
 def _guest_launcher(home: Home, *, name: NodeId, **settings: Any) -> RunnerLauncher:

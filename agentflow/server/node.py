@@ -253,6 +253,7 @@ class NodeProcess(ABC):
                 f"{self.id} does not know this operation ({error}); use the same release on all nodes"
             ) from None
         if isinstance(operation, StatusRequest):
+            await self.prepare_report()
             return pack(self.report(operation))
         if isinstance(operation, ClusterInfoRequest):
             return pack(self.cluster_info())
@@ -346,6 +347,9 @@ class NodeProcess(ABC):
     def cluster_info(self) -> ClusterInfo:
         """Return the cluster's settings, for a client that knows only this node's address."""
         raise Refused(f"{self.id} belongs to a home; open that on its machine, with af.Cluster(home=...)")
+
+    async def prepare_report(self) -> None:  # noqa: B027
+        """Gather what `report` needs and must not read on the event loop."""
 
     def report(self, request: StatusRequest) -> NodeReport:
         """Return the node's state, and the events that the client has not seen."""

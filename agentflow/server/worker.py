@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import msgspec
@@ -13,6 +16,7 @@ from agentflow.deploy.deployment import EPOCHS_PER_LIFE
 from agentflow.deploy.masters import ignore_reply
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.execution.launcher import RunnerLauncher
+from agentflow.execution.usage import UsageMeter, sample_processes
 from agentflow.ids import NodeId
 from agentflow.locks.tally import LockTally
 from agentflow.objects.files import RemoteFiles
@@ -28,6 +32,12 @@ __all__ = ["WorkerProcess"]
 CLOSE_SECS = 1.0
 """How long to wait for running tasks when the worker closes."""
 
+MEASURE_SECS = 0.1
+"""How long a report waits for fresh output and usage, and for how long they count as fresh."""
+
+OUTPUT_PAGE_CHARS = 1 << 20
+"""The amount of output after which a report is full."""
+
 
 class WorkerProcess(NodeProcess):
     """Runs a worker."""
@@ -36,6 +46,11 @@ class WorkerProcess(NodeProcess):
         super().__init__(settings, Limits())
         self._launcher: RunnerLauncher | None = None
         self._objects: SharedFiles | RemoteFiles | None = None
+        self._usage = UsageMeter(lambda: {self.id: sample_processes([os.getpid()])})
+        # While tasks compete for the GIL, each system call takes milliseconds, which would delay heartbeats.
+        self._measurer = ThreadPoolExecutor(1, thread_name_prefix="agentflow-measure")
+        self._measuring: asyncio.Future[None] | None = None
+        self._measured_at = -MEASURE_SECS
 
     def add(
         self,
@@ -123,7 +138,21 @@ class WorkerProcess(NodeProcess):
         if isinstance(self._objects, RemoteFiles):
             self._objects.close()
         super().close()
+        self._measurer.shutdown(wait=False)
         self._launcher.close(CLOSE_SECS)
+
+    async def prepare_report(self) -> None:
+        """Refresh the output and the usage in a thread. If that is slow, the next report has the result."""
+        if self._launcher is None or time.monotonic() - self._measured_at < MEASURE_SECS:
+            return
+        if self._measuring is None or self._measuring.done():
+            self._measuring = self.loop.run_in_executor(self._measurer, self._measure, self._launcher)
+        await asyncio.wait([self._measuring], timeout=MEASURE_SECS)
+
+    def _measure(self, launcher: RunnerLauncher) -> None:
+        launcher.board.refresh()
+        self._usage.refresh()
+        self._measured_at = time.monotonic()
 
     def report(self, request: StatusRequest) -> NodeReport:
         """Return the worker's state, including what its tasks are waiting for."""
@@ -131,6 +160,8 @@ class WorkerProcess(NodeProcess):
         if machine is None or launcher is None:
             return report
         activity = launcher.activity()
+        page_chars = 0 if request.output_seen < 0 else OUTPUT_PAGE_CHARS
+        outputs, output_seen, has_more_output = launcher.board.since(request.output_seen, page_chars)
         return msgspec.structs.replace(
             report,
             worker=WorkerReport(
@@ -142,5 +173,9 @@ class WorkerProcess(NodeProcess):
                 trouble=launcher.troubles.get(self.id, ""),
                 queued=tuple(launcher.queued),
                 waits=activity.waits,
+                outputs=outputs,
+                output_seen=output_seen,
+                has_more_output=has_more_output,
+                usage=self._usage.latest.get(self.id),
             ),
         )

@@ -53,6 +53,23 @@ def machines(nothing_left_behind, tmp_path_factory, machines_at):
 
 
 @pytest.mark.real_time
+def test_another_client_sees_inside_a_running_task(machines, gate):
+    def talk(wait):
+        print("so far")
+        af.current_task().progress(1, 4)
+        wait()
+
+    with machines.connect() as cluster, machines.connect() as other:
+        run = cluster.submit(talk, gate.passed)
+        seen = other.attach(run.id).frames
+        until(lambda: seen.tasks().progress[0] == 0.25)
+        assert seen.attempts().stdout[0] == "so far\n"
+        assert other.frames.workers().memory_bytes[0] > 10 << 20
+        gate.open()
+        run.wait(SOON).release()
+
+
+@pytest.mark.real_time
 def test_another_client_finds_the_runs_and_their_results(machines):
     flow = af.Workflow("squares")
     flow.add(sum, flow.map(pow, range(20), id="each", kwargs={"exp": 2}), id="total")

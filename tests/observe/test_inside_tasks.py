@@ -1,9 +1,12 @@
 """The output, progress, CPU and memory of running tasks, on every kind of executor."""
 
 import ctypes
+import json
 import logging
 import os
+import re
 import sys
+import threading
 import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from importlib.util import find_spec
@@ -15,6 +18,7 @@ from cluster_fixtures import Gate
 from polling import SOON, until
 
 import agentflow as af
+from agentflow.cli.logs import run_logs
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.run import progress_of
 from agentflow.observe.status import cluster_status, run_status
@@ -94,6 +98,15 @@ def a_tqdm_loop_moves_the_progress_and_leaves_one_line(cluster, gate, folder):
     assert bar.startswith("outer: 100%")
 
 
+def the_output_of_a_shell_command_shows_while_it_runs(cluster, gate, folder):
+    run = cluster.submit(af.shell, "echo begun; until [ -e stop ]; do sleep 0.1; done", cwd=folder)
+    try:
+        until(lambda: printed(run) == "begun\n")
+    finally:
+        (folder / "stop").touch()
+    assert run.result(timeout=SOON) == "begun"
+
+
 def peak_memory_is_that_of_each_attempt(cluster, gate, folder):
     def allocate(size):
         block = b"x" * size
@@ -138,6 +151,7 @@ def the_last_output_of_a_process_that_dies_is_kept(cluster, gate, folder):
 EVERYWHERE = [
     output_and_progress_show_while_the_task_runs,
     a_cancelled_attempt_keeps_its_output_when_other_tasks_reuse_its_buffer,
+    the_output_of_a_shell_command_shows_while_it_runs,
     *([a_tqdm_loop_moves_the_progress_and_leaves_one_line] if find_spec("tqdm") else []),
 ]
 PEAK = [peak_memory_is_that_of_each_attempt] if IS_LINUX else []
@@ -184,6 +198,75 @@ def test_tasks_in_a_process_pool_can_be_watched(tmp_path):
         af.Cluster(masters=1, workers=1, executor=pool) as cluster,
     ):
         go_through(cluster, [*EVERYWHERE, *PEAK, the_last_output_of_a_process_that_dies_is_kept], tmp_path)
+
+
+def test_tasks_at_a_home_can_be_watched_also_by_another_program(tmp_path, gate, capsys):
+    home = tmp_path / "home"
+
+    def logs(*names, follow=False):
+        assert run_logs(str(home), *(*names, None, None)[:2], None, follow=follow, as_json=False) == 0
+        return capsys.readouterr().out
+
+    with af.Cluster(masters=1, workers=1, max_tasks=1, home=home) as cluster:
+        try:
+            go_through(cluster, PEAK + CPU + EVERYWHERE, tmp_path)
+            run = cluster.submit(lambda wait: (print("a\x1b[2J\nb"), wait(), print("c")), gate.passed, id="t")
+            until(lambda: printed(run))
+            assert logs(run.id) == logs(run.id, "t") == f"{run.id} t | a\\x1b[2J\n{run.id} t | b\n"
+            with pytest.raises(af.NoSuchTask, match="has no task 'u'"):
+                logs(run.id, "u")
+            with pytest.raises(af.NoSuchTask, match="there is no run 'run-0'"):
+                logs("run-0")
+            cluster.workers["worker-1"].kill()
+            until(lambda: run.frames.attempts().state[0] == "LOST")
+            assert logs().endswith(f"{run.id} t | b\n")
+            cluster.workers["worker-1"].restart()
+            until(lambda: printed(run).count("b\n") == 2)
+            with ThreadPoolExecutor(1) as follower:
+                done = follower.submit(run_logs, str(home), run.id, None, None, follow=True, as_json=True)
+                lines = []
+                until(lambda: lines.append(capsys.readouterr().out) or "".join(lines).count("\n") == 4)
+                gate.open()
+                assert done.result(SOON) == 0
+            rows = map(json.loads, ("".join(lines) + capsys.readouterr().out).splitlines())
+            assert [(row["try"], row["line"][0]) for row in rows] == list(
+                zip([1, 1, 2, 2, 2], "ababc", strict=True)
+            )
+        finally:
+            cluster.shutdown()
+
+
+def test_a_flood_of_output_and_progress_adds_nothing_to_the_log(gate):
+    def flood(start, wait):
+        start.wait(SOON)
+        for done in range(20_001):
+            print("line", done)
+            af.current_task().progress(done, 40_000)
+        wait()
+
+    start = Shared()
+    with af.Cluster(masters=1, workers=1) as cluster:
+        run = cluster.submit(flood, start, gate.passed)
+        until(lambda: len(run.frames.attempts()))
+        until(lambda: not cluster.frames.log().query("not applied").size)
+        entries = len(cluster.frames.log())
+        start.set()
+        until(lambda: progress(run) == 0.5)
+        so_far = printed(run)
+        assert len(cluster.frames.log()) == entries
+        gate.open()
+        run.wait(SOON)
+        assert so_far == printed(run)
+    assert re.fullmatch(
+        r"line 0\n.*\n\.\.\. [\d,]+ characters left out \.\.\.\n.*line 20000\n", so_far, re.DOTALL
+    )
+
+
+class Shared(threading.Event):
+    """An event that a task receives itself, instead of a copy."""
+
+    def __deepcopy__(self, memo):
+        return self
 
 
 @pytest.mark.parametrize(

@@ -124,6 +124,7 @@ EXTENDED = {
     "observe/explaining/test_without_a_leader.py",
     "observe/tables/test_export.py",
     "observe/tables/test_frames.py",
+    "observe/test_inside_tasks.py",
     "remote/test_home_cluster.py",
     "remote/test_home_repair.py",
     "remote/test_shared_nodes.py",
