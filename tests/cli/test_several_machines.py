@@ -53,19 +53,19 @@ def machines(nothing_left_behind, tmp_path_factory, machines_at):
 
 
 @pytest.mark.real_time
-def test_another_client_sees_inside_a_running_task(machines, gate):
-    def talk(wait):
+def test_another_client_sees_inside_a_running_task(machines, tmp_path):
+    def talk(folder):
         print("so far")
         af.current_task().progress(1, 4)
-        wait()
+        af.shell("until [ -e stop ]; do sleep 0.1; done", cwd=folder)
 
     with machines.connect() as cluster, machines.connect() as other:
-        run = cluster.submit(talk, gate.passed)
+        run = cluster.submit(talk, tmp_path)
         seen = other.attach(run.id).frames
         until(lambda: seen.tasks().progress[0] == 0.25)
         assert seen.attempts().stdout[0] == "so far\n"
         assert other.frames.workers().memory_bytes[0] > 10 << 20
-        gate.open()
+        (tmp_path / "stop").touch()
         run.wait(SOON).release()
 
 
