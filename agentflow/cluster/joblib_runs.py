@@ -35,6 +35,7 @@ from agentflow.execution.joblib_calls import (
     SklearnSettings,
     is_estimator,
     unwrap,
+    with_maps_by_name,
 )
 from agentflow.execution.slot_lending import lending
 from agentflow.objects.sizes import size_bytes
@@ -189,7 +190,7 @@ class ParallelCall:
     def add(self, calls: Sequence[Delayed], notify: Callable[[Outcome], None]) -> None:
         """Queue a batch. `notify` receives its outcome."""
         batch, first = _Batch(len(calls), notify), self._added
-        unwrapped, settings = unwrap(calls)
+        unwrapped, settings = unwrap(with_maps_by_name(calls))
         if self._plan.may_batch and (all(settings) or not any(settings)):
             pieces = [_Piece(unwrapped, settings[0], first, batch, 0)]
         else:

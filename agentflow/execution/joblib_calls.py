@@ -15,14 +15,23 @@ import sys
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from types import FunctionType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
+from agentflow.execution.value_parts import Incomparable
 from agentflow.executors.log_records import process_id
 from agentflow.executors.thread_pools import sharing_cores
-from agentflow.objects.copying import IMMUTABLE, CopyContext, register_copier
+from agentflow.objects.copying import IMMUTABLE, CopyContext, register_copier, register_shared
 from agentflow.objects.sizes import size_bytes
 
-__all__ = ["CallBatch", "Delayed", "JoblibTask", "SklearnSettings", "is_estimator", "unwrap"]
+__all__ = [
+    "CallBatch",
+    "Delayed",
+    "JoblibTask",
+    "SklearnSettings",
+    "is_estimator",
+    "unwrap",
+    "with_maps_by_name",
+]
 
 Delayed: TypeAlias = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 """A function and its arguments, as `joblib.delayed` returns them."""
@@ -99,7 +108,7 @@ class JoblibTask:
 
 
 def _call(fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    return fn(*args, **kwargs)
+    return fn(*map(_opened, args), **{name: _opened(each) for name, each in kwargs.items()})
 
 
 class CallBatch:
@@ -126,7 +135,9 @@ class CallBatch:
 
     def run(self) -> list[Any]:
         """Make the calls, and return their results."""
-        return [fn(*args, **kwargs) for fn, args, kwargs in zip(*self._columns, strict=True)]
+        if self._is_immutable:
+            return [fn(*args, **kwargs) for fn, args, kwargs in zip(*self._columns, strict=True)]
+        return [_call(*call) for call in zip(*self._columns, strict=True)]
 
     def __reduce__(self) -> tuple[Any, ...]:
         return CallBatch, (self._columns, self._is_immutable, self.nbytes)
@@ -139,6 +150,71 @@ class CallBatch:
 
 
 register_copier(lambda context, batch: batch.copied_by(context), CallBatch)
+
+
+# --- Memory maps --------------------------------------------------------------------------------------------
+
+
+class WritableMap:
+    """Passes a writable `numpy.memmap` by the name of its file, as joblib does, so that calls can fill it.
+
+    Stored runs refer to this class by name.
+    """
+
+    __slots__ = ("_array", "_place")
+
+    def __init__(self, place: tuple[Any, ...], array: Any = None) -> None:
+        self._place = place
+        self._array = array
+
+    @classmethod
+    def of(cls, value: Any) -> Any:
+        """Return a reference to a writable map, and any other value as it is."""
+        np = sys.modules["numpy"]
+        if type(value) is not np.memmap or value.filename is None or value.mode not in ("r+", "w+"):
+            return value
+        whole = value
+        while isinstance(whole.base, np.ndarray):
+            whole = whole.base
+        offset = whole.offset + value.ctypes.data - whole.ctypes.data
+        return cls((value.filename, value.shape, value.dtype, offset, value.strides), value)
+
+    def open(self) -> Any:
+        """Return the array."""
+        if self._array is not None:
+            return self._array
+        import numpy as np
+
+        path, shape, dtype, offset, strides = self._place
+        return np.ndarray.__new__(np.memmap, shape, dtype, np.memmap(path, mode="r+"), offset, strides)
+
+    def parts(self) -> NoReturn:
+        """Refuse to be a part of a fingerprint."""
+        raise Incomparable(
+            "the call may write to a memory-mapped file", "open that with mode='r' if it only reads"
+        )
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return WritableMap, (self._place,)
+
+
+register_shared(WritableMap)
+
+
+def with_maps_by_name(calls: Sequence[Delayed]) -> Sequence[Delayed]:
+    """Replace the arguments that are writable maps by references."""
+    _, positional, keywords = zip(*calls, strict=True)
+    kinds = map(type, itertools.chain(*positional, *map(dict.values, keywords)))
+    if getattr(sys.modules.get("numpy"), "memmap", None) not in kinds:
+        return calls
+    return [
+        (fn, tuple(map(WritableMap.of, args)), {name: WritableMap.of(each) for name, each in kwargs.items()})
+        for fn, args, kwargs in calls
+    ]
+
+
+def _opened(value: Any) -> Any:
+    return value.open() if type(value) is WritableMap else value
 
 
 # --- scikit-learn -------------------------------------------------------------------------------------------

@@ -323,6 +323,7 @@ _BY_TYPE: Final[dict[type, Callable[[Any], Parts]]] = {
 _BY_NAME: Final[dict[str, Callable[[Any], Parts]]] = {
     "agentflow.JoblibTask": lambda each: each.parts(),
     "agentflow.OncePerProcess": lambda each: (each.__wrapped__,),
+    "agentflow.WritableMap": lambda each: each.parts(),
     "numpy.vectorize": lambda each: (each.pyfunc, each.otypes, each.excluded, each.signature),
     "os._Environ": lambda variables: tuple(sorted(variables.items())),
     "typing.TypeAliasType": lambda alias: (alias.__name__, alias.__value__),

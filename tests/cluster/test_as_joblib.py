@@ -39,6 +39,13 @@ def processes():
         yield cluster
 
 
+@pytest.fixture(scope="module", params=["virtual", "kernel", pytest.param("home", marks=pytest.mark.long)])
+def _shared(request):
+    """As for `everywhere` in other modules, but a home is started only with `--long`."""
+    names = {"kernel": "live", "home": "at_home"}
+    return request.getfixturevalue(names[request.param]) if request.param in names else None
+
+
 def last_run(cluster):
     return list(cluster.runs.values())[-1]
 
@@ -218,6 +225,18 @@ def test_a_shared_array_is_not_pickled_for_each_call(processes):
     assert CountsPickles.count <= 4  # three of them only measure its size
 
 
+@pytest.mark.parametrize("batch_size", [1, 2])
+def test_calls_in_another_process_fill_a_writable_memory_map(processes, tmp_path, batch_size):
+    def fill(value, *, out):
+        out[:] = value
+        out.flush()
+
+    table = np.memmap(tmp_path / "table", "i4", "w+", offset=8, shape=(2, 4))
+    with processes.as_joblib():
+        Parallel(batch_size=batch_size)(delayed(fill)(x + 1, out=table[::-1, x]) for x in range(4))
+    assert table.tolist() == [[1, 2, 3, 4]] * 2
+
+
 def test_large_results_do_not_stay_in_the_store(sim):
     with sim.as_joblib():
         assert Parallel()([delayed(np.ones)(200_000)])[0].sum() == 200_000
@@ -337,6 +356,44 @@ def test_without_joblib_the_error_says_what_to_install(sim, monkeypatch):
     monkeypatch.delitem(sys.modules, "agentflow.cluster.as_joblib", raising=False)
     with pytest.raises(af.MissingExtra, match=r"pip install .*joblib"):
         sim.as_joblib()
+
+
+# --- With a cache -----------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def caching(tmp_path):
+    with af.Cluster(masters=1, workers=1, cache=tmp_path / "cache") as cluster:
+        yield cluster
+
+
+def draw():
+    return os.urandom(8)
+
+
+def test_repeated_calls_stay_distinct_and_are_found_however_they_are_batched(caching):
+    with caching.as_joblib():
+        first = Parallel(n_jobs=2)(delayed(draw)() for _ in range(12))
+        assert len(set(first)) == 12
+        for options in ({}, {"batch_size": 5}, {"return_as": "generator"}, {"pre_dispatch": 3}):
+            assert list(Parallel(**options)(delayed(draw)() for _ in range(12))) == first
+    with caching.as_joblib(cache=False):
+        assert set(first).isdisjoint(Parallel()(delayed(draw)() for _ in range(12)))
+
+
+def test_calls_that_return_none_or_get_a_writable_map_run_every_time(caching, tmp_path):
+    def fill(out):
+        out[0] = 1
+        return "done"
+
+    mark, table = tmp_path / "mark", np.memmap(tmp_path / "table", mode="w+", shape=1)
+    for _ in range(2):
+        with caching.as_joblib():
+            Parallel()([delayed(os.mkdir)(mark), delayed(fill)(table)])
+        assert mark.exists()
+        assert table[0] == 1
+        mark.rmdir()
+        table[0] = 0
 
 
 # --- Thread pools -----------------------------------------------------------------------------------------

@@ -1,11 +1,16 @@
 """scikit-learn on `cluster.as_joblib()`."""
 
+import os
+import signal
+import subprocess
+import sys
 import time
 import warnings
 
 import numpy as np
 import pytest
 import sklearn
+from cached import Notebook
 from sklearn.datasets import make_classification
 from sklearn.ensemble import RandomForestClassifier
 from sklearn.exceptions import ConvergenceWarning
@@ -26,7 +31,7 @@ def search(depths=(1, 2, 3), data=X, **options):
     return found.fit(data, Y).cv_results_["mean_test_score"].tolist()
 
 
-@pytest.fixture(scope="module", params=["threads", "processes"])
+@pytest.fixture(scope="module", params=["threads", pytest.param("processes", marks=pytest.mark.long)])
 def cluster(request):
     slots = 2 if request.param == "threads" else 1
     with af.Cluster(masters=1, workers=1, max_tasks=slots, executor=request.param) as cluster:
@@ -91,3 +96,66 @@ def test_the_callbacks_of_a_search_see_every_fit(sim):
     with sim.as_joblib():
         GridSearchCV(DecisionTreeClassifier(), {"max_depth": [1, 2]}, cv=2).set_callbacks(Record()).fit(X, Y)
     assert seen.count("candidate-split-evaluation") == 4
+
+
+# --- With a cache -----------------------------------------------------------------------------------------
+
+SEARCH = """
+import os, signal, warnings
+import numpy as np
+from sklearn.base import BaseEstimator
+from sklearn.model_selection import GridSearchCV
+
+class Threshold(BaseEstimator):
+    def __init__(self, at=0):
+        self.at = at
+
+    def fit(self, X, y):
+        called(self.at)
+        if self.at == 3 and os.path.exists(f"{FOLDER}/die"):
+            os.kill(os.getpid(), signal.SIGKILL)
+        return self
+
+def scorer(model, X, y): return float(np.mean((X[:, 0] > model.at) == y))
+
+X = np.arange(8.0).reshape(-1, 1)
+GRID = [1, 2, 3, 4]
+ACTION = "ignore"
+
+with af.Cluster(masters=1, workers=1, max_tasks=1, cache=f"{FOLDER}/cache") as cluster, cluster.as_joblib():
+    with warnings.catch_warnings():
+        warnings.resetwarnings()
+        warnings.simplefilter(ACTION, FutureWarning)
+        search = GridSearchCV(Threshold(), {"at": GRID}, scoring=scorer, cv=2, refit=False, n_jobs=-1)
+        scores = search.fit(X, np.arange(8) > 2).cv_results_["mean_test_score"].tolist()
+"""
+
+
+def test_a_killed_search_resumes_in_a_new_program(tmp_path):
+    book = Notebook(tmp_path)
+    (tmp_path / "die").touch()
+    program = "import cached, pathlib, sys; cached.Notebook(pathlib.Path(sys.argv[1])).restart(sys.argv[2])"
+    path = {"PYTHONPATH": os.pathsep.join(sys.path)}
+    killed = subprocess.run([sys.executable, "-c", program, tmp_path, SEARCH], env=os.environ | path)
+    assert (killed.returncode, book.calls()) == (-signal.SIGKILL, list("11223"))
+    (tmp_path / "die").unlink()
+    assert (book.restart(SEARCH)["scores"], book.calls()) == ([0.875, 1.0, 0.875, 0.75], list("3344"))
+
+
+@pytest.mark.parametrize(
+    ("edit", "fitted"),
+    [
+        ({}, ""),
+        ({"GRID": "GRID = [5, 4, 2, 1]"}, "55"),
+        ({"ACTION": "ACTION = 'always'"}, ""),
+        ({"ACTION": "ACTION = 'error'"}, "11223344"),
+        ({"X": "X = np.arange(1.0, 9.0).reshape(-1, 1)"}, "11223344"),
+        ({"scorer": "def scorer(model, X, y): return float(np.sum((X[:, 0] > model.at) == y))"}, "11223344"),
+    ],
+)
+def test_only_the_fits_that_an_edit_can_change_run_again(tmp_path, edit, fitted):
+    book = Notebook(tmp_path)
+    book.restart(SEARCH)
+    book.calls()
+    book.restart(SEARCH, **edit)
+    assert book.calls() == list(fitted)

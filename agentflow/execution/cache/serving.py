@@ -23,6 +23,7 @@ from agentflow.execution.cache.folder import Entry
 from agentflow.execution.cache.keys import CallKey, RunKeys, Surveyor, combined, digest_of, gathered
 from agentflow.execution.cache.values import CachedValue, Receipt, pack, receipt_of
 from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
+from agentflow.execution.joblib_calls import JoblibTask
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import ObjectStore
 from agentflow.objects.temporary_values import plain_value
@@ -128,7 +129,7 @@ class Serving:
             return Receipt(digest, note="it returned a workflow, whose tasks are cached instead")
         inputs = call.inputs(self._receipt)
         key = call.key(inputs, self._item())
-        if why := self._why_not(call, inputs, key, secs):
+        if why := self._why_not(call, inputs, key, secs) or self._why_not_value(value):
             return Receipt(digest, note=why)
         makeup = msgspec.msgpack.encode(call.makeup(inputs))
         return self._write(
@@ -175,6 +176,13 @@ class Serving:
         for reach in call.reaches:
             if part := self._keys.changed_file(reach.files) or (reach.watch and reach.watch.change(secs)):
                 return f"{part} changed after the task was submitted"
+        return ""
+
+    def _why_not_value(self, value: Any) -> str:
+        # Code that was written for joblib does not say `cache=False`.
+        call = self._table.calls[self._order.call]
+        if value is None and call is not None and type(call.fn) is JoblibTask:
+            return "it is a call of joblib that returned None, so it is made for its effects"
         return ""
 
     def _digest(self, value: Any, surveyor: Surveyor) -> tuple[bytes, tuple[tuple[bytes, bytes], ...]]:
