@@ -128,7 +128,7 @@ class LocalBackend(RealtimeBackend):
             calls,
             self._make_runner,
             cluster_locks,
-            notify=lambda worker, wait: self.ask(worker, wait, ignore_reply),
+            notify=lambda worker, notice: self.ask(worker, notice, ignore_reply),
         )
         self._telemetry = LocalTelemetry(self.launcher, self._executors, lambda: self.driver.is_on_loop)
         fork_guard = ForkGuard(display_name(name), "create a new cluster there with af.Cluster(...)")

@@ -363,8 +363,8 @@ def demand_of(plane: Plane, group: str, workers: list[NodeId]) -> tuple[int, lis
     plain = new_worker_state(WorkerSpec(group).registration("plain", 0), 0.0)
     waiting = sum(
         len(lane.tasks)
-        for demand in plane.queue.demands()
-        if plain.meets(demand) and plane.gate.is_open(demand[3], plane.at)
+        for demand in plane.admitted(plane.queue.demands())
+        if plain.meets(demand)
         for lane in plane.queue.lanes_of(demand)
     )
     known = [plane.workers[each] for each in workers if each in plane.workers]

@@ -38,6 +38,8 @@ class Deployment(MasterNodes):
     """Whether nodes can be started from here. On several machines, operators start them."""
     holds_nodes: ClassVar[bool] = True
     """Whether the masters and workers run in this process, and so pause when it does."""
+    calls_at_once: ClassVar[bool] = False
+    """Whether a task starts the moment that its worker receives it."""
 
     def __init__(
         self,
@@ -122,7 +124,13 @@ class Deployment(MasterNodes):
     def _make_worker(self, node_id: NodeId, stored: Any, incarnation: int, now: float) -> Worker:
         epoch = incarnation * EPOCHS_PER_LIFE
         registration = self.worker_specs[node_id].registration(node_id, epoch, self.executor)
-        return Worker(registration, self.master_ids, self.health.heartbeat_interval_secs, now)
+        return Worker(
+            registration,
+            self.master_ids,
+            self.health.heartbeat_interval_secs,
+            now,
+            calls_at_once=self.calls_at_once,
+        )
 
     def executor_of(self, spec: WorkerSpec) -> Any:
         """Return the executor of a worker."""

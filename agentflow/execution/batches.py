@@ -17,7 +17,7 @@ from agentflow._util.numeric import whole
 from agentflow.core.references import is_private
 from agentflow.core.scheduling import MapHandle, Workflow
 from agentflow.core.scheduling.map_items import is_stored, items_of, read_all, with_group_read
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.task_options import GivenOptions, name_of
 from agentflow.core.value_copies import is_constant
 from agentflow.errors import InvalidConfig, NotYet, TaskSkipped
 from agentflow.execution.arguments import Wrapper, shared_part
@@ -242,6 +242,8 @@ def map_in_batches(
         )
     if isinstance(items, str | bytes) or not isinstance(items, Iterable):
         raise InvalidConfig(f"chunksize= divides a list or a range, not {items!r}", field="chunksize")
+    if GivenOptions(options, fn).given.get("rate_limit") is not None:
+        count = 1  # the masters count attempts, so each must make one call
     items = items_of(items, count)
     parts = flow.map(kind(fn), [items[at : at + count] for at in range(0, len(items), count)], **options)
     flow.add(joined, parts, id=parts.id + JOINED_SUFFIX)

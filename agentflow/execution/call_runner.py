@@ -160,11 +160,13 @@ class CallRunner:
         self._latest: tuple[str, RunId, CallTable | None, float] = ("", "", None, 0.0)
         """The most recently used call table: its payload key, its run, the table, and when the entry expires."""
 
-    def perform(self, order: Order, given: HeldInputs | None = None) -> Any:
+    def perform(
+        self, order: Order, given: HeldInputs | None = None, announce: Callable[[], None] | None = None
+    ) -> Any:
         """Execute an order on the calling thread, and return its result. `given` is cleared.
 
         A result that is assembled from other results is returned as a `StoredValue`; `local_call` returns a
-        private copy instead.
+        private copy instead. `announce` is called last before the user's function.
         """
         kind, table = order.kind, self.table(order)
         if table.cache is not None and (hit := Serving(self.objects, order, table).find()) is not None:
@@ -181,6 +183,8 @@ class CallRunner:
         try:
             if spans is not None:
                 call = functools.partial(spans.attempt, table.traceparent, call)
+            if announce is not None:
+                announce()
             return table.settings.call(call)
         except ValueError as error:
             if "read-only" in str(error):

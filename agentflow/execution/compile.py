@@ -19,9 +19,10 @@ import msgspec
 
 from agentflow._util.sent_classes import Classes, classes_in_use
 from agentflow._util.text import shorten
-from agentflow.core.control.commands import Grown, RetryDelay, SubmitRun, TaskOptions
+from agentflow.core.control.commands import Grown, Rate, RetryDelay, Share, SubmitRun, TaskOptions
 from agentflow.core.nodes.messages import sendable
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, TaskNode, Workflow
+from agentflow.core.scheduling.call_limits import check_async, function_name, parse_rate
 from agentflow.core.scheduling.handles import find_handles
 from agentflow.core.scheduling.memory_order import memory_order
 from agentflow.core.scheduling.task_options import ids_of, name_of
@@ -237,7 +238,7 @@ class Parts(msgspec.Struct, frozen=True):
 _PLAIN = TaskOptions(duration=DEFAULT_DURATION_SECS)
 
 
-def options_of(node: TaskNode) -> TaskOptions:
+def options_of(node: TaskNode, call: Call | None) -> TaskOptions:
     """Return the task's settings that the control plane needs."""
     backoff = node.backoff
     if (
@@ -247,9 +248,17 @@ def options_of(node: TaskNode) -> TaskOptions:
         and node.timeout_secs is None
         and node.group is None
         and backoff is None
-        and not (node.retries or node.resources or node.requires or node.locks)
+        and not (
+            node.retries
+            or node.resources
+            or node.requires
+            or node.locks
+            or node.rate_limit
+            or node.concurrency
+        )
     ):
         return _PLAIN
+    rate, share = _call_limits(node, call) if node.rate_limit or node.concurrency else (None, None)
     return TaskOptions(
         priority=int(node.priority),
         group=node.group,
@@ -266,7 +275,21 @@ def options_of(node: TaskNode) -> TaskOptions:
         # The masters enforce timeouts but cannot call `retry_on`, so it is evaluated here in advance.
         retry_late=node.timeout_secs is None
         or is_worth_retrying(node.retry_on, TimedOut(f"no result within {node.timeout_secs:g} s")),
+        rate=rate,
+        share=share,
     )
+
+
+def _call_limits(node: TaskNode, call: Call | None) -> tuple[Rate | None, Share | None]:
+    """Return a task's rate limit and how it shares a slot. A task without a function makes no call to limit."""
+    if call is None:
+        return None, None
+    function = function_name(call.fn)
+    rate = None if node.rate_limit is None else Rate(function, *parse_rate(node.rate_limit))
+    if node.concurrency is None:
+        return rate, None
+    check_async(call.fn)
+    return rate, Share(function, node.concurrency) if node.concurrency > 1 else None
 
 
 def is_worth_retrying(wanted: RetryOn | None, error: BaseException) -> bool:
@@ -312,7 +335,7 @@ def split_workflow(flow: Workflow) -> tuple[Parts, CallTable]:
         dependencies.append(after)
         calls.append(call)
     position = {task: i for i, task in enumerate(ids)}
-    options, option_of = _share(nodes, len(ids))
+    options, option_of = _share(nodes, calls)
     ends: dict[TaskId, TaskId | list[TaskId]] = {
         task_id_of(end): [each.id for each in end] if isinstance(end, MapHandle) else end
         for end in flow.ends()
@@ -469,7 +492,9 @@ def _kept(position: Mapping[TaskId, int], parts: Parts, keep: Keep) -> tuple[tup
     return tuple(kept), 0
 
 
-def _share(nodes: Mapping[int, TaskNode], count: int) -> tuple[tuple[TaskOptions, ...], tuple[int, ...]]:
+def _share(
+    nodes: Mapping[int, TaskNode], calls: Sequence[Call | None]
+) -> tuple[tuple[TaskOptions, ...], tuple[int, ...]]:
     """Deduplicate the task options.
 
     Return the distinct sets and each task's index; a task without a node has the defaults.
@@ -478,6 +503,9 @@ def _share(nodes: Mapping[int, TaskNode], count: int) -> tuple[tuple[TaskOptions
         return (_PLAIN,), ()
     seen: dict[TaskOptions, int] = {}
     option_of = tuple(
-        [seen.setdefault(options_of(nodes[at]) if at in nodes else _PLAIN, len(seen)) for at in range(count)]
+        [
+            seen.setdefault(options_of(nodes[at], call) if at in nodes else _PLAIN, len(seen))
+            for at, call in enumerate(calls)
+        ]
     )
     return tuple(seen), option_of if len(seen) > 1 else ()

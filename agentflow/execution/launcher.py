@@ -15,7 +15,7 @@ from typing import NamedTuple, Protocol
 
 from agentflow.core.control.commands import Completion
 from agentflow.core.nodes.messages import Order
-from agentflow.core.nodes.worker import Wait
+from agentflow.core.nodes.worker import Notice
 from agentflow.errors import LockHeld
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.live_output import OutputBoard
@@ -81,8 +81,8 @@ class RunnerLauncher:
     locks : ClusterLocks, optional
         Provides the locks that tasks declare.
     notify : callable, optional
-        `notify(worker_id, wait)` notifies a worker that an attempt is waiting for a run. Without it, slots
-        are not lent.
+        `notify(worker_id, notice)` notifies a worker that an attempt is waiting for a run, or begins a rate-limited
+        call. Without it, slots are not lent.
     guests : Guests, optional
         Helper processes, which are offered every order first.
     board : OutputBoard, optional
@@ -94,7 +94,7 @@ class RunnerLauncher:
         calls: CallRunner,
         make: Callable[[NodeId], tuple[Runner, bool]],
         locks: ClusterLocks | None = None,
-        notify: Callable[[NodeId, Wait], None] | None = None,
+        notify: Callable[[NodeId, Notice], None] | None = None,
         guests: Guests | None = None,
         board: OutputBoard | None = None,
     ) -> None:

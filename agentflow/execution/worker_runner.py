@@ -14,14 +14,16 @@ from typing import TYPE_CHECKING, Any
 
 from agentflow.core.control.commands import Completion
 from agentflow.core.nodes.messages import Order
-from agentflow.core.nodes.worker import Wait
+from agentflow.core.nodes.worker import Called, Notice, Wait
 from agentflow.errors import InvalidConfig, LockHeld
+from agentflow.execution.announced_call import AnnouncedCall
 from agentflow.execution.batch_run import BatchRun
 from agentflow.execution.call_runner import BatchLost, CallRunner, HeldInputs, InputsLost, OrderReturned
 from agentflow.execution.current_task import CurrentTask, InTask, enter, follow_libraries
 from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks, LockedWork
 from agentflow.execution.process_batch import ProcessBatch
+from agentflow.execution.shared_slots import SharedSlots
 from agentflow.execution.shipping import Shipper
 from agentflow.execution.slot_lending import follow_threads, set_slot
 from agentflow.execution.tracing import InContext, spans_here
@@ -57,8 +59,8 @@ class WorkerRunner:
     locks : ClusterLocks, optional
         Provides the locks that tasks declare.
     notify : callable, optional
-        Notifies the worker when an attempt starts or stops waiting for a run. It may be called from any
-        thread.
+        Notifies the worker when an attempt starts or stops waiting for a run, or begins a rate-limited call. It
+        may be called from any thread.
     board : OutputBoard, optional
         Collects the output and progress of the attempts while they run.
 
@@ -83,7 +85,7 @@ class WorkerRunner:
         worker: NodeId,
         done: Callable[[Sequence[tuple[AttemptId, Completion | LockHeld]]], None],
         locks: ClusterLocks | None,
-        notify: Callable[[Wait], None] | None = None,
+        notify: Callable[[Notice], None] | None = None,
         board: OutputBoard | None = None,
     ) -> None:
         self._board = board or OutputBoard()
@@ -117,6 +119,11 @@ class WorkerRunner:
         """The batches in agentflow's own threads and processes, keyed by their first attempts."""
         self._throttle = calls.objects.throttle if isinstance(calls.objects, MemoryStore) else Throttle()
         self._shipper = Shipper(calls.objects) if isinstance(runner, ProcessRunner) else None
+        self._shared = SharedSlots(
+            runner, lambda key: self.orders[key].slot, worker=worker, clock=calls.clock
+        )
+        if isinstance(runner, ProcessRunner):
+            runner.receive = notify
 
     @property
     def is_idle(self) -> bool:
@@ -137,6 +144,8 @@ class WorkerRunner:
         try:
             if first.locks:
                 self._start_locked(first)
+            elif first.slot:
+                self._start_alone(first, ())
             elif self._is_here:
                 self._start_here(orders)
             elif self._shipper is not None and self._can_ship(orders):
@@ -193,9 +202,11 @@ class WorkerRunner:
     def _can_ship(self, orders: Sequence[Order]) -> bool:
         """Return whether orders can run as a `ProcessBatch`.
 
-        A traced attempt cannot, since its span is created here.
+        A traced attempt cannot, since its span is created here, nor can one whose call must be announced.
         """
         first = orders[0]
+        if first.reach_secs:
+            return False
         return (len(orders) > 1 or self._calls.is_user_call(first)) and not self._calls.traceparent(first)
 
     def _start_in_process(self, orders: Sequence[Order], shipper: Shipper) -> None:
@@ -255,6 +266,9 @@ class WorkerRunner:
             call: Call = functools.partial(self._perform, order)
             return InTask(CurrentTask(order, self._worker, held), call, None, self._pool) if held else call
         call = self._calls.call_of(order, pickled=getattr(self.runner, "pickles", False))
+        # Other executors have no way to reach the worker during a call, which then counts until it has ended.
+        if order.reach_secs and self._notify and (self.in_threads or self._shipper is not None):
+            call = AnnouncedCall(call, order.attempt, self._notify)
         if traceparent := self._calls.traceparent(order):
             call = self._traced(order, call, traceparent)
         if self.in_threads:
@@ -301,7 +315,16 @@ class WorkerRunner:
         set_slot(self, order)
         if not order.locks:
             enter(order, self._worker, self._pool)
+        if order.reach_secs and self._notify:
+            return self._calls.perform(order, given, functools.partial(self._announce, order))
         return self._calls.perform(order, given)
+
+    def _announce(self, order: Order) -> None:
+        """Report a rate-limited call, or prevent it if its attempt was abandoned while its inputs were being read."""
+        assert self._notify is not None, "checked by the caller"
+        if order.attempt in self._abandoned:
+            raise OrderReturned
+        self._notify(Called(order.attempt))
 
     def _perform_in_pool(self, order: Order, call: Call) -> Any:
         """Run a call on a thread of the user's pool, after recording its slot in the context."""
@@ -323,7 +346,10 @@ class WorkerRunner:
             if isinstance(batch, BatchRun):
                 batch.cut()  # the awaited run may depend on later tasks of this batch
             self._throttle.leave(order.batch or attempt)
-            self.runner.replace(order.batch or attempt)
+            if order.slot:
+                self._shared.lend(attempt)
+            else:
+                self.runner.replace(order.batch or attempt)
             self._notify(Wait(attempt, run))
 
     def is_of(self, calls: object) -> bool:
@@ -398,6 +424,8 @@ class WorkerRunner:
         return True
 
     def _runner_of(self, order: Order) -> Runner:
+        if order.slot:
+            return self._shared
         if (
             self._is_here
             or (order.batch or order.attempt) in self._batches
@@ -443,6 +471,7 @@ class WorkerRunner:
             self._take_back(order)
         for batch in list(self._batches.values()):
             batch.cancel()
+        self._shared.close(timeout_secs)
         left = self.runner.close(timeout_secs) if self.owned else []
         if self._shipper is not None:
             self._shipper.close()

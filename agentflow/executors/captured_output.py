@@ -1,6 +1,7 @@
 """Captures a task's output, so that it is stored with the task and does not appear in an unrelated cell.
 
 Only threads that called `begin` are captured; for all others `sys.stdout` and `sys.stderr` behave as usual.
+Tasks that share such a thread are told apart by their contexts.
 Proxies replace the two streams while any thread is captured, and are removed afterwards. A proxy refers only
 to the stream that it replaced, so it is harmless where it cannot be removed, such as inside the user's
 `redirect_stdout`.
@@ -19,6 +20,9 @@ import re
 import sys
 import threading
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from types import FrameType
 from typing import Any, Final
 
@@ -217,6 +221,8 @@ class _Captures(threading.local):
 
 
 _local = _Captures()
+_in_context: ContextVar[list[Capture] | None] = ContextVar("agentflow_capture", default=None)
+"""The capture of a task that shares its thread with others."""
 _lock = free_in_children(threading.Lock())
 _captures = 0
 
@@ -237,7 +243,7 @@ class _StreamProxy:
         object.__setattr__(self, "_stream", stream)
 
     def write(self, text: str) -> Any:
-        capture = _local.capture
+        capture = current()
         if capture is not None and (capture.is_remote or not _is_for_user()):
             return capture.write(text)
         return len(text) if self._stream is None else self._stream.write(text)
@@ -247,7 +253,7 @@ class _StreamProxy:
             self.write(line)
 
     def flush(self) -> None:
-        capture = _local.capture
+        capture = current()
         if self._stream is not None and (capture is None or (not capture.is_remote and _is_for_user())):
             self._stream.flush()
 
@@ -313,9 +319,22 @@ def begin(capture: Capture) -> None:
         _Captures.capture = capture
 
 
+@contextmanager
+def in_context() -> Iterator[Capture | None]:
+    """Give the current context a capture of its own for a block, if this thread is captured."""
+    like = _local.capture
+    own: list[Capture] = [] if like is None else [SharedCapture(like.limit, is_remote=like.is_remote)]
+    _in_context.set(own)
+    try:
+        yield own[0] if own else None
+    finally:
+        own.clear()  # copies of the context may live on, in callbacks of other event loops
+
+
 def current() -> Capture | None:
-    """Return this thread's capture, or None."""
-    return _local.capture
+    """Return the capture of this context or else of this thread, or None."""
+    own = _in_context.get()
+    return own[0] if own else _local.capture
 
 
 def end() -> None:
@@ -336,6 +355,7 @@ def _reset_after_fork() -> None:
     """Stop capturing in a child that a task forked, since its copy of the capture is never read."""
     global _captures
     _local.capture = _Captures.capture = None
+    _in_context.set(None)
     _captures = 0
     _remove_proxies()
 

@@ -58,6 +58,8 @@ class ProcessRunner:
     ----------
     setup : callable or None
         Returns a picklable function that a process calls before it unpickles a call.
+    receive : callable or None
+        Receives the messages that the calls of `start` pass to `worker_process.send_to_program`.
 
     Notes
     -----
@@ -82,6 +84,7 @@ class ProcessRunner:
         self.name = name
         self.slots = slots
         self.setup: Callable[[], Callable[[], None]] | None = None
+        self.receive: Callable[[Any], None] | None = None
         self._capture = capture
         self._processes = processes or slots
         # Each slot has a thread that packs, waits and unpacks, so that large values do not delay other calls.
@@ -98,7 +101,7 @@ class ProcessRunner:
 
     def start(self, key: int, call: Call, done: Done) -> None:
         """Run `call()` in a free process, then `done(key, outcome)` in a thread of this one."""
-        self.start_prepared(key, lambda: call, None, done)
+        self.start_prepared(key, lambda: call, self.receive, done)
 
     def start_prepared(
         self, key: int, prepare: Callable[[], Call], receive: Callable[[Any], None] | None, done: Done
@@ -118,6 +121,17 @@ class ProcessRunner:
         except BaseException:
             self._jobs.pop(key, None)
             raise
+
+    def send(self, key: int, message: Any) -> None:
+        """Send a message to a running call; see `worker_process.receive_from_program`. It is lost if the call has ended."""
+        job = self._jobs.get(key)
+        if job is not None and job.process is not None:
+            job.process.send(message)
+
+    def environment(self) -> object:
+        """Return a value that changes when the running processes become outdated."""
+        with self._lock:
+            return self._environment()
 
     def abandon(self, key: int) -> bool:
         """Withdraw a call that has not been sent to a process."""

@@ -1,7 +1,7 @@
 """A worker process: its main loop, and the program's handle to it.
 
 A process runs one call at a time. It replies with any number of log records and messages, followed by one
-outcome.
+outcome. A call that asks for them may also receive messages.
 
 loky starts the process without `fork`, with the program's `sys.path`, and without running the program's
 script again.
@@ -9,6 +9,7 @@ script again.
 
 from __future__ import annotations
 
+import contextlib
 import multiprocessing
 import os
 import pickle
@@ -28,7 +29,7 @@ from agentflow.executors.remote import Packed, pack_outcome, run_captured
 from agentflow.executors.spawning import sigint_blocked, thread_limits, unblock_sigint
 from agentflow.executors.threads import end_child
 
-__all__ = ["ProcessDied", "WorkerProcess", "on_idle", "send_to_program"]
+__all__ = ["ProcessDied", "WorkerProcess", "on_idle", "receive_from_program", "send_to_program"]
 
 READY, RECORD, MESSAGE, OUTCOME = range(4)
 """The kinds of frames that a process sends. Each frame begins with one of these bytes."""
@@ -78,6 +79,7 @@ class WorkerProcess:
             self._process.start()
         self.pid: int = self._process.pid
         self._lock = threading.Lock()
+        self._send_lock = threading.Lock()
         self._is_stopped = False
         janitor.register(self._mark)
 
@@ -119,6 +121,11 @@ class WorkerProcess:
             elif receive is not None:
                 receive(pickle.loads(body))
 
+    def send(self, message: Any) -> None:
+        """Send a message to `receive_from_program`, from another thread than that of `run`, which reports a death."""
+        with self._send_lock, contextlib.suppress(OSError):
+            self._connection.send_bytes(pickle.dumps(message))
+
     def kill(self) -> None:
         """Kill the process and its descendants. The thread that is waiting for it gets `ProcessDied`."""
         with self._lock:
@@ -135,8 +142,9 @@ class WorkerProcess:
         with self._lock:
             self._is_stopped = True
             self._process.join()
-        self._connection.close()
         janitor.kill_marked({self._mark})  # orphaned descendants are no longer in the tree
+        with self._send_lock:
+            self._connection.close()
         janitor.unregister(self._mark)
 
     def _receive(self) -> bytes | None:
@@ -178,6 +186,11 @@ class _Program:
 def send_to_program(message: Any) -> None:
     """Send a picklable message from a worker process to the running call's `receive`. It is thread-safe."""
     _send(MESSAGE, pickle.dumps(message, protocol=5))
+
+
+def receive_from_program() -> Any:
+    """Wait for a message from `WorkerProcess.send`. A call must read all that are sent to it before it returns."""
+    return pickle.loads(_Program.connection.recv_bytes())
 
 
 def on_idle(callback: Callable[[], None]) -> None:

@@ -24,7 +24,7 @@ from typing import IO, Any, Final, NoReturn
 from agentflow._util import janitor
 from agentflow._util.forks import in_children
 from agentflow.core.nodes.messages import Order
-from agentflow.core.nodes.worker import Wait, never_ran
+from agentflow.core.nodes.worker import Notice, never_ran
 from agentflow.execution.launcher import Activity, RunnerLauncher
 from agentflow.ids import AttemptId, NodeId
 from agentflow.monitoring.traces import end_traces
@@ -64,7 +64,7 @@ class GuestProcess:
         make: Callable[..., RunnerLauncher],
         path: Sequence[str],
         clock: Callable[[], float],
-        report_wait: Callable[[NodeId, Wait], None],
+        report_wait: Callable[[NodeId, Notice], None],
     ) -> None:
         self.activity = Activity()
         self._clock = clock
@@ -169,7 +169,7 @@ class GuestProcess:
         self._used_at = time.monotonic()
         if kind == "activity":
             (self.activity,) = parts
-        elif kind == "wait":
+        elif kind == "notice":
             self._report_wait(*parts)
         else:
             ends: dict[ReportEnds, list[tuple[AttemptId, Any]]] = {}
@@ -209,7 +209,7 @@ class _Guest:
         self._offset = 0.0
         self._reported = Activity()
         self._launcher = make(
-            clock=self._now, report_wait=lambda worker, wait: self._send("wait", worker, wait)
+            clock=self._now, report_wait=lambda worker, notice: self._send("notice", worker, notice)
         )
 
     def run(self, source: IO[bytes]) -> None:

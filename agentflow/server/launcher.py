@@ -14,7 +14,7 @@ from datetime import timedelta
 from typing import Any
 
 from agentflow.core.nodes.messages import Order
-from agentflow.core.nodes.worker import Wait
+from agentflow.core.nodes.worker import Notice
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.launcher import RunnerLauncher
 from agentflow.execution.live_output import OutputBoard
@@ -47,7 +47,7 @@ def worker_launcher(
     locks_url: str | None,
     lock_ttl_secs: timedelta | float,
     clock: Callable[[], float],
-    report_wait: Callable[[NodeId, Wait], None],
+    report_wait: Callable[[NodeId, Notice], None],
     max_result_bytes: int | None = None,
     processes: int | None = None,
     home: Home | None = None,
@@ -72,7 +72,7 @@ def worker_launcher(
     clock : callable
         Returns the cluster's time in seconds.
     report_wait : callable
-        `report_wait(worker_id, wait)` reports that an attempt is waiting for a run. Must be thread-safe.
+        `report_wait(worker_id, notice)` reports that an attempt waits for a run, or begins a rate-limited call. Must be thread-safe.
     max_result_bytes : int, optional
         A task with a larger result fails.
     processes : int, optional
@@ -125,7 +125,7 @@ def worker_launcher(
     board = OutputBoard("" if home is None else _output_folder(home, name), deletes=not is_guest)
     if executor == "threads":
         return RunnerLauncher(call_runner, make, locks, report_wait, projects, board)
-    return _ThreadedLauncher(call_runner, make, locks, None, projects, board)
+    return _ThreadedLauncher(call_runner, make, locks, report_wait, projects, board)
 
 
 def _output_folder(home: Home, name: NodeId) -> str:

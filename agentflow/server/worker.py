@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from agentflow.core.nodes.worker import Wait, Worker
+from agentflow.core.nodes.worker import Notice, Worker
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.deployment import EPOCHS_PER_LIFE
 from agentflow.deploy.masters import ignore_reply
@@ -88,8 +88,8 @@ class WorkerProcess(NodeProcess):
 
         self.host.add(self.id, make)
 
-    def _report_wait(self, worker: NodeId, wait: Wait) -> None:
-        self.driver.ask(worker, wait, ignore_reply)
+    def _report_wait(self, worker: NodeId, notice: Notice) -> None:
+        self.driver.ask(worker, notice, ignore_reply)
 
     @property
     def machine(self) -> Worker | None:

@@ -127,6 +127,7 @@ class SimulatedDeployment(Deployment):
     """A deployment that records membership changes from outside in the journal."""
 
     journal: Journal
+    calls_at_once = True
 
     add_master = noted("deployment")(Deployment.add_master)
     remove_master = noted("deployment")(Deployment.remove_master)

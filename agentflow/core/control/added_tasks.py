@@ -15,6 +15,7 @@ from agentflow.core.control.graph import ranks
 from agentflow.core.control.retention import drop_needs, note_need
 from agentflow.core.control.runs import (
     SETTLED,
+    WITHOUT_CALL,
     Graft,
     RunState,
     StateCode,
@@ -204,7 +205,7 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
     run.grafts[task] = Graft(base, attempt, ends)
     run.within += ((base, base + len(ids), attempt),)
     run.kinds[task] = TaskKind.JOIN
-    change_options(run, task, locks=())
+    change_options(run, task, **WITHOUT_CALL)
     run.waiting[task] = len(ends) + _count_unsettled(run, task)
     _add_dependencies(run, task, ends)
     run.tallies.pop(task, None)

@@ -9,7 +9,7 @@ instantly. A task can therefore follow its dependencies in the same batch and re
 the object store.
 
 Invariant: a task is batched only if the cost of its function was measured in this run. A task with a
-timeout, resources or locks, or one that was lost before, runs alone.
+timeout, resources, locks, a rate limit or a shared slot, or one that was lost before, is never batched.
 
 Assignments are recomputed when the log is replayed. Changing a constant or a rule here therefore requires
 a new protocol version and a new disk format.
@@ -77,6 +77,8 @@ def cost_of(run: RunState, task: int) -> Cost | None:
     """Return the expected cost of a task, or None if it must run alone."""
     option = run.options[run.option_of[task]]
     if option.timeout is not None or option.resources or option.locks or task in run.deaths:
+        return None
+    if option.rate is not None or option.share is not None:
         return None
     if run.kinds and run.kind(task) not in CALLS:
         return None

@@ -80,10 +80,25 @@ class RetryDelay(msgspec.Struct, frozen=True, array_like=True):
     jitter: float = 0.0
 
 
+class Rate(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A rate limit: at most `count` calls of the function with this name start in any `period` seconds; see `rates`."""
+
+    function: str
+    count: int
+    period: float
+
+
+class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Up to `count` tasks of the function with this name run at once in one slot; see `sharing`."""
+
+    function: str
+    count: int
+
+
 class TaskOptions(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
     """The scheduling options of a task. A submission lists each distinct set of options once.
 
-    `retry_late` is whether a timeout matches the task's `retry_on=`.
+    `retry_late` is whether a timeout matches the task's `retry_on=`. Logs before disk format 4 have no `rate` or `share`.
     """
 
     priority: int = 2
@@ -97,6 +112,8 @@ class TaskOptions(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_d
     requires: tuple[tuple[str, str | float | bool], ...] = ()
     locks: tuple[str, ...] = ()
     retry_late: bool = True
+    rate: Rate | None = None
+    share: Share | None = None
 
 
 class TaskKind(IntEnum):
@@ -369,6 +386,12 @@ class Waits(msgspec.Struct, frozen=True, tag="waits", array_like=True, gc=False)
     runs: tuple[tuple[AttemptId, RunId], ...]
 
 
+class CallsMade(msgspec.Struct, frozen=True, tag="made", array_like=True, gc=False):
+    """Rate-limited attempts that have called their functions and are still running; see `rates`."""
+
+    attempts: tuple[AttemptId, ...]
+
+
 class KeySet(msgspec.Struct, frozen=True, tag="set", array_like=True):
     """Write a key."""
 
@@ -408,7 +431,7 @@ class ClientOp(msgspec.Struct, frozen=True, tag="client", array_like=True, gc=Fa
     command: LoggedCommand
 
 
-Op: TypeAlias = ClientOp | RegisterWorker | WorkerLost | Report | Waits | BeginEra | DiskSeen
+Op: TypeAlias = ClientOp | RegisterWorker | WorkerLost | Report | Waits | CallsMade | BeginEra | DiskSeen
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -6,7 +6,7 @@ waiting for deeper runs. The deepest tasks therefore always find a slot, and a w
 by its slots times `MAX_NESTING`.
 
 A task resumes as soon as its wait ends, so a worker may exceed its slots and resources until another task
-finishes. Locks are never lent.
+finishes. Locks are never lent. A shared slot is lent only while all its attempts wait.
 """
 
 from __future__ import annotations
@@ -32,6 +32,10 @@ def lent_levels(
             # The attempt waits for something other than a run, such as a lock. The lock's holder may be
             # waiting for any nested run.
             found[attempt] = 1 if run is None else min(tables.live[attempt].run.level + 1, run.level)
+    for slot in worker.shared.values() if found else ():
+        levels = [found.pop(each) for each in slot.attempts if each in found]
+        if len(levels) == len(slot.attempts):
+            found[slot.first] = max(levels)
     return found
 
 

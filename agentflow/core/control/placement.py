@@ -28,7 +28,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from agentflow.core.control.commands import RegisterWorker, TaskOptions
+from agentflow.core.control.commands import Rate, RegisterWorker, Share, TaskOptions
 from agentflow.core.control.prefetch import PREFETCH_PACE
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.policy import AGEING_PER_SECOND, MEMORY_WEIGHT, TASKS_WEIGHT, entry_score
@@ -51,21 +51,46 @@ Demand: TypeAlias = tuple[
     tuple[tuple[str, str | float | bool], ...],
     tuple[str, ...],
     int,
+    Rate | None,
+    Share | None,
 ]
-"""What a task requires: a worker group, free resources, worker attributes, locks, and its run's nesting level."""
+"""What a task requires: a worker group, free resources, worker attributes, locks, its run's nesting level, its rate
+limit, and how it shares a slot.
+"""
 
 
 def demand_of(options: TaskOptions, level: int = 0) -> Demand:
     """Return the demand of a task with these options."""
-    return (options.group, options.resources, options.requires, options.locks, level)
+    return (
+        options.group,
+        options.resources,
+        options.requires,
+        options.locks,
+        level,
+        options.rate,
+        options.share,
+    )
+
+
+class SharedSlot(msgspec.Struct, array_like=True):
+    """A slot that several attempts share; see `sharing`. Its id is that of the attempt that opened it."""
+
+    id: AttemptId
+    share: Share
+    attempts: dict[AttemptId, None] = {}
+
+    @property
+    def first(self) -> AttemptId:
+        """The oldest attempt, which stands for all of them when the slot is lent."""
+        return next(iter(self.attempts))
 
 
 class WorkerState(msgspec.Struct):
     """A registered worker, as the plane sees it.
 
     `lent` maps the attempts that wait for other runs to the lowest level of task that may borrow their
-    slots. `batches` counts the unfinished attempts of each batch, and `queued` counts those that wait for
-    their turn in a batch. For `ahead` and `pace`, see `prefetch`.
+    slots. `batches` counts the unfinished attempts of each batch, and `slot_of` maps attempts to their
+    `shared` slots. `queued` counts the attempts of both kinds beyond the first in each slot. For `ahead` and `pace`, see `prefetch`.
     """
 
     id: NodeId
@@ -89,10 +114,12 @@ class WorkerState(msgspec.Struct):
     takes_batches: bool = False
     batches: dict[AttemptId, int] = {}
     queued: int = 0
+    shared: dict[AttemptId, SharedSlot] = {}
+    slot_of: dict[AttemptId, AttemptId] = {}
 
     @property
     def active(self) -> int:
-        """The number of attempts that it runs concurrently. A batch counts as one."""
+        """The number of attempts that it runs concurrently. A batch or a shared slot counts as one."""
         return len(self.running) - self.queued
 
     @property
@@ -107,6 +134,24 @@ class WorkerState(msgspec.Struct):
         if not left:
             del self.batches[batch]
             self.queued += 1
+
+    def join_slot(self, attempt: AttemptId, share: Share, slot: AttemptId) -> None:
+        """Add a running attempt to a shared slot, or with its own id open one."""
+        if slot == attempt:
+            self.shared[slot] = SharedSlot(slot, share)
+        else:
+            self.queued += 1
+        self.shared[slot].attempts[attempt] = None
+        self.slot_of[attempt] = slot
+
+    def leave_slot(self, attempt: AttemptId) -> None:
+        """Remove an attempt from its shared slot. The slot is free when none is left."""
+        slot = self.shared[self.slot_of.pop(attempt)]
+        del slot.attempts[attempt]
+        if slot.attempts:
+            self.queued -= 1
+        else:
+            del self.shared[slot.id]
 
     @property
     def load(self) -> float:
@@ -133,7 +178,7 @@ class WorkerState(msgspec.Struct):
 
     def meets(self, demand: Demand) -> bool:
         """Return whether it could run such a task if it were idle."""
-        group, resources, requires, _, _ = demand
+        group, resources, requires, _, _, _, _ = demand
         if group is not None and group != self.group:
             return False
         return not (resources or requires) or (
@@ -379,9 +424,14 @@ class ReadyQueue:
         first = self.eldest()
         return math.inf if first is None else first.at
 
-    def eldest(self) -> Waiting | None:
-        """Return the task that has waited longest, or None if the queue is empty."""
-        heads = (lane.head() for lanes in self._lanes.values() for lane in lanes.values())
+    def eldest(self, without: Sequence[Rate] = ()) -> Waiting | None:
+        """Return the task that has waited longest, except for those with these rate limits, or None if there is none."""
+        heads = (
+            lane.head()
+            for demand, lanes in self._lanes.items()
+            if demand[5] not in without
+            for lane in lanes.values()
+        )
         waiting = [head for head in heads if head is not None]
         return min(waiting, key=lambda head: (head.at, head.order)) if waiting else None
 
@@ -394,11 +444,21 @@ class ReadyQueue:
                     found.append(demand)
                     break
             else:
-                if demand[3] or demand[4]:
+                if any(demand[3:]):
                     empty.append(demand)  # each task may have different locks, so these would accumulate
         for demand in empty:
             del self._lanes[demand]
         return found
+
+    def rates(self) -> list[Rate]:
+        """Return the rate limits of the queued tasks."""
+        return [rate for demand in self._lanes if (rate := demand[5]) is not None and self.lanes_of(demand)]
+
+    def count_limited(self, rate: Rate) -> int:
+        """Return the number of queued tasks with this rate limit."""
+        return sum(
+            len(lane.tasks) for demand in self._lanes if demand[5] == rate for lane in self.lanes_of(demand)
+        )
 
     def best(self, demands: Iterable[Demand]) -> tuple[Waiting, Demand, Lane] | None:
         """Return the task that goes first among those with one of these demands."""
@@ -425,12 +485,15 @@ class ReadyQueue:
         )
 
     def overtaken_after(self, lane: Lane, worker: WorkerState) -> float:
-        """Return the latest entry time at which a task of this lane precedes all others that the worker could take."""
+        """Return the latest entry time at which a task of this lane precedes all others that the worker could take.
+
+        Rate-limited tasks are no rivals: they may be the oldest for hours, and would cut every batch to one task.
+        """
         rivals = [
             other.base_score - AGEING_PER_SECOND * other.tasks[0].at
             for demand, lanes in self._lanes.items()
             for other in lanes.values()
-            if other.tasks and other is not lane and worker.meets(demand)
+            if other.tasks and other is not lane and demand[5] is None and worker.meets(demand)
         ]
         return (lane.base_score - max(rivals)) / AGEING_PER_SECOND if rivals else math.inf
 
@@ -467,7 +530,7 @@ def least_loaded(workers: Iterable[WorkerState], demand: Demand) -> WorkerState 
     """Return the worker that should get a task with this demand, or None if none has room."""
     chosen: WorkerState | None = None
     rank: tuple[float, int, str] = (0.0, 0, "")
-    group, resources, requires, _, level = demand
+    group, resources, requires, _, level, _, _ = demand
     simple = group is None and not resources and not requires
     for worker in workers:
         running = worker.busy

@@ -15,11 +15,12 @@ import heapq
 import math
 from typing import Any, TypeAlias
 
-from agentflow.core.control import lending, poison, task_life
+from agentflow.core.control import lending, poison, sharing, task_life
 from agentflow.core.control.batching import BatchPlan, cost_of
 from agentflow.core.control.commands import (
     AttemptState,
     Batch,
+    CallsMade,
     CancelRun,
     ClientOp,
     Completion,
@@ -86,7 +87,7 @@ class Plane:
         # These containers are changed in place and never replaced, so the aliases stay valid.
         self.runs, self.run_of_key, self.takers = tables.runs, tables.run_of_key, tables.takers
         self.workers, self.live = tables.workers, tables.live
-        self.queue, self.gate = tables.queue, tables.gate
+        self.queue, self.gate, self.rates = tables.queue, tables.gate, tables.rates
         self.keys, self.sessions = tables.keys, tables.sessions
 
     # --- applying the log -----------------------------------------------------------------------------------
@@ -102,11 +103,13 @@ class Plane:
 
     @property
     def deadline(self) -> float:
-        """The time at which the next backoff, timeout or lock retry is due, or `inf` if there is none."""
+        """The time at which the next backoff, timeout, lock retry or rate limit is due, or `inf` if there is none."""
         tables = self.tables
         due = tables.delayed[0][0] if tables.delayed else math.inf
         if self.gate.held_up:
             due = min(due, *self.gate.due(tables.at), math.inf)
+        if self.rates.meters:
+            due = min([due, *self.rates.due(self.queue.rates())])
         while tables.timeouts and tables.timeouts[0][1] not in self.live:
             heapq.heappop(tables.timeouts)
         return min(due, tables.timeouts[0][0]) if tables.timeouts else due
@@ -130,6 +133,8 @@ class Plane:
                 self._lose(op)
             elif isinstance(op, Waits):
                 lending.lend_slots(tables, op)
+            elif isinstance(op, CallsMade):
+                self._confirm_calls(op)
             elif isinstance(op, BeginEra):
                 self._begin_era(op)
             elif isinstance(op, DiskSeen) and tables.identity is not None:
@@ -188,11 +193,25 @@ class Plane:
         return (*self.made, sum(len(run.changes) for run in self.runs.values()))
 
     def attempts_in_slots(self) -> list[Live]:
-        """Return one running attempt per busy slot. For a batch, this is its first unreported attempt."""
+        """Return one running attempt per busy slot, and all of a shared slot. For a batch, it is the first unreported one."""
         firsts: dict[AttemptId, Live] = {}
         for attempt, live in self.live.items():
             firsts.setdefault(live.batch or attempt, live)
         return list(firsts.values())
+
+    def reach(self, attempt: AttemptId) -> float:
+        """Return the reach of a running attempt whose rate-limited call is not known to be made, and else 0."""
+        live = self.live[attempt]
+        return self.rates.reach(live.run.option(live.task).rate, attempt)
+
+    def admitted(self, demands: list[Demand]) -> list[Demand]:
+        """Return the demands that neither a lock nor a rate limit keeps waiting."""
+        return [
+            each
+            for each in demands
+            if (not each[3] or self.gate.is_open(each[3], self.tables.at))
+            and (each[5] is None or self.rates.is_open(each[5]))
+        ]
 
     def value_of(self, key: str) -> Any:
         """Return the value of a key, or None if it was never written."""
@@ -383,13 +402,22 @@ class Plane:
         worker.alive = False
         worker.lost_at = tables.at
         worker.reason = reason
-        lost = [task_life.end_attempt(tables, attempt, AttemptState.LOST) for attempt in list(worker.running)]
+        crowded = {
+            each for slot in worker.shared.values() if len(slot.attempts) > 1 for each in slot.attempts
+        }
+        attempts = list(worker.running)
+        lost = [task_life.end_attempt(tables, attempt, AttemptState.LOST) for attempt in attempts]
         # Blame the tasks that have already seen most workers die; fail one only if it ran alone.
         most = max((live.run.deaths.get(live.task, 0) for live in lost), default=0)
-        for live in lost:
+        for attempt, live in zip(attempts, lost, strict=True):
             run, task = live.run, live.task
             before = run.deaths.get(task, 0)
-            deaths = run.deaths[task] = before + (blame and before == most)
+            deaths = before + (blame and before == most)
+            if deaths >= poison.SUSPECT_DEATHS and attempt in crowded:
+                # Suspects are tested one at a time, which would take too long for all tasks of a shared slot.
+                sharing.share_with_fewer(run, task)
+                deaths = before
+            run.deaths[task] = deaths
             if blame and deaths >= poison.POISON_DEATHS and len(lost) == 1:
                 run.errors[task] = ErrorReport(
                     "TaskFailed", poison.poison_message(run.ids[task], deaths, worker.id, reason)
@@ -399,6 +427,11 @@ class Plane:
                 task_life.requeue_batched(tables, run, task)
             else:
                 task_life.requeue(tables, run, task)
+
+    def _confirm_calls(self, made: CallsMade) -> None:
+        for attempt in made.attempts:
+            if (live := self.live.get(attempt)) is not None:
+                self.rates.confirm(live.run.option(live.task).rate, attempt, self.at)
 
     def _report(self, report: Report) -> None:
         tables = self.tables
@@ -461,16 +494,21 @@ class Plane:
         demands = queue.demands()
         if not demands and tables.probe is None:
             return
-        open_workers = [worker for worker in self.workers.values() if worker.open_slots > 0]
+        open_workers = [
+            worker
+            for worker in self.workers.values()
+            if worker.open_slots > 0 or (worker.shared and not worker.draining)
+        ]
         if tables.probe is not None:
             open_workers = poison.run_probe(tables, tables.probe, open_workers)
         if not demands or not open_workers:
             return
-        demands = self._admitted(demands)
-        if len(demands) == 1 and not demands[0][1] and not demands[0][3]:
-            self._place_uniform(demands[0], open_workers)
+        demands = self.admitted(demands)
+        if len(demands) == 1 and not ((only := demands[0])[1] or only[3] or only[5] or only[6]):
+            self._place_uniform(only, open_workers)
             return
         reserved: dict[NodeId, frozenset[str]] = {}
+        draining: list[AttemptId] = []
         while demands:
             best = queue.best(demands)
             if best is None:
@@ -478,15 +516,20 @@ class Plane:
             waiting, demand, lane = best
             takes = frozenset(name for name, _ in demand[1])
             free = [each for each in open_workers if not takes & reserved.get(each.id, NOTHING)]
-            worker = least_loaded(free, demand)
-            if worker is None:
+            if (joined := sharing.slot_to_join(free, demand, draining)) is not None:
+                queue.serve(waiting, lane)
+                tables.assign(waiting, *joined)
+            elif (worker := least_loaded(free, demand)) is not None:
+                self._serve(waiting, demand, lane, worker)
+            else:
                 demands.remove(demand)
+                if (slot := sharing.slot_to_drain(free, demand)) is not None:
+                    draining.append(slot)
                 if takes and waiting.at + RESERVE_AFTER_SECS <= tables.at:
                     self._reserve(demand, takes, reserved)
                 continue
-            self._serve(waiting, demand, lane, worker)
-            if demand[3]:
-                demands = self._admitted(demands)
+            if demand[3] or demand[5]:
+                demands = self.admitted(demands)
 
     def _reserve(self, demand: Demand, takes: frozenset[str], reserved: dict[NodeId, frozenset[str]]) -> None:
         """Reserve a task's resources on one worker that is large enough, so that later tasks cannot take them.
@@ -505,10 +548,6 @@ class Plane:
             ]
             reserved[able[shares.index(max(shares))].id] = takes
 
-    def _admitted(self, demands: list[Demand]) -> list[Demand]:
-        """Return the demands that need no locks, or whose locks may be tried now."""
-        return [each for each in demands if not each[3] or self.gate.is_open(each[3], self.tables.at)]
-
     def _place_uniform(self, demand: Demand, workers: list[WorkerState]) -> None:
         """Assign tasks that all have the same demand and use no resources.
 
@@ -518,7 +557,9 @@ class Plane:
         heap = [
             (worker.load, worker.busy, worker.id, worker)
             for worker in workers
-            if worker.meets(demand) and worker.admits(demand[4])
+            if worker.meets(demand)
+            and worker.admits(demand[4])
+            and (not worker.shared or worker.open_slots > 0)
         ]
         heapq.heapify(heap)
         while heap:

@@ -80,6 +80,7 @@ def run_probe(tables: Tables, probe: Probe, workers: list[WorkerState]) -> list[
         and kept is not None
         and not kept.running
         and (not locks or tables.gate.is_open(locks, tables.at))
+        and tables.rates.is_open(run.option(task).rate)
     ):
         run.move(task, StateCode.READY)
         run.ready_at[task] = tables.at

@@ -48,6 +48,9 @@ NO_COUNTS = [0] * len(StateCode)
 
 SETTLED = frozenset({StateCode.COMPLETED, StateCode.FAILED, StateCode.CANCELLED, StateCode.SKIPPED})
 
+WITHOUT_CALL: dict[str, Any] = {"locks": (), "rate": None, "share": None}
+"""The changes to the options of a task that only lists or collects values, and does not call the user's function."""
+
 _WITHOUT_INPUTS = (TaskKind.STREAMED_EXPAND, TaskKind.OPTIONAL_GATHER)
 
 
@@ -377,14 +380,14 @@ def start_run(run_id: RunId, command: SubmitRun, client: NodeId, at: float) -> R
 
 
 def expand(run: RunState, expander: int, gather: int) -> None:
-    """Mark two tasks as the expander and gatherer of a dynamic map. The map's locks apply only to its items."""
+    """Mark two tasks as the expander and gatherer of a dynamic map. Only its items call the function."""
     run.kinds[expander] = TaskKind.EXPAND
     run.kinds[gather] = TaskKind.GATHER
     run.gather_of[expander] = gather
     run.item_options[expander] = run.option_of[expander]
-    change_options(run, expander, locks=())
+    change_options(run, expander, **WITHOUT_CALL)
     # The list of results must be complete, whatever the map's trigger rule.
-    change_options(run, gather, locks=(), when="all_success")
+    change_options(run, gather, **WITHOUT_CALL, when="all_success")
 
 
 def change_options(run: RunState, task: int, **changes: Any) -> None:

@@ -15,6 +15,7 @@ from agentflow.core.control.gate import HeldUp
 from agentflow.core.control.identity import ClusterIdentity
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.rates import Meter, Rates
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.control.sessions import Session
 from agentflow.core.control.tables import Live, Probe, Tables
@@ -22,12 +23,13 @@ from agentflow.core.raft.messages import ConfState, HardState, Snapshot, Stored,
 from agentflow.errors import InvalidConfig
 from agentflow.ids import AttemptId, NodeId, RunId
 
-VERSION = 4
+VERSION = 5
 
-READABLE = (2, 3, VERSION)
+READABLE = (2, 3, 4, VERSION)
 """The snapshot formats that can be loaded. Missing fields get their defaults.
 
-Format 3 lacks the identity, steps and ticks; format 2 also lacks orders, costs and batches.
+Format 4 lacks rate limits and shared slots; format 3 also lacks the identity, steps and ticks; format 2 also lacks
+orders, costs and batches.
 """
 
 
@@ -55,6 +57,7 @@ class PlaneImage(msgspec.Struct, frozen=True):
     identity: ClusterIdentity | None = None
     steps: list[tuple[float, float]] = []
     ticks: dict[str, list[tuple[float, str]]] = {}
+    meters: list[Meter] = []
 
 
 class _Version(msgspec.Struct, frozen=True):
@@ -106,6 +109,7 @@ def save(plane: Plane) -> bytes:
             identity=tables.identity,
             steps=tables.steps,
             ticks=tables.ticks,
+            meters=list(tables.rates.meters.values()),
         )
     )
 
@@ -156,6 +160,7 @@ def load(data: bytes) -> Plane:
     tables.refused_completions = image.refused_completions
     tables.run_of_key = image.run_of_key
     tables.ticks = image.ticks
+    tables.rates = Rates(image.meters)
     tables.made = image.made
     tables.delayed = [(at, order, tables.runs[run], task) for at, order, run, task in image.delayed]
     tables.timeouts = image.timeouts

@@ -21,6 +21,7 @@ from agentflow.core.control.gate import Gate
 from agentflow.core.control.identity import ClusterIdentity
 from agentflow.core.control.placement import MAX_NESTING, POOLED, Lane, ReadyQueue, Waiting, WorkerState
 from agentflow.core.control.prefetch import pace_after
+from agentflow.core.control.rates import Rates
 from agentflow.core.control.retention import note_end, note_value
 from agentflow.core.control.runs import AttemptRow, RunState, StateCode
 from agentflow.core.control.sessions import Sessions
@@ -114,6 +115,7 @@ class Tables:
         self.live: dict[AttemptId, Live] = {}
         self.queue = ReadyQueue()
         self.gate = Gate()
+        self.rates = Rates()
         self.sessions = Sessions()
         self.refused_completions = 0
         self.directing = True
@@ -157,8 +159,8 @@ class Tables:
         self.delays_made += 1
         heappush(self.delayed, (self.at + delay, self.delays_made, run, task))
 
-    def assign(self, waiting: Waiting, worker: WorkerState) -> None:
-        """Start an attempt on a worker for a task that has left the queue."""
+    def assign(self, waiting: Waiting, worker: WorkerState, slot: AttemptId = 0) -> None:
+        """Start an attempt on a worker for a task that has left the queue, in a free slot or the shared `slot`."""
         run, task = waiting.run, waiting.task
         attempt = self.attempts_made = self.attempts_made + 1
         run.counts[READY] -= 1
@@ -171,6 +173,10 @@ class Tables:
             worker.free[name] = worker.free.get(name, 0.0) - amount
         if options.locks:
             self.gate.enter(options.locks, attempt)
+        if options.rate is not None:
+            self.rates.enter(options.rate, attempt)
+        if options.share is not None:
+            worker.join_slot(attempt, options.share, slot or attempt)
         if options.timeout is not None:
             heappush(self.timeouts, (self.at + options.timeout, attempt))
         self.live[attempt] = Live(run, task, number, worker, self.at, waiting.order)
@@ -210,8 +216,8 @@ class Tables:
                 batch, batched = live.batch, 0
             batched += 1
             option = options[option_of[task]]
-            if option.resources or option.locks:
-                self.release_resources(option, worker)
+            if option.resources or option.locks or option.rate or option.share:
+                self.release(attempt, option, worker, at)
                 if self.gate.held_up:
                     self.gate.clear_delay(option.locks)
             started, finished, size = completion.started, completion.finished, completion.bytes
@@ -319,12 +325,18 @@ class Tables:
         if self.directing:
             self.starts += [Start(worker.id, batch + i, run, task) for i, task in enumerate(tasks)]
 
-    def release_resources(self, option: TaskOptions, worker: WorkerState) -> None:
-        """Release the resources and locks of an attempt."""
+    def release(
+        self, attempt: AttemptId, option: TaskOptions, worker: WorkerState, called_by: float | None
+    ) -> None:
+        """Release the resources, locks and shared slot of an attempt. For `called_by`, see `Rates.confirm`."""
         for name, amount in option.resources:
             worker.free[name] += amount
         if option.locks:
             self.gate.leave(option.locks)
+        if option.rate is not None:
+            self.rates.confirm(option.rate, attempt, called_by)
+        if option.share is not None:
+            worker.leave_slot(attempt)
 
     # --- clock steps ----------------------------------------------------------------------------------------
 
@@ -340,6 +352,7 @@ class Tables:
         self.delayed = sorted((at + step, order, run, task) for at, order, run, task in self.delayed)
         self.timeouts = sorted((at + step, attempt) for at, attempt in self.timeouts)
         self.gate.move(step)
+        self.rates.move(step)
         self.queue.move(step)
 
     def entered_at(self, run: RunState, task: int) -> float:
@@ -368,7 +381,18 @@ class Tables:
             assert worker.active <= most, "a worker stays within its limit"
             batches = Counter(batch for each in worker.running if (batch := self.live[each].batch))
             assert batches == worker.batches, "the batch sizes are correct"
-            assert worker.queued == batches.total() - len(batches), "a batch takes one slot"
+            slot_of = {each: slot.id for slot in worker.shared.values() for each in slot.attempts}
+            assert slot_of == worker.slot_of, "the index of the shared slots is correct"
+            assert slot_of.keys() <= worker.running.keys(), "only running attempts share a slot"
+            assert all(0 < len(each.attempts) <= each.share.count for each in worker.shared.values()), (
+                "a shared slot stays within its concurrency"
+            )
+            slots = len(batches) + len(worker.shared)
+            assert worker.queued == batches.total() + len(slot_of) - slots, (
+                "a batch or a share takes one slot"
+            )
+        for meter in self.rates.meters.values():
+            assert meter.pending.keys() <= self.live.keys(), "only running attempts have pending calls"
         wanted = [key for live in self.live.values() for key in live.run.option(live.task).locks]
         assert sorted(wanted) == sorted(self.gate.wanted), "at most one attempt runs per lock"
         self.queue.check_invariants()

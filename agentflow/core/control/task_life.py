@@ -27,9 +27,11 @@ from agentflow.core.control.commands import (
 from agentflow.core.control.lending import reclaim_slots
 from agentflow.core.control.poison import enqueue_or_isolate
 from agentflow.core.control.prefetch import pace_after
+from agentflow.core.control.rates import STALE_SECS
 from agentflow.core.control.retention import keep_value, note_end, note_unstored, note_value
 from agentflow.core.control.retry import FAILED_STATES, count_losses, recount, reopen, still_lost
 from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode, Tally, backdate
+from agentflow.core.control.sharing import share_with_fewer
 from agentflow.core.control.tables import COMPLETED, Live, Stop, Tables
 from agentflow.core.control.triggers import Decision, decide
 from agentflow.ids import AttemptId
@@ -41,7 +43,8 @@ def end_attempt(
     tables: Tables, attempt: AttemptId, state: AttemptState, completion: Completion | None = None
 ) -> Live:
     """Remove an attempt from its worker and add it to the run's history."""
-    live = _detach(tables, attempt)
+    # Without a report, the worker may not know that the attempt has ended, and may yet start it.
+    live = _detach(tables, attempt, tables.at + (STALE_SECS if completion is None else 0.0))
     run, task, number, worker, assigned = live.run, live.task, live.number, live.worker, live.assigned
     if tables.gate.held_up:
         tables.gate.clear_delay(run.option(task).locks)
@@ -73,8 +76,8 @@ def end_attempt(
     return live
 
 
-def _detach(tables: Tables, attempt: AttemptId) -> Live:
-    """Remove an attempt from its worker and release its slot, resources and locks."""
+def _detach(tables: Tables, attempt: AttemptId, called_by: float | None = None) -> Live:
+    """Remove an attempt from its worker and release what it holds. `called_by` is None if it never started."""
     live = tables.live[attempt]
     if live.worker.lent:
         reclaim_slots(tables, live.worker, (attempt,))
@@ -82,7 +85,7 @@ def _detach(tables: Tables, attempt: AttemptId) -> Live:
     del live.worker.running[attempt]
     if live.batch:
         live.worker.leave_batch(live.batch)
-    tables.release_resources(live.run.option(live.task), live.worker)
+    tables.release(attempt, live.run.option(live.task), live.worker, called_by)
     return live
 
 
@@ -144,6 +147,7 @@ def finish_attempt(tables: Tables, completion: Completion) -> None:
     elif completion.settlement is Settlement.LOST:
         live = end_attempt(tables, completion.attempt, AttemptState.LOST, completion)
         live.run.deaths.setdefault(live.task, 0)
+        share_with_fewer(live.run, live.task)
         requeue_batched(tables, live.run, live.task)
     elif completion.lost:
         live = end_attempt(tables, completion.attempt, AttemptState.LOST, completion)
@@ -269,6 +273,8 @@ def fire_timers(tables: Tables, at: float) -> None:
             requeue(tables, run, task)
     if tables.gate.held_up:
         tables.gate.prune(at)
+    if tables.rates.meters:
+        tables.rates.expire(at)
     while tables.timeouts and tables.timeouts[0][0] <= at:
         _, attempt = heapq.heappop(tables.timeouts)
         if attempt not in tables.live:

@@ -27,7 +27,8 @@ The path of an assignment to a worker, and of its result:
    `RunFollowers` sends a `Progress` to the clients that follow the run.
 
 Heartbeats repair lost messages. A `Pulse` lists the worker's attempts, and `Leadership.receive` resends missing
-assignments and stops unwanted attempts. `Master._check` declares a silent worker dead.
+assignments and stops unwanted attempts. `Master._check` declares a silent worker dead. Heartbeats
+also report rate-limited calls; see `limited_calls.py`.
 
 Masters that run as separate processes also use `plane_clock.py` (clocks that differ) and `standing.py`
 (disks from different histories).

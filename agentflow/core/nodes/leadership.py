@@ -13,7 +13,16 @@ from typing import Any
 
 import msgspec
 
-from agentflow.core.control.commands import Batch, ClientOp, Op, RegisterWorker, Report, Waits, WorkerLost
+from agentflow.core.control.commands import (
+    Batch,
+    CallsMade,
+    ClientOp,
+    Op,
+    RegisterWorker,
+    Report,
+    Waits,
+    WorkerLost,
+)
 from agentflow.core.control.identity import BeginEra, DiskSeen
 from agentflow.core.control.lending import lent_levels
 from agentflow.core.control.placement import WorkerState
@@ -39,7 +48,7 @@ from agentflow.ids import AttemptId, NodeId, RunId, TaskId, Term
 QUEUE_SAMPLE_SECS = 0.02
 """The minimum interval between samples of the queue in the trace."""
 
-_WITHOUT_GREETING = (ClientOp, WorkerLost, Waits, BeginEra, DiskSeen)
+_WITHOUT_GREETING = (ClientOp, WorkerLost, Waits, CallsMade, BeginEra, DiskSeen)
 """Operations after which no worker is sent a `Greet`."""
 
 
@@ -92,6 +101,7 @@ class Leadership:
         "_acknowledge",
         "_enrolling",
         "_orders",
+        "_pulses",
         "_queue_seen_at",
         "_sent",
         "_stop",
@@ -113,6 +123,8 @@ class Leadership:
         self.departed: dict[NodeId, float] = {}
         self._enrolling: dict[NodeId, int] = {}
         """The latest epoch with which each worker asked to register. The log may not have it yet."""
+        self._pulses: dict[NodeId, dict[int, float]] = {}
+        """For the current epoch of each worker, the `sent` of its latest heartbeat; see `limited_calls`."""
         self._sent: dict[AttemptId, float] = {}
         self._orders: dict[NodeId, list[Order]] = {}
         self._stop: dict[NodeId, list[AttemptId]] = {}
@@ -197,6 +209,10 @@ class Leadership:
             ops.append(message)
             return
         effects.append(Send(source, Orders(self.term, message.epoch)))
+        if message.sent is not None:
+            self._pulses[source] = {message.epoch: message.sent}
+        if made := tuple(each for each in message.made if each in worker.running and plane.reach(each)):
+            ops.append(CallsMade(made))
         self._reconcile(plane, message, source, now=now, sent_before=sent_before)
         if (worker.lent or message.waits) and lent_levels(plane.tables, worker, message.waits) != worker.lent:
             waits = Waits(source, message.epoch, message.waits)
@@ -224,7 +240,9 @@ class Leadership:
         missing = [
             Start(source, attempt, (live := plane.live[attempt]).run, live.task)
             for attempt in running
-            if attempt not in has and self._sent.get(attempt, -math.inf) <= sent_before
+            # The worker may have ignored a rate-limited attempt as stale, and waits for it to be sent again.
+            if attempt not in has
+            and (self._sent.get(attempt, -math.inf) <= sent_before or plane.reach(attempt))
         ]
         self._send_soon(plane, missing, now)
         for attempt in pulse.attempts:
@@ -240,7 +258,12 @@ class Leadership:
             together = list(group)
             self._sent.update(dict.fromkeys([each.attempt for each in together], now))
             first = together[0]
-            self._orders.setdefault(first.worker, []).extend(orders_for(together, live[first.attempt].batch))
+            orders = orders_for(together, live[first.attempt].batch)
+            reach = plane.reach(first.attempt) if plane.rates.meters else 0.0
+            slot = live[first.attempt].worker.slot_of.get(first.attempt, 0)
+            if reach or slot:
+                orders = [msgspec.structs.replace(orders[0], reach_secs=reach, slot=slot)]
+            self._orders.setdefault(first.worker, []).extend(orders)
 
     def acknowledge(self, batch: Batch, effects: list[Effect]) -> None:
         """Queue acknowledgements for the reports in an applied batch, and greet the workers that it registered."""
@@ -280,12 +303,14 @@ class Leadership:
     def _send_orders(self, plane: Plane, effects: list[Effect]) -> None:
         starts, stops, acknowledged = self._orders, self._stop, self._acknowledge
         for worker in {**starts, **stops, **acknowledged}:
+            epoch = plane.workers[worker].epoch
             orders = Orders(
                 self.term,
-                plane.workers[worker].epoch,
+                epoch,
                 tuple(starts.get(worker, ())),
                 tuple(stops.get(worker, ())),
                 tuple(acknowledged.get(worker, ())),
+                self._pulses[worker].get(epoch) if worker in self._pulses else None,
             )
             effects.append(Send(worker, orders))
         self._orders, self._stop, self._acknowledge = {}, {}, {}

@@ -14,6 +14,7 @@ import msgspec
 
 from agentflow.core.control.commands import (
     Batch,
+    CallsMade,
     ClientOp,
     Denied,
     KeyGet,
@@ -273,7 +274,7 @@ class Master:
                 self._commands.pop(op.client, op.number)
                 denied = Denied("InvalidConfig", f"the command cannot be kept in a log: {sendable(error)}")
                 self._effects.append(Send(op.client, _reply(op.number, denied)))
-            elif not isinstance(op, BeginEra | DiskSeen):
+            elif not isinstance(op, CallsMade | BeginEra | DiskSeen):
                 self._effects.append(Note("unfit", (op.worker, type(op).__name__)))
 
     def _perform(self, ready: Any) -> None:

@@ -142,15 +142,18 @@ class Enrol(msgspec.Struct, frozen=True, tag="enrol", array_like=True):
     registration: RegisterWorker
 
 
-class Pulse(msgspec.Struct, frozen=True, tag="pulse", array_like=True, gc=False):
+class Pulse(msgspec.Struct, frozen=True, tag="pulse", array_like=True, gc=False, omit_defaults=True):
     """A worker's heartbeat, with the attempts that it is running or has finished without acknowledgement.
 
-    `waits` lists the attempts that are waiting for other runs, each with that run.
+    `waits` lists the attempts that are waiting for other runs, each with that run. `made` lists the rate-limited
+    attempts whose calls have been made, and `sent` is the worker's time once it has had such attempts; see `limited_calls`.
     """
 
     epoch: int
     attempts: tuple[AttemptId, ...]
     waits: tuple[tuple[AttemptId, RunId], ...] = ()
+    made: tuple[AttemptId, ...] = ()
+    sent: float | None = None
 
 
 def growth_of(attempt: AttemptId) -> str:
@@ -180,6 +183,10 @@ class Order(msgspec.Struct, frozen=True, array_like=True, gc=False):
     last : tuple of int
         The attempts in `inputs` whose values are large, not kept, and have no later reader. This attempt
         may consume them.
+    reach_secs : float
+        Positive for a rate-limited attempt: how long after its call the worker reports the call as made.
+    slot : int
+        The shared slot in which it runs, or 0.
     """
 
     attempt: AttemptId
@@ -200,12 +207,15 @@ class Order(msgspec.Struct, frozen=True, array_like=True, gc=False):
     batch: AttemptId = 0
     expected_secs: float = 0.0
     last: tuple[AttemptId, ...] = ()
+    reach_secs: float = 0.0
+    slot: AttemptId = 0
 
 
 class Orders(msgspec.Struct, frozen=True, tag="orders", array_like=True, gc=False):
     """The leader's message to a worker: attempts to start, attempts to stop, and acknowledged reports.
 
     It is valid for one epoch, so a delayed message cannot make a restarted worker repeat earlier attempts.
+    `answers` repeats the `sent` of the worker's latest heartbeat.
     """
 
     term: Term
@@ -213,6 +223,7 @@ class Orders(msgspec.Struct, frozen=True, tag="orders", array_like=True, gc=Fals
     start: tuple[Order, ...] = ()
     stop: tuple[AttemptId, ...] = ()
     acknowledge: tuple[AttemptId, ...] = ()
+    answers: float | None = None
 
 
 class Greet(msgspec.Struct, frozen=True, tag="greet", array_like=True, gc=False):

@@ -15,7 +15,7 @@ import math
 from collections import deque
 from collections.abc import Iterable
 from itertools import groupby
-from typing import Any
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -34,6 +34,7 @@ from agentflow.core.machine import (
     Stalled,
     Woken,
 )
+from agentflow.core.nodes.limited_calls import LimitedCalls
 from agentflow.core.nodes.messages import Enrol, Greet, Order, Orders, Pulse, Redirect, Stranger, sendable
 from agentflow.errors import LockHeld
 from agentflow.ids import AttemptId, NodeId, RunId
@@ -52,6 +53,16 @@ class Wait(msgspec.Struct, frozen=True):
     run: RunId = ""
 
 
+class Called(msgspec.Struct, frozen=True):
+    """Notifies the worker that a rate-limited attempt is calling its function."""
+
+    attempt: AttemptId
+
+
+Notice: TypeAlias = Wait | Called
+"""What a worker is told about its running attempts."""
+
+
 class Worker:
     """The worker's state machine.
 
@@ -65,10 +76,18 @@ class Worker:
         Seconds between heartbeats.
     now : float
         The time at which it starts.
+    calls_at_once : bool
+        Whether attempts start the moment that they are launched, as in a simulation. It then expects no `Called`.
     """
 
     def __init__(
-        self, registration: RegisterWorker, masters: tuple[NodeId, ...], heartbeat: float, now: float
+        self,
+        registration: RegisterWorker,
+        masters: tuple[NodeId, ...],
+        heartbeat: float,
+        now: float,
+        *,
+        calls_at_once: bool = False,
     ) -> None:
         self.id = registration.worker
         self.registration = registration
@@ -79,7 +98,10 @@ class Worker:
         self.running: dict[AttemptId, Order] = {}
         self.finished: dict[AttemptId, Completion] = {}
         self.waits: dict[AttemptId, RunId] = {}
-        self._waits_changed = False
+        self._pulse_at: float | None = None
+        """The time of this turn, if it must end with a heartbeat."""
+        self._limited = LimitedCalls()
+        self._calls_at_once = calls_at_once
         self._unreported: list[Completion] = []
         self._batch_of: dict[AttemptId, AttemptId] = {}
         """The batch of each finished attempt that has one."""
@@ -93,12 +115,13 @@ class Worker:
     @property
     def deadline(self) -> float:
         """The time of the next heartbeat or registration request."""
-        return self._heartbeat_at
+        due = self._limited.due
+        return due if due < self._heartbeat_at and self.leader is not None else self._heartbeat_at
 
     @property
     def slack(self) -> float:
         """How late a heartbeat may be if that saves the process a separate wakeup."""
-        return self.heartbeat / 4
+        return self.heartbeat / 4 if self._limited.due == math.inf else 0.0
 
     @property
     def epoch(self) -> int:
@@ -114,9 +137,14 @@ class Worker:
         elif type(event) is Woken:
             if now >= self._heartbeat_at:
                 self._send_heartbeat(now)
+            elif now >= self._limited.due:
+                self._pulse_at = now
         elif type(event) is Local:
-            assert isinstance(event.request, Wait)
-            self._record_wait(event.request)
+            if isinstance(event.request, Called):
+                self._record_call(event.request.attempt, now)
+            else:
+                assert isinstance(event.request, Wait)
+                self._record_wait(event.request, now)
             self._effects.append(Answer(event.token, None))
         elif type(event) is Stalled:
             self._heard_at += event.seconds
@@ -130,9 +158,9 @@ class Worker:
         if self._unreported and self.leader is not None:
             self._effects.append(Send(self.leader, self._report(tuple(self._unreported))))
             self._unreported.clear()
-        if self._waits_changed and self.leader is not None:
-            self._effects.append(Send(self.leader, self._pulse()))
-        self._waits_changed = False  # without a leader, the next heartbeat reports the change
+        if self._pulse_at is not None and self.leader is not None:
+            self._effects.append(Send(self.leader, self._pulse(self._pulse_at)))
+        self._pulse_at = None  # without a leader, the next heartbeat reports the change
         effects, self._effects = self._effects, []
         return effects
 
@@ -157,7 +185,7 @@ class Worker:
                 self._unreported = list(self.finished.values())
         if type(message) is Orders:
             if message.epoch == self.epoch:
-                self._handle_orders(message)
+                self._handle_orders(message, now)
             else:
                 self._effects.append(Note("stale-epoch", (message.epoch, self.epoch)))
         elif type(message) is Greet:
@@ -167,7 +195,7 @@ class Worker:
         elif type(message) is Redirect and self.leader is None and message.leader in self.masters:
             self._effects.append(Send(message.leader, Enrol(self.registration)))
 
-    def _handle_orders(self, orders: Orders) -> None:
+    def _handle_orders(self, orders: Orders, now: float) -> None:
         running, finished, settled = self.running, self.finished, self._settled
         if orders.acknowledge:
             self._forget([each for each in orders.acknowledge if each in finished])
@@ -187,7 +215,11 @@ class Worker:
             # The rest of a batch may be resent without its first attempt, if that was acknowledged.
             if first.attempt != name or name in running or name in finished or name in settled:
                 continue
+            if first.reach_secs and not self._limited.may_start(orders.answers, now):
+                continue
             running[name] = first
+            if self._calls_at_once:
+                self._record_call(name, now)
             running.update({order.attempt: order for order in rest})
             works.append((name, (first, *rest) if first.batch else first))
             along += [order.attempt for order in rest]
@@ -244,17 +276,23 @@ class Worker:
     def _report(self, completions: tuple[Completion, ...]) -> Report:
         return Report(self.id, self.epoch, completions)
 
-    def _record_wait(self, wait: Wait) -> None:
+    def _record_wait(self, wait: Wait, now: float) -> None:
         """Record a wait and report it promptly: the awaited run may need this attempt's slot."""
         if wait.attempt in self.running:
             if wait.run:
                 self.waits[wait.attempt] = wait.run
             else:
                 self.waits.pop(wait.attempt, None)
-            self._waits_changed = True
+            self._pulse_at = now
 
-    def _pulse(self) -> Pulse:
-        return Pulse(self.epoch, (*self.running, *self.finished), tuple(self.waits.items()))
+    def _record_call(self, attempt: AttemptId, now: float) -> None:
+        order = self.running.get(attempt)
+        if order is not None and order.reach_secs:
+            self._limited.begin(attempt, now + order.reach_secs)
+
+    def _pulse(self, now: float) -> Pulse:
+        made, sent = self._limited.report(self.running, now)
+        return Pulse(self.epoch, (*self.running, *self.finished), tuple(self.waits.items()), made, sent)
 
     # --- registration and heartbeats ------------------------------------------------------------------------
 
@@ -268,7 +306,7 @@ class Worker:
             self._next_master += 1
             self._effects.append(Send(target, Enrol(self.registration)))
             return
-        self._effects.append(Send(self.leader, self._pulse()))
+        self._effects.append(Send(self.leader, self._pulse(now)))
         # Reports can be lost, so each is repeated with every heartbeat until it is acknowledged.
         waiting = {each.attempt for each in self._unreported}
         reported = [each for each in self.finished.values() if each.attempt not in waiting]

@@ -15,6 +15,7 @@ import msgspec
 from agentflow._util.numeric import to_builtin, whole
 from agentflow.core.control.triggers import RULES
 from agentflow.core.policy import BASE_SCORE
+from agentflow.core.scheduling.call_limits import checked_concurrency, parse_rate
 from agentflow.core.scheduling.check_settings import (
     brief,
     check_id,
@@ -292,7 +293,7 @@ class Option(msgspec.Struct, frozen=True):
     value: Any
 
 
-YIELDING_OPTIONS: Final = frozenset({"cache"})
+YIELDING_OPTIONS: Final = frozenset({"cache", "concurrency", "rate_limit"})
 """The options that go to the function if it can take them. Each has the name of its field of `TaskNode`.
 
 Every new option belongs here, because existing programs may pass that keyword to their functions.
@@ -342,6 +343,10 @@ class TaskNode(msgspec.Struct):
         Arbitrary data to keep with the task.
     cache : bool
         Whether its result may come from the cluster's cache, or from an earlier run with `reuse=`.
+    rate_limit : str, optional
+        How often its function may be called in the whole cluster: `"10/s"`, `"100/min"`, `"5000/h"`.
+    concurrency : int, optional
+        How many tasks of its `async def` function run at once in one slot.
 
     Raises
     ------
@@ -373,6 +378,8 @@ class TaskNode(msgspec.Struct):
     state: TaskState = TaskState.PENDING
     metadata: dict[str, Any] = {}
     cache: bool = True
+    rate_limit: str | None = None
+    concurrency: int | None = None
 
     if TYPE_CHECKING:
         # More types are accepted than stored.
@@ -396,6 +403,8 @@ class TaskNode(msgspec.Struct):
             state: TaskState | str = TaskState.PENDING,
             metadata: Mapping[str, Any] = ...,
             cache: bool = True,
+            rate_limit: str | None = None,
+            concurrency: int | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -446,6 +455,11 @@ class TaskNode(msgspec.Struct):
             refuse("metadata", self.metadata, "must be a dict")
         if self.cache is not True and self.cache is not False:
             refuse("cache", self.cache, "must be True or False; the folder is given to af.Cluster(cache=...)")
+        if self.rate_limit is not None:
+            parse_rate(self.rate_limit)
+            self.rate_limit = str.__str__(self.rate_limit)
+        if self.concurrency is not None:
+            self.concurrency = checked_concurrency(self.concurrency)
 
     def _settle_demands(self) -> None:
         for field, example in (("resources", {"gpu": 1}), ("requires", {"arch": "x86_64"})):

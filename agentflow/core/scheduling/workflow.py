@@ -24,6 +24,7 @@ from agentflow._util.views import Viewable
 from agentflow.core.origin import Origin
 from agentflow.core.scheduling import networkx_graphviz, wfformat, workflow_dict
 from agentflow.core.scheduling.argument_search import ATOMS, ArgumentSearch
+from agentflow.core.scheduling.call_limits import check_async
 from agentflow.core.scheduling.check_graph import link
 from agentflow.core.scheduling.check_settings import brief, check_id, check_name
 from agentflow.core.scheduling.handles import (
@@ -193,6 +194,8 @@ class Workflow(Viewable, SuggestsNames):
         locks: Iterable[str] | str = (),
         retry_on: RetryOn | None = None,
         cache: Any = True,
+        rate_limit: Any = None,
+        concurrency: Any = None,
         kwargs: Mapping[str, Any] | None = None,
         **keyword_args: Any,
     ) -> TaskHandle:
@@ -240,6 +243,13 @@ class Workflow(Viewable, SuggestsNames):
         cache : bool
             False for a task with effects: it runs every time, whatever the cluster's cache or `reuse=` hold. A function
             that can take the keyword receives it as well, unless the value is wrapped: `cache=af.Option(False)`.
+        rate_limit : str, optional
+            How often the function may be called: `"10/s"`, `"100/min"`, `"5000/h"`. The calls of all workers, runs and
+            programs count together, retries too. A function that can take the keyword receives it instead, unless the
+            value is wrapped: `rate_limit=af.Option("10/s")`.
+        concurrency : int, optional
+            For an `async def` function: how many of its tasks run at once in one slot, on one event loop. By default
+            each takes a slot. As with `rate_limit`, a function that can take the keyword receives it instead.
         kwargs : dict, optional
             Further keyword arguments of the function, for names that are also options.
 
@@ -316,6 +326,8 @@ class Workflow(Viewable, SuggestsNames):
         locks: Iterable[str] | str = (),
         retry_on: RetryOn | None = None,
         cache: Any = True,
+        rate_limit: Any = None,
+        concurrency: Any = None,
         kwargs: Mapping[str, Any] | None = None,
         **keyword_args: Any,
     ) -> MapHandle:
@@ -740,6 +752,8 @@ class Workflow(Viewable, SuggestsNames):
         keyword_args, extra = options.keyword_args, options.kwargs
         if not about.names.isdisjoint(options.given):
             self._check_names(fn, about.names, options.given, extra)
+        if options.given and options.given.get("concurrency") is not None:
+            check_async(fn)
         if extra:
             if not isinstance(extra, Mapping):
                 raise InvalidConfig(

@@ -22,7 +22,7 @@ from agentflow.observe.explaining.masters import (
 from agentflow.observe.explaining.messages import dead_letters
 from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
 from agentflow.observe.explaining.node_problems import excluded, unresponsive, unresponsive_nodes
-from agentflow.observe.explaining.ready_tasks import why_ready
+from agentflow.observe.explaining.ready_tasks import rate_limited, why_ready
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 __all__ = ["diagnose"]
@@ -248,14 +248,20 @@ def _stalled(snapshot: ClusterSnapshot) -> list[Finding]:
 
 
 def _waiting(snapshot: ClusterSnapshot) -> list[Finding]:
-    """Explain the oldest queued task, if it has waited too long or no worker is alive."""
+    """Report the rate limits that keep tasks waiting, and the oldest other task if it has waited too long."""
     kept = slot_holders(snapshot, [each for each in snapshot.plane.workers.values() if each.alive])
     if kept:
         return [slot_deadlock(snapshot, kept)]
-    eldest = snapshot.plane.queue.eldest()
+    plane = snapshot.plane
+    has_workers = any(worker.alive for worker in plane.workers.values())
+    used_up = [
+        rate for rate in dict.fromkeys(plane.queue.rates()) if has_workers and not plane.rates.is_open(rate)
+    ]
+    found = [rate_limited(snapshot, rate, "Tasks are waiting", {}) for rate in used_up]
+    eldest = plane.queue.eldest(without=used_up)
     if eldest is None:
-        return []
+        return found
     is_long = eldest.at < snapshot.now - LONG_WAIT_SECS
-    if not is_long and any(worker.alive for worker in snapshot.plane.workers.values()):
-        return []
-    return [why_ready(snapshot, eldest.run, eldest.task, placed=False)]
+    if not is_long and has_workers:
+        return found
+    return [*found, why_ready(snapshot, eldest.run, eldest.task, placed=False)]

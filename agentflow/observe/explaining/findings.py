@@ -38,6 +38,7 @@ CAUSES: Final[dict[str, str]] = {
     "alone": "workers died while running the task, and it is waiting to run alone on a worker",
     "kept": "the workers with a free slot are reserved for a task suspected of killing workers",
     "lock": "a lock that the task needs is held",
+    "rate_limit": "the task's function has been called as often as its rate limit allows",
     "lock_asked": "the worker is acquiring the task's locks",
     "running": "the task is running",
     "waits_for_run": "the task's function is waiting for another run",

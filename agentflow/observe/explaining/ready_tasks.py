@@ -1,11 +1,11 @@
-"""Explains why a ready task has not started: no suitable worker, no free slot or resource, or a held lock."""
+"""Explains why a ready task has not started: no suitable worker, no free slot or resource, a held lock, or a rate limit."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from agentflow._util.text import plural
-from agentflow.core.control.commands import TaskOptions
+from agentflow.core.control.commands import Rate, TaskOptions
 from agentflow.core.control.placement import Waiting, WorkerState, demand_of
 from agentflow.core.control.plane import RESERVE_AFTER_SECS
 from agentflow.core.control.runs import RunState
@@ -14,7 +14,7 @@ from agentflow.observe.explaining.findings import Finding, some
 from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
-__all__ = ["lock_held", "why_ready"]
+__all__ = ["lock_held", "rate_limited", "why_ready"]
 
 
 def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bool = True) -> Finding:
@@ -49,8 +49,39 @@ def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bo
             f"{waited}: every worker that could run it is draining ({some(names)}). {_add_worker_call(snapshot)} adds one.",
             {**facts, "workers": names},
         )
+    if options.rate is not None and not plane.rates.is_open(options.rate):
+        return rate_limited(snapshot, options.rate, f"{name!r} has waited {waited_s:.1f} s", facts)
     return _occupied(
         snapshot, run, task, waited, facts, [each for each in fitting if not each.draining], placed
+    )
+
+
+def rate_limited(snapshot: ClusterSnapshot, rate: Rate, waits: str, facts: dict[str, Any]) -> Finding:
+    """Report a rate limit that is used up, when it allows the next call, and how long its queue will take."""
+    plane = snapshot.plane
+    meter = plane.rates.meter(rate)
+    assert meter is not None, "a limit that is used up has a meter"
+    queued = plane.queue.count_limited(rate)
+    over = meter.used - rate.count
+    if over < len(meter.expiries):
+        next_s = max(0.0, meter.expiries[over] - snapshot.now)
+        when = f"in {next_s:.1f} s"
+    else:
+        next_s, when = None, f"{rate.period:g} s after a running one has been made"
+    rest_s = (queued - 1) // rate.count * rate.period
+    rest = f", and the last at least {rest_s:,.0f} s after that" if rest_s >= 1 else ""
+    return Finding(
+        "rate_limit",
+        f"{waits} for the rate limit of {rate.function}: {plural(rate.count, 'call')} per {rate.period:g} s in the "
+        f"whole cluster. {plural(queued, 'task is', 'tasks are')} queued for it; the next can start {when}{rest}.",
+        {
+            **facts,
+            "function": rate.function,
+            "limit": rate.count,
+            "period_s": rate.period,
+            "queued": queued,
+            "next_s": next_s,
+        },
     )
 
 

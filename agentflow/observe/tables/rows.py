@@ -15,6 +15,7 @@ from agentflow.core.agents.error_replies import content_summary
 from agentflow.core.agents.messages import MORE, AgentMessage, MessageType
 from agentflow.core.control.commands import (
     AttemptState,
+    CallsMade,
     ClientOp,
     RegisterWorker,
     Report,
@@ -362,6 +363,8 @@ def describe(entry: Entry) -> tuple[str, str]:
             parts[describe_command(op.command)] += 1
         elif isinstance(op, RegisterWorker | WorkerLost):
             parts[f"{op.__struct_config__.tag} {op.worker}"] += 1
+        elif isinstance(op, CallsMade):
+            parts["limited calls"] += len(op.attempts)
         elif isinstance(op, BeginEra | DiskSeen):
             parts["an era begins" if isinstance(op, BeginEra) else f"disk of {op.master}"] += 1
     return "batch", ", ".join(

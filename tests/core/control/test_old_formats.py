@@ -1,7 +1,8 @@
-"""A log of disk format 1 and an image of format 2 replay to the attempts that the release which wrote them made.
+"""Logs of disk formats 1 and 3, and images of formats 2 and 4, replay to the attempts that the release which wrote them made.
 
-The file holds what one master applied while three workers, which took tasks ahead, ran a graph with `keep=False`, late maps, a
-returned workflow and a map of high priority; then one worker was killed.
+The first file holds what one master applied while three workers, which took tasks ahead, ran a graph with `keep=False`, late maps, a
+returned workflow and a map of high priority; then one worker was killed. The second has batches, retries, resources,
+a late map and a killed worker.
 """
 
 import json
@@ -14,15 +15,17 @@ from agentflow.core.control.commands import decode
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.snapshot import load, save
 
-STORED = json.loads((Path(__file__).with_name("testdata") / "disk_format_1.json").read_text())
 
-
+@pytest.mark.parametrize("disk_format", [1, 3])
 @pytest.mark.parametrize("start", ["log", "image"])
-def test_what_was_stored_replays_to_the_same_attempts(start):
-    plane, first = (
-        (Plane(), 0) if start == "log" else (load(b64decode(STORED["image"])), STORED["image_after"])
+def test_what_was_stored_replays_to_the_same_attempts(start, disk_format):
+    stored = json.loads(
+        (Path(__file__).with_name("testdata") / f"disk_format_{disk_format}.json").read_text()
     )
-    for entry in STORED["log"][first:]:
+    plane, first = (
+        (Plane(), 0) if start == "log" else (load(b64decode(stored["image"])), stored["image_after"])
+    )
+    for entry in stored["log"][first:]:
         plane.apply(decode(b64decode(entry)))
         plane.check_invariants()
         plane = load(save(plane))
@@ -31,5 +34,5 @@ def test_what_was_stored_replays_to_the_same_attempts(start):
         for run in plane.runs.values()
         for row in run.history
     ]
-    assert attempts == STORED["attempts"]
-    assert list(plane.runs["run-1"].released) == STORED["released"]
+    assert attempts == stored["attempts"]
+    assert list(plane.runs["run-1"].released) == stored["released"]

@@ -90,6 +90,23 @@ def test_a_task_that_waits_for_others_says_for_which_and_what_these_do(sim):
     return deep
 
 
+@shows("rate_limit")
+def test_a_task_that_waits_for_its_rate_limit_says_until_when_and_hides_no_other_problem(sim):
+    run = sim.map(abs, range(7), rate_limit="2/min", duration=5)
+    sim.run_for(0.5)
+    assert "the next can start 60 s after a running one has been made" in run.explain("abs[2]")
+    sim.submit(int, group="gpu")
+    sim.run_for(9.5)
+    said = run.explain("abs[6]")
+    assert said == (
+        "'abs[6]' has waited 10.0 s for the rate limit of builtins.abs: 2 calls per 60 s in the whole cluster. 5 tasks "
+        "are queued for it; the next can start in 51.0 s, and the last at least 120 s after that."
+    )
+    assert (said.limit, said.period_s, said.queued) == (2, 60.0, 5)
+    assert sim.diagnose().causes == ("rate_limit", "no_group")
+    return [said, sim.diagnose()]
+
+
 @shows("other_run")
 def test_a_task_that_takes_the_value_of_another_run_says_of_which(sim):
     first = sim.submit(int, duration=50)

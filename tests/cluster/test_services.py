@@ -1,0 +1,280 @@
+"""`rate_limit=` and `concurrency=` on real threads and processes. Tasks meet through files, so no test measures time."""
+
+import asyncio
+import contextlib
+import http.client
+import http.server
+import os
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from polling import SOON, async_until, until
+
+import agentflow as af
+from agentflow.execution import shared_slots
+from agentflow.executors import captured_output
+
+pytestmark = pytest.mark.real_time
+
+
+@pytest.fixture(scope="module", autouse=True)
+def nothing_left_behind(watched):
+    """The tests share the clusters; nothing is left when all are done."""
+    with watched():
+        yield
+
+
+@pytest.fixture(scope="module")
+def homed(tmp_path_factory):
+    with af.Cluster(masters=1, workers=1, max_tasks=2, home=tmp_path_factory.mktemp("home")) as cluster:
+        yield cluster
+        cluster.shutdown()
+
+
+@pytest.fixture(scope="module", params=["threads", "processes", "pool", "home"])
+def cluster(request):
+    """A cluster with one worker that has two slots."""
+    if request.param == "home":
+        yield request.getfixturevalue("homed")
+        return
+    with ThreadPoolExecutor(2) as pool:
+        executor = pool if request.param == "pool" else request.param
+        with af.Cluster(masters=1, workers=1, max_tasks=2, executor=executor) as cluster:
+            yield cluster
+
+
+@contextlib.contextmanager
+def capturing():
+    """Put the stream proxies back: pytest replaces `sys.stdout` for each test, and the threads are older."""
+    captured_output.begin(captured_output.Capture())
+    try:
+        yield
+    finally:
+        captured_output.end()
+
+
+def only(*kinds):
+    return pytest.mark.parametrize("cluster", kinds, indirect=True)
+
+
+async def arrive(folder, name, count):
+    """Wait until so many tasks have arrived."""
+    (folder / str(name)).touch()
+    while len(os.listdir(folder)) < count:
+        await asyncio.sleep(0.02)
+
+
+async def meet(x, folder, count):
+    print("before", x)
+    await arrive(folder, x, count)
+    await asyncio.gather(asyncio.to_thread(print, "after", x))
+    return af.current_task().task, (os.getpid(), threading.get_ident())
+
+
+@capturing()
+def test_tasks_wait_together_in_their_slots_and_keep_their_own_identity_and_output(cluster, tmp_path):
+    run = cluster.map(meet, range(12), folder=tmp_path, count=12, concurrency=6)
+    names, threads = zip(*run.result(timeout=SOON), strict=True)
+    assert names == tuple(f"meet[{x}]" for x in range(12))
+    assert sorted(map(threads.count, set(threads))) == [6, 6]
+    printed = run.frames.attempts().set_index("task").stdout
+    assert [printed[name] for name in names] == [f"before {x}\nafter {x}\n" for x in range(12)]
+
+
+async def report(x, folder):
+    print("page", x)
+    af.current_task().progress(x, 4)
+    await arrive(folder, x, 3)
+
+
+@only("threads", "processes")
+@capturing()
+def test_each_running_task_of_a_slot_shows_its_own_output_and_progress(cluster, tmp_path):
+    run = cluster.map(report, [1, 2], folder=tmp_path, concurrency=2)
+    try:
+        until(lambda: list(run.frames.tasks().progress.fillna(0)) == [0.25, 0.5])
+        assert list(run.frames.attempts().stdout) == ["page 1\n", "page 2\n"]
+    finally:
+        (tmp_path / "go").touch()
+    run.result(timeout=SOON)
+
+
+async def fate(x, folder):
+    if x == "hangs":
+        try:
+            await arrive(folder, "started", 99)
+        finally:
+            (folder / "cleaned up").touch()
+    elif x == "exits":
+        sys.exit(3)
+    elif x == "flaky" and af.current_task().number == 1:
+        raise ConnectionError(x)
+    elif x == "outlasts":
+        await async_until((folder / "cleaned up").exists)
+    return x, af.current_task().number
+
+
+def test_a_task_that_fails_or_is_cancelled_disturbs_no_other_in_its_slot(cluster, tmp_path):
+    runs = {
+        x: cluster.submit(fate, x, tmp_path, concurrency=8, retries=1)
+        for x in ("outlasts", "hangs", "exits", "flaky")
+    }
+    assert runs["flaky"].result(timeout=SOON) == ("flaky", 2)
+    with pytest.raises(af.TaskFailed, match="SystemExit"):
+        runs["exits"].result(timeout=SOON)
+    until((tmp_path / "started").exists)
+    runs["hangs"].cancel()
+    assert runs["outlasts"].result(timeout=SOON) == ("outlasts", 1)
+
+
+@only("threads")
+def test_a_timeout_cancels_the_coroutine(cluster, tmp_path):
+    other = cluster.submit(fate, "outlasts", tmp_path, concurrency=8)
+    with pytest.raises(af.TaskFailed, match="timeout"):
+        cluster.submit(fate, "hangs", tmp_path, concurrency=8, timeout=0.5).result(timeout=SOON)
+    assert other.result(timeout=SOON) == ("outlasts", 1)
+
+
+async def block(passed, folder):
+    (folder / "blocking").touch()
+    passed()
+
+
+@only("threads", "processes")
+def test_a_cancelled_task_that_blocks_its_loop_loses_the_slot(cluster, tmp_path, gate, monkeypatch):
+    monkeypatch.setattr(shared_slots, "CLEANUP_SECS", 0.05)
+    run = cluster.submit(block, gate.passed, tmp_path, concurrency=2)
+    until((tmp_path / "blocking").exists)
+    run.cancel()
+    (both := tmp_path / "both").mkdir()
+    assert len(cluster.map(meet, range(2), folder=both, count=2).result(timeout=SOON)) == 2
+
+
+async def crash(x, folder):
+    await arrive(folder, x, 3)
+    if x == 0:
+        os._exit(1)
+    return x
+
+
+@only("processes")
+def test_only_the_task_that_kills_the_process_of_its_slot_fails(cluster, tmp_path):
+    run = cluster.map(crash, range(3), folder=tmp_path, concurrency=3).wait(SOON)
+    assert [run.result(f"crash[{x}]") for x in (1, 2)] == [1, 2]
+    with pytest.raises(af.TaskFailed, match="exited with status 1"):
+        run.result("crash[0]")
+
+
+@only("processes")
+def test_a_call_or_result_that_cannot_be_pickled_fails_alone(cluster):
+    async def make(x):
+        return threading.Lock() if x == 1 else x
+
+    run = cluster.map(make, [threading.Lock(), 1, 2], concurrency=3).wait(SOON)
+    assert run.result("make[2]") == 2
+    for task, part in (("make[0]", "the call"), ("make[1]", "the result")):
+        with pytest.raises(af.TaskFailed, match=f"{part} cannot be sent"):
+            run.result(task)
+
+
+def test_a_thousand_waits_need_one_thread_and_survive_their_worker():
+    arrived = {}
+
+    async def gather(x):
+        worker = af.current_task().worker
+        here = arrived.setdefault(worker, ([], asyncio.Event()))
+        here[0].append(threading.get_ident())
+        if len(here[0]) == 1000 and len(arrived) == 2:
+            here[1].set()
+        await here[1].wait()
+        return x
+
+    with af.Cluster(masters=1, workers=2) as cluster:
+        run = cluster.map(gather, range(1000), concurrency=1000)
+        until(lambda: [len(each) for each, _ in arrived.values()] == [1000])
+        cluster.kill(next(iter(arrived)))
+        assert run.result(timeout=SOON) == list(range(1000))
+    assert [len(set(threads)) for threads, _ in arrived.values()] == [1, 1]
+
+
+def test_tasks_that_await_other_runs_lend_their_shared_slot_and_may_hold_locks():
+    with af.Cluster(masters=1, workers=1, max_tasks=1) as cluster:
+
+        async def outer(x):
+            return (await cluster.submit(abs, -x)).result(), list(af.current_task().tokens)
+
+        runs = [cluster.submit(outer, x, concurrency=3, locks=f"key-{x}") for x in range(3)]
+        assert [run.result(timeout=SOON) for run in runs] == [(x, [f"key-{x}"]) for x in range(3)]
+
+
+def test_an_executor_that_cannot_share_a_slot_says_so(tmp_path):
+    with af.Cluster(masters=1, workers=1, executor="inline") as cluster:
+        run = cluster.submit(meet, 0, tmp_path, 1, concurrency=2)
+        with pytest.raises(af.TaskFailed, match=r"cannot honour concurrency=.*executor='threads'"):
+            run.result(timeout=SOON)
+    assert not os.listdir(tmp_path)
+
+
+# --- rate limits --------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def port():
+    """A service that answers 429 to more than 3 requests in 0.25 s."""
+    times = []
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            times.append(time.monotonic())
+            self.send_response(429 if len(times) > 3 and times[-1] - times[-4] < 0.25 else 200)
+            self.end_headers()
+
+        def log_message(self, *_):
+            pass
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.02,))
+        thread.start()
+        yield server.server_port
+        server.shutdown()
+        thread.join()
+
+
+def get(_, port):
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=SOON)
+    try:
+        connection.request("GET", "/")
+        return connection.getresponse().status
+    finally:
+        connection.close()
+
+
+@only("threads")
+def test_the_service_refuses_calls_without_a_limit(cluster, port):
+    assert 429 in cluster.map(get, range(30), port=port).result(timeout=SOON)
+
+
+def test_the_service_refuses_no_call_of_two_limited_runs(cluster, port):
+    # The period is longer than the service's, because a busy machine delays some requests more than others.
+    runs = [cluster.map(get, range(4), port=port, rate_limit="3/0.5s", chunksize=size) for size in (None, 4)]
+    assert [run.result(timeout=SOON) for run in runs] == [[200] * 4] * 2
+
+
+@pytest.mark.parametrize("concurrency", [None, 2])
+def test_a_long_call_stops_counting_while_it_still_runs(cluster, tmp_path, concurrency):
+    run = cluster.map(meet, range(2), folder=tmp_path, count=2, rate_limit="1/50ms", concurrency=concurrency)
+    assert len(run.result(timeout=SOON)) == 2
+
+
+def test_a_home_remembers_the_calls_of_another_program_through_a_restart(homed):
+    assert homed.submit(abs, -1, rate_limit="1/h").result(timeout=SOON) == 1
+    homed.kill("master-1")
+    homed.restart("master-1")
+    with af.Cluster(home=homed.home) as other:
+        run = other.submit(abs, -2, rate_limit="1/h")
+        until(lambda: "rate_limit" in run.explain("abs").causes)
+        assert 3000 < run.explain("abs").next_s < 3700
+        run.cancel()
