@@ -181,10 +181,15 @@ def run_text(run: Run) -> str:
     status = published_run(progress_of(run))
     lines = [runs.describe(status) + (f" ({status.note})" if status.note else "")]
     lines += [f"  {line}" for line in failure_lines(status.causes[:TEXT_CAUSES], len(status.errors))]
+    reported = {
+        each.task: f", {int(100 * each.progress)} %"
+        for each in status.tries
+        if each.finished is None and each.progress is not None
+    }
     lines += _some(
         (
-            f"  {MARKS[row[1]]} {row[0]}: {row[2]}"
-            for row in task_rows(status)
+            f"  {MARKS[row[1]]} {row[0]}: {row[2]}{reported.get(task, '')}"
+            for task, row in enumerate(task_rows(status))
             if row[1] in ("RUNNING", "RETRYING")
         ),
         8,

@@ -12,15 +12,22 @@ pytestmark = pytest.mark.timeout(600)
 HOSTILE = "<img src=x onerror=alert(1)>'&</script><script>alert(2)</script>"
 
 RUN = """
-import agentflow as af, time, random
+import agentflow as af, queue, time, random
 cluster = af.Cluster(masters=3, workers=4)
 flow = af.Workflow("imports")
 first = flow.add(lambda: time.sleep(0.1), id="load")
 parts = [flow.add(lambda _, i=i: time.sleep(random.random() * 0.2), first, id=f"scan[{i}]") for i in range(300)]
-def broken():
-    raise ValueError("no such file")
-flow.add(broken, id="validate")
-rest = flow.add(lambda *a: time.sleep(600), parts[0], id="report")
+missing = {"a.csv"}
+def broken(path):
+    if path in missing:
+        raise ValueError("no such file")
+flow.add(broken, "a.csv", id="validate")
+lines = queue.SimpleQueue()
+def report(first):
+    for done in range(1, 5):
+        print(lines.get(timeout=600))
+        af.current_task().progress(done, 4)
+rest = flow.add(report, parts[0])
 run = cluster.submit(flow)
 run
 """
@@ -39,6 +46,7 @@ def test_the_panel_in_both_themes(sheet, pictures, dark):
     panel = book.at("af-cluster")
     expect(panel).to_contain_text("quorum 3 of 5")
     expect(panel).to_contain_text("400 done")
+    expect(panel.locator(".af-worker").first).to_contain_text(re.compile(r"idle.*CPU \d+ %"))
     expect(panel).to_have_css("background-color", "rgb(17, 24, 31)" if dark else "rgb(255, 255, 255)")
     panel.screenshot(path=pictures / f"cluster-{'dark' if dark else 'light'}.png")
 
@@ -68,14 +76,47 @@ def test_the_view_of_a_run_in_both_themes(sheet, pictures, dark):
     expect(view).to_contain_text("301 done")
     expect(view).to_contain_text("1 running")
     expect(view.locator("[data-box]")).to_have_count(4)
+    place = re.compile(r"Cell In\[1\], line \d+, in broken")
     book.at("af-failure").click()
     expect(book.at("af-traceback")).to_contain_text("ValueError: no such file")
     expect(book.at("af-line")).to_have_text("run.explain('validate')")
+    expect(book.at("af-traceback")).to_contain_text(place)
+    expect(book.at("af-call")).to_have_text("broken('a.csv')")
+    expect(book.at("af-cause")).to_contain_text(place)
+    expect(book.at("af-cause")).to_contain_text("1 task: ValueError")
+    book.execute("missing.clear()")
+    book.at("af-detail").get_by_role("button", name="retry").click()
+    expect(view).to_contain_text("302 done")
+    expect(book.at("af-failures")).to_have_count(0)
+
+    expect(book.at("af-functions")).to_contain_text(re.compile(r"scan [\d.]+ s, \d+ %"))
+    view.get_by_role("button", name="zoom into the timeline").click()
+    expect(book.at("af-gantt")).to_have_attribute("data-span", re.compile(r"\d+ \d+"))
+    view.get_by_role("button", name="fit the timeline").click()
+    expect(book.at("af-gantt")).not_to_have_attribute("data-span", re.compile("."))
+    view.get_by_role("button", name="tasks", exact=True).click()
+    for first in ("load", "validate"):
+        view.get_by_role("button", name=re.compile("^task( [▲▼])?$")).click()
+        expect(view.locator("td[data-column='task']").first).to_have_text(first)
+
     view.locator("[data-box]").filter(has_text="300 of 300").click()
     expect(book.at("af-detail")).to_contain_text("scan[")
     book.at("af-find").fill("report")
     book.at("af-find").press("Enter")
     expect(book.at("af-detail")).to_contain_text("is running on worker-")
+    output, is_at_end = (
+        book.at("af-output"),
+        "e => e.scrollTop > 0 && e.scrollHeight - e.scrollTop - e.clientHeight < 2",
+    )
+    book.execute(f"lines.put('row\\n' * 99 + {HOSTILE!r})")
+    expect(output).to_contain_text(HOSTILE)
+    expect(book.at("af-task-progress")).to_have_text("1 of 4, 25 %")
+    assert output.evaluate(is_at_end), "it follows the end"
+    output.evaluate("e => { e.scrollTop = 0; }")
+    book.execute("lines.put('more')")
+    expect(output).to_contain_text("more")
+    assert not output.evaluate(is_at_end), "unless the reader has scrolled up"
+    expect(view.locator(".af-bar .af-s-2 > i")).to_have_attribute("style", "width:50%")
     view.screenshot(path=pictures / f"run-{'dark' if dark else 'light'}.png")
     view.get_by_role("button", name="cancel").click()
     expect(view).to_contain_text("cancelled")

@@ -2,10 +2,12 @@
 
 import json
 import re
+import threading
 import xml.etree.ElementTree as ET
 
 import pandas as pd
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow._util.cells import with_cell_names
@@ -203,3 +205,50 @@ def test_the_table_of_tasks_is_sorted_and_filtered_over_all_tasks(sim):
     assert tasks("took", words="READY measure") == (["never"], 0)
     with pytest.raises(af.InvalidConfig, match="no column 99"):
         scene.action("tasks", {"filter": "", "column": 99}).call()
+
+
+# --- inside a running task -----------------------------------------------------------------------------------
+
+
+@pytest.mark.real_time
+def test_a_card_follows_the_output_and_progress_of_a_running_task():
+    printed, go_on = threading.Event(), threading.Event()
+
+    def train():
+        print(*range(5000), "\x1b[31m<b>loss</b>\x1b[0m\x07", sep="\n")
+        af.current_task().progress(1, 4)
+        printed.set()
+        go_on.wait(SOON)
+        print("saved")
+
+    with af.Cluster(masters=1, workers=1) as cluster:
+        run = cluster.submit(train)
+        assert printed.wait(SOON)
+        scene = RunScene(run)
+        read = scene.action("output", {"task": 0}).call
+        until(lambda: read()["output"].get("progress") == 0.25)
+        card, data = read()["output"], look(scene, cluster)
+        assert card["text"].splitlines() == [*map(str, range(4801, 5000)), "<b>loss</b>\\x07"]
+        assert (card["is_cut"], card["may_change"], card["done"], card["total"]) == (True, True, 1, 4)
+        assert (data["partial"], data["running"][0][4]) == (0.25, 0.25)
+        assert "train: running, 25 %" in run._repr_mimebundle_()["text/plain"]
+        assert "<b>loss</b>\\x07" in texts(run.plot.task("train"))
+        assert any(each.startswith("memory of this process: ") for each in texts(cluster.plot.panel()))
+        go_on.set()
+        run.wait(SOON)
+    card = read()["output"]
+    assert (card["text"].splitlines()[-1], card["may_change"], card["progress"]) == ("saved", False, None)
+
+
+def test_the_tasks_that_a_run_adds_are_named_after_their_functions(sim):
+    def plan():
+        inner = af.Workflow("inner")
+        inner.add(measure, id="Flask")
+        return inner
+
+    flow = af.Workflow("growing")
+    flow.add(plan)
+    flow.map(abs, flow.add(range, 1), id="each")
+    status = run_status(progress_of(sim.submit(flow).wait()))
+    functions = dict(zip(status.ids, status.functions, strict=True))
+    assert [functions[task] for task in ("plan/Flask", "each[0]", "each")] == ["measure", "abs", ""]

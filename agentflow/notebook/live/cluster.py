@@ -21,6 +21,7 @@ from agentflow.notebook.live.scene import Action, ClusterReading, Scene, number,
 from agentflow.notebook.pictures.queue_depth import recent, thinned
 from agentflow.observe.status import MasterStatus, RunSummary, WorkerStatus, cut_off
 from agentflow.observe.status.message_labels import brief
+from agentflow.observe.status.statuses import shared_memory_bytes
 
 REIGNS: Final = 8
 POINTS: Final = 150
@@ -64,6 +65,7 @@ class ClusterScene(Scene):
             "leader": facts["leader"],
             "masters": [master_row(each) for each in masters],
             "workers": [worker_row(each) for each in workers[:WORKERS]],
+            "shared_memory": shared_memory_bytes(workers),
             "more_workers": max(0, len(workers) - WORKERS),
             "cuts": self.cut_rows(facts["cuts"], tail.rewired_at, now),
             "cut_off": cut_off(masters, facts["cuts"], facts["leader"]),
@@ -215,6 +217,8 @@ def worker_row(worker: WorkerStatus) -> list[Any]:
         worker.running,
         worker.slots,
         round(worker.load, 2),
+        None if worker.cpu_percent is None else round(worker.cpu_percent),
+        worker.own_memory_bytes,
     ]
 
 

@@ -13,14 +13,14 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from agentflow._util.cells import with_cell_names
 from agentflow._util.text import shorten
 from agentflow.cluster.run import cluster_of, progress_of
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import AttemptRow, StateCode
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.notebook.graph_layout import layout
-from agentflow.notebook.live.run_analysis import RunAnalysis
+from agentflow.notebook.live import task_card
+from agentflow.notebook.live.run_analysis import SHARE, RunAnalysis
 from agentflow.notebook.live.scene import Action, ClusterReading, Pace, Scene, short
 from agentflow.notebook.live.task_table import task_table
 from agentflow.notebook.pictures import svg
@@ -29,7 +29,6 @@ from agentflow.notebook.pictures.flow import arrowhead
 from agentflow.notebook.pictures.functions import OTHER, abridged_names
 from agentflow.notebook.pictures.theme import FUNCTION_INK
 from agentflow.observe.status import AttemptStatus
-from agentflow.observe.status.arguments import call_text
 from agentflow.observe.status.milestones import Milestone, during
 from agentflow.observe.status.runs import finished_attempt, running_attempts
 
@@ -43,6 +42,9 @@ RUNNING: Final = 256
 MARKS: Final = 40
 RELAYOUT_SECS: Final = 2.0
 """The minimum interval between layouts of a growing graph."""
+
+PROGRESS_SECS: Final = 0.25
+"""The minimum interval between readings of the progress that running tasks report."""
 
 LINE_CHARS: Final = 300
 """The maximum length of the line of Python that the footer shows."""
@@ -75,6 +77,7 @@ class RunScene(Scene):
         self._workers: dict[str, int] = {}
         self._layout_size: int | None = None
         self._layout_pace = Pace(self.share, RELAYOUT_SECS)
+        self._progress_pace = Pace(SHARE, PROGRESS_SECS)
         self._graph: dict[str, Any] | None = None
         self._begun = False
         self._resend = False
@@ -155,9 +158,13 @@ class RunScene(Scene):
 
     # --- snapshots --------------------------------------------------------------------------------------------
 
-    def _look(self, run: Any) -> RunReading:
+    def _look(self, run: Any, reading: ClusterReading) -> RunReading:
         cluster = cluster_of(run)
         seen_so_far = len(self._analysis.finished)
+        telemetry = progress_of(run).backend.telemetry()
+        if self._progress_pace.is_due:
+            with self._progress_pace.spending(reading):
+                telemetry.refresh_output()
 
         def look() -> RunReading | None:
             plane = cluster.plane()
@@ -169,7 +176,7 @@ class RunScene(Scene):
                 cluster.now,
                 bytes(tables.state),
                 tables.history[seen_so_far:],
-                running_attempts(plane, tables),
+                running_attempts(plane, tables, telemetry),
                 tables.submitted_at,
                 finished,
                 tables.done,
@@ -192,7 +199,7 @@ class RunScene(Scene):
         """Return the current state of the run."""
         run, analysis = self.subject, self._analysis
         is_done = run.done
-        seen = self._look(run)
+        seen = self._look(run, reading)
         begun = seen.submitted
         analysis.finished += [finished_attempt(row, reading.tail.milestones) for row in seen.rows]
         analysis.running = seen.running
@@ -200,10 +207,7 @@ class RunScene(Scene):
         unsent = analysis.finished[sent : ROWS_AT_END if seen.done else sent + ROWS]
         self._rows += [self._row(each, begun) for each in unsent]
         first = 0 if is_done else sent
-        running = [
-            [each.task, self._worker(each.worker), round((each.started - begun) * 1000, 2), each.number]
-            for each in seen.running[:RUNNING]
-        ]
+        running = [self._running_row(each, begun) for each in seen.running[:RUNNING]]
         counts = [seen.states.count(state) for state in StateCode]
         return {
             "now": round((seen.now if seen.finished is None else seen.finished) - begun, 5),
@@ -213,6 +217,7 @@ class RunScene(Scene):
             "rows": self._rows[first:],
             "attempts": len(analysis.finished),
             "running": running,
+            "partial": round(sum(each.progress or 0.0 for each in seen.running), 4),
             "marks": self._marks(reading, begun, seen),
             "workers": list(self._workers),
             **analysis.summary(progress_of(run), reading, seen.now, is_final=is_done),
@@ -236,6 +241,17 @@ class RunScene(Scene):
             length,
             int(AttemptState[each.state]),
             each.number,
+        ]
+
+    def _running_row(self, each: AttemptStatus, begun: float) -> list[Any]:
+        """Encode a running attempt as [task, worker row, start, number, progress]."""
+        start = round((each.started - begun) * 1000, 2)
+        return [
+            each.task,
+            self._worker(each.worker),
+            start,
+            each.number,
+            each.progress and round(each.progress, 4),
         ]
 
     def _marks(self, reading: ClusterReading, begun: float, seen: RunReading) -> list[list[Any]]:
@@ -264,7 +280,7 @@ class RunScene(Scene):
     # --- commands -------------------------------------------------------------------------------------------------
 
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
-        """Explain a task, list the tasks, or cancel or retry the run."""
+        """Explain a task, read its output, list the tasks, or cancel or retry the run."""
         run = self.subject
         variable = self.variable_name
         if name == "cancel":
@@ -275,11 +291,16 @@ class RunScene(Scene):
             return Action(shorten(line, LINE_CHARS, keep_end=True), lambda: run.retry(tasks=tasks))
         if name == "tasks":
             return Action(f"{variable}.frames.tasks()", lambda: self._task_table(run, given), changes=False)
+        if name == "output":
+            task = _position(run, given)
+            return Action(f"{variable}.frames.attempts()", lambda: task_card.output(run, task), changes=False)
         if name != "explain":
             raise InvalidConfig(f"the view of a run has no action {name!r}", field="do")
-        at = _position(run, given)
+        at, needs = _position(run, given), self._analysis.needs
         return Action(
-            f"{variable}.explain({run.tasks[at]!r})", lambda: self._explained(run, at), changes=False
+            f"{variable}.explain({run.tasks[at]!r})",
+            lambda: task_card.explanation(run, at, needs[at] if at < len(needs) else ()),
+            changes=False,
         )
 
     def _task_table(self, run: Any, given: Mapping[str, Any]) -> dict[str, Any]:
@@ -287,28 +308,6 @@ class RunScene(Scene):
         states = bytes(progress.states) if seen is None or run.done else seen.states
         span = (0.0, 0.0) if seen is None else (seen.submitted, seen.now)
         return task_table(progress.ids, states, self._analysis, span, given)
-
-    def _explained(self, run: Any, at: int) -> dict[str, Any]:
-        def last_error() -> Any:
-            tables = cluster_of(run).plane().runs.get(run.id)
-            rows = () if tables is None else reversed(tables.history)
-            return next((row.error for row in rows if row.task == at and row.error is not None), None)
-
-        progress = progress_of(run)
-        failure = progress.errors.get(at)
-        report = failure.report if failure is not None else cluster_of(run).read(last_error)
-        error = ""
-        if report is not None:
-            error = with_cell_names(report.traceback) or f"{report.type}: {report.message}"
-        needs = self._analysis.needs[at] if at < len(self._analysis.needs) else ()
-        return {
-            "task": at,
-            "text": str(run.explain(progress.ids[at])),
-            "call": call_text(progress, at),
-            "traceback": error[-6000:],
-            "after": list(needs[:20]),
-            "more_after": max(0, len(needs) - 20),
-        }
 
 
 def _position(run: Any, given: Mapping[str, Any]) -> int:

@@ -15,7 +15,7 @@ from agentflow.cluster.run_progress import RunProgress
 from agentflow.notebook.live.scene import ClusterReading, Pace, short
 from agentflow.notebook.pictures.functions import colours_of, legend_entries
 from agentflow.observe.status import AttemptStatus, longest_chain
-from agentflow.observe.status.functions import function_names, time_by_function
+from agentflow.observe.status.functions import function_names, recorded_functions, time_by_function
 from agentflow.observe.status.runs import causes_in
 
 SHARE: Final = 0.01
@@ -52,9 +52,16 @@ class RunAnalysis:
         self._summary: dict[str, Any] = {}
 
     def name_functions(self, run: RunProgress) -> None:
-        """Look up the functions of the tasks that are new."""
-        self.functions += function_names(run.flow, run.ids[len(self.functions) :])
-        self.colours = colours_of(self.functions)
+        """Look up the functions, if tasks were added."""
+        backend, ids = run.backend, run.ids[:]
+
+        def look() -> dict[str, str]:
+            tables = backend.plane().runs.get(run.id)
+            return {} if tables is None else recorded_functions(tables, run.flow)
+
+        if len(ids) != len(self.functions):
+            self.functions = function_names(run.flow, ids, backend.read(look))
+            self.colours = colours_of(self.functions)
 
     def summary(
         self, run: RunProgress, reading: ClusterReading, now: float, *, is_final: bool
@@ -85,6 +92,7 @@ class RunAnalysis:
                     short(each.name),
                     each.attempts,
                     *(round(s, 5) for s in (each.total_s, each.longest_s, each.cpu_s)),
+                    each.peak_memory_bytes or None,
                 ]
                 for each in times[:FUNCTIONS]
             ],

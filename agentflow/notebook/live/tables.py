@@ -16,8 +16,9 @@ from agentflow.notebook.html import block, shown, table
 from agentflow.notebook.live.scene import ClusterReading, Scene, short
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.pictures.theme import WORDS
-from agentflow.observe.status import RunSummary
+from agentflow.observe.status import RunSummary, WorkerStatus
 from agentflow.observe.status.details import leases, mailboxes, waiting_in_cluster
+from agentflow.observe.status.statuses import shared_memory_bytes
 
 ROWS: Final = 60
 LINES: Final = 24
@@ -25,6 +26,7 @@ LINES: Final = 24
 
 MESSAGES: Final = 200
 RUNS: Final = 500
+WORKERS: Final = 500
 NAME_CHARS: Final = 60
 LOCK_QUERY_SECS: Final = 1.0
 """The minimum interval between queries of the lock database."""
@@ -132,21 +134,34 @@ def _run_row(run: RunSummary, name: str, reading: ClusterReading) -> tuple[Any, 
 
 
 class WorkersScene(TableScene):
-    """The workers and how busy they are."""
+    """The workers, how busy they are, and their CPU and memory use."""
 
     title = "workers"
-    columns = ("worker", "group", "status", "running", "slots", "load", "heartbeat, s ago")
+    columns = (
+        "worker",
+        "status",
+        "CPU, %",
+        "memory, MB",
+        "running",
+        "slots",
+        "group",
+        "load",
+        "heartbeat, s ago",
+    )
 
     def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each worker."""
-        found = reading.facts["workers"]
-        up = sum(not worker.absent for worker in found)
-        return f"{up} of {len(found)} up", [
+        found: Sequence[WorkerStatus] = reading.facts["workers"]
+        text = f"{sum(not worker.absent for worker in found)} of {len(found)} up"
+        if shared_memory_bytes(found):
+            text += "; workers on threads share the memory of this process"
+        return text, [
             (
-                *(short(w.id), short(w.group), w.activity, w.running, w.slots, _short(w.load)),
-                _short(w.heartbeat_age_s),
+                *(short(w.id), w.activity, None if w.cpu_percent is None else round(w.cpu_percent)),
+                *(w.memory_bytes and round(w.memory_bytes / 1e6), w.running, w.slots, short(w.group)),
+                *(_short(w.load), _short(w.heartbeat_age_s)),
             )
-            for w in found[:ROWS]
+            for w in found[:WORKERS]
         ]
 
 

@@ -14,7 +14,19 @@ from agentflow.notebook.live.run_analysis import RunAnalysis
 from agentflow.notebook.live.scene import Scene, short, word
 from agentflow.notebook.pictures.theme import STATES, WORDS
 
-COLUMNS: Final = ("task", "state", "function", "worker", "attempts", "started", "took", "CPU", "error")
+COLUMNS: Final = (
+    "task",
+    "state",
+    "progress",
+    "function",
+    "worker",
+    "attempts",
+    "started",
+    "took",
+    "CPU",
+    "peak memory",
+    "error",
+)
 ROWS: Final = 100
 LEAST_SECS: Final = 1.0
 """The minimum interval at which an open table is refreshed."""
@@ -62,12 +74,16 @@ def _rows(
     for task, (name, state, function) in enumerate(zip(ids, states, seen.functions, strict=False)):
         each = last.get(task)
         if each is None:
-            yield (name, words[state], function or None, None, 0, None, None, None, None, task)
+            yield (name, words[state], None, function or None, None, 0, *[None] * 5, task)
         else:
             yield (
-                *(name, words[state], function or None, each.worker, each.number),
+                *(name, words[state], each.progress, function or None, each.worker, each.number),
                 *(each.started - submitted, each.seconds(now), None if each.finished is None else each.cpu_s),
-                *((each.error or None) if state != StateCode.COMPLETED else None, task),
+                *(
+                    each.peak_memory_bytes,
+                    (each.error or None) if state != StateCode.COMPLETED else None,
+                    task,
+                ),
             )
 
 

@@ -240,6 +240,8 @@ class _Painter:
         if each.task in self._critical:
             parts.append(svg.rect(x, y + LANE - 2.5, box[2], 2, "t"))
         sign = "✗ " if is_bad else "⊘ " if each.state == "CANCELLED" else "↻ " if each.number > 1 else ""
+        if each.finished is None and each.progress is not None:
+            sign += f"{int(100 * each.progress)} % "
         room = wide - 7 - svg.measure(sign, SIZE)
         if room >= 0:
             words = bar_name(name, self._abridged.get(each.task, ""), self._run.functions[each.task], room)

@@ -10,6 +10,7 @@ from agentflow.notebook.pictures import masters, queue_depth, svg, timeline
 from agentflow.notebook.pictures.progress import bar
 from agentflow.notebook.pictures.theme import term_class
 from agentflow.observe.status import ClusterStatus, MasterStatus, RunSummary, WorkerStatus
+from agentflow.observe.status.statuses import shared_memory_bytes
 
 WIDE: Final = 960.0
 STACKED_BELOW: Final = 700.0
@@ -261,6 +262,10 @@ CLASS: Final = {
 }
 
 
+_WorkerRow = tuple[str, str, float, str, str, str]
+"""The name, slots in use as text and as a share, colour class, tooltip, and CPU and memory."""
+
+
 def workers(found: Sequence[WorkerStatus], width: float, singly: int = MAX_UNGROUPED) -> tuple[str, float]:
     """Draw the slots in use for each worker or, with more than `singly` workers, for each group."""
     alive = sum(1 for worker in found if not worker.absent)
@@ -282,7 +287,7 @@ def workers(found: Sequence[WorkerStatus], width: float, singly: int = MAX_UNGRO
     names, after = min(150.0, width * 0.36), 104.0
     wide = max(20.0, width - names - after)
     y = 26.0
-    for name, words, share, cls, tip in rows:
+    for name, words, share, cls, tip, usage in rows:
         bar = svg.rect(names, y, wide, 10, "soft", 2) + svg.rect(names + 0.5, y + 0.5, wide - 1, 9, "edge", 2)
         fill = svg.rect(names, y, wide * min(1.0, share), 10, cls, 2) if share > 0 else ""
         mark = svg.cross(names + 8, y + 5, 3.5) if cls == "absent" else ""
@@ -297,13 +302,21 @@ def workers(found: Sequence[WorkerStatus], width: float, singly: int = MAX_UNGRO
             )
         )
         y += 19
+        if usage:
+            parts.append(svg.text(names, y + 3, usage, "m", 10, width=width - names))
+            y += 11
+    if shared := shared_memory_bytes(found):
+        parts.append(
+            svg.text(0, y + 9, f"memory of this process: {svg.megabytes(shared)}", "m", 10.5, width=width)
+        )
+        y += 16
     if left:
         parts.append(svg.text(0, y + 9, f"and {left} more groups", "m", 10.5))
         y += 16
     return "".join(parts), y + 2
 
 
-def _single(worker: WorkerStatus, grouped: bool) -> tuple[str, str, float, str, str]:
+def _single(worker: WorkerStatus, grouped: bool) -> _WorkerRow:
     share = worker.running / worker.slots if worker.slots else 0.0
     word = worker.activity
     gone = worker.status in GONE
@@ -316,10 +329,18 @@ def _single(worker: WorkerStatus, grouped: bool) -> tuple[str, str, float, str, 
         share,
         "absent" if gone else CLASS.get(worker.status, "s-completed"),
         tip,
+        _usage([worker]),
     )
 
 
-def _groups(found: Sequence[WorkerStatus]) -> list[tuple[str, str, float, str, str]]:
+def _usage(members: Sequence[WorkerStatus]) -> str:
+    """Describe the CPU and memory that some workers use together, as far as that was measured."""
+    cpu = [each.cpu_percent for each in members if each.cpu_percent is not None]
+    memory = sum(each.own_memory_bytes or 0 for each in members)
+    return ", ".join([f"CPU {sum(cpu):,.0f} %"] * bool(cpu) + [svg.megabytes(memory)] * bool(memory))
+
+
+def _groups(found: Sequence[WorkerStatus]) -> list[_WorkerRow]:
     by_group: dict[str, list[WorkerStatus]] = {}
     for worker in found:
         by_group.setdefault(worker.group, []).append(worker)
@@ -331,5 +352,5 @@ def _groups(found: Sequence[WorkerStatus]) -> list[tuple[str, str, float, str, s
         cls = "absent" if not up else "s-retrying" if share >= 1 else "s-completed"
         tip = f"group {name}: {len(up)} of {len(members)} workers up, {running} of {slots} slots in use"
         words = f"{running:,}/{slots:,}" if up else "all down"
-        rows.append((f"{name} ×{len(members)}", words, share, cls, tip))
+        rows.append((f"{name} ×{len(members)}", words, share, cls, tip, _usage(up)))
     return rows

@@ -14,9 +14,11 @@ from agentflow.notebook.pictures.progress import bar
 from agentflow.notebook.pictures.theme import MARKS, STATES, WORDS
 from agentflow.observe.status import RunStatus
 from agentflow.observe.status.failures import failure_lines
+from agentflow.observe.status.output import last_lines
 
 WIDE: Final = 960.0
 PAD: Final = 16.0
+OUTPUT_LINES: Final = 10
 
 
 def describe(run: RunStatus) -> str:
@@ -143,7 +145,7 @@ def utilisation_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") ->
 
 
 def task_svg(run: RunStatus, task: int, width: float = 480, theme: str = "auto") -> str:
-    """Draw one task: its state, dependencies and attempts."""
+    """Draw one task: its state, dependencies and attempts, and the end of its output."""
     state = STATES[run.states[task]] if task < len(run.states) else "PENDING"
     head = svg.text(PAD, 30, f"{MARKS[state]} {run.ids[task]}".strip(), "t b", 14, width=width - 140)
     word = svg.text(width - PAD, 30, WORDS[state], "bad" if state == "FAILED" else "m", 12, "end")
@@ -154,11 +156,18 @@ def task_svg(run: RunStatus, task: int, width: float = 480, theme: str = "auto")
     for each in mine[-8:]:
         took = "running" if each.finished is None else svg.seconds(each.finished - each.started)
         parts.append(svg.rect(PAD, y - 8, 9, 9, f"s-{each.state.lower()}", 2))
+        if each.state != "COMPLETED" and each.progress is not None:
+            took += f", {int(100 * each.progress)} %"
+        if each.peak_memory_bytes:
+            took += f", peak {svg.megabytes(each.peak_memory_bytes)}"
         text = f"attempt {each.number} on {each.worker}: {WORDS[each.state]}, {took}" + (
             f" – {each.error}" if each.error else ""
         )
         parts.append(svg.text(PAD + 15, y, text, "t", 11.5, width=width - 2 * PAD - 15))
         y += 18
+    for line in last_lines(mine[-1].stdout, OUTPUT_LINES, 4000)[0] if mine else ():
+        parts.append(svg.text(PAD, y, line, "t mono", 10.5, width=(width - 2 * PAD) * 0.85))
+        y += 15
     if not mine:
         parts.append(svg.text(PAD, y, "no attempt yet", "m", 11.5))
         y += 18

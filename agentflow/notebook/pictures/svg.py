@@ -232,6 +232,17 @@ def seconds(value: float) -> str:
     return f"{large} {first} {small} {second}" if small else f"{large} {first}"
 
 
+def megabytes(size_bytes: int) -> str:
+    """Format an amount of memory. `static/dom.js` uses the same format.
+
+    Examples
+    --------
+    >>> megabytes(212_400_000), megabytes(1_250_000_001)
+    ('212 MB', '1.3 GB')
+    """
+    return f"{size_bytes / 1e6:.0f} MB" if size_bytes < 999.5e6 else f"{size_bytes / 1e9:.1f} GB"
+
+
 def round_step(least: float) -> float:
     """Return the smallest round duration of at least `least`: 1, 2 or 5 times a power of ten, or a clock interval.
 

@@ -3,7 +3,7 @@
 // The queue, the elections and the logs are drawn here although `pictures` also draws them. As SVG they would triple the
 // size of a snapshot, fit only one browser's width, and lose their tooltips each time they are replaced.
 
-import { h, patch, button, caption, count, fit, many, seconds } from "./dom.js";
+import { h, patch, button, megabytes, caption, count, fit, many, seconds } from "./dom.js";
 import { foot, view } from "./kernel.js";
 import { line } from "./line.js";
 import { violations, propertyList, verdicts } from "./verdicts.js";
@@ -56,7 +56,7 @@ function queue(data) {
 function workers(state, ui, act) {
   const data = state.data;
   const grouped = new Set(data.workers.map((each) => each[1])).size > 1;
-  const all = data.workers.map(([id, group, status, busy, room]) => ({ key: id, node: id, group, name: grouped ? `${group} ${id}` : id, status, busy, room, gone: ["STARTING", "UNKNOWN"].includes(status) || status in REVIVE }));
+  const all = data.workers.map(([id, group, status, busy, room, , cpu, memory]) => ({ cpu, memory, key: id, node: id, group, name: grouped ? `${group} ${id}` : id, status, busy, room, gone: ["STARTING", "UNKNOWN"].includes(status) || status in REVIVE }));
   const up = all.filter((each) => !each.gone);
   const sum = (list, name) => list.reduce((total, each) => total + each[name], 0);
   let rows = all;
@@ -65,26 +65,30 @@ function workers(state, ui, act) {
     const groups = [...new Set(all.map((each) => each.group))].map((group) => {
       const mine = all.filter((each) => each.group === group);
       const there = mine.filter((each) => !each.gone);
-      return { key: `group ${group}`, name: group, status: "ACTIVE", busy: sum(there, "busy"), room: sum(there, "room"), text: `, ${there.length} of ${mine.length} up` };
+      const measured = (name) => (there.some((each) => each[name] !== null) ? sum(there, name) : null);
+      return { cpu: measured("cpu"), memory: measured("memory"), key: `group ${group}`, name: group, status: "ACTIVE", busy: sum(there, "busy"), room: sum(there, "room"), text: `, ${there.length} of ${mine.length} up` };
     });
     rows = [...groups, ...all.filter((each) => each.status in REVIVE).slice(0, ABSENT)];
   }
   return h("div", { key: "workers", class: "af-part" },
     caption("workers", !all.length ? "" : `${up.length} of ${all.length + data.more_workers} up, ${count(sum(up, "busy"))} of ${count(sum(up, "room"))} slots in use`),
-    rows.length ? h("div", { class: "af-workers" }, rows.slice(0, 12).map((each) => workerRow(each, ui, act))) : h("div", { class: "af-soft" }, "no workers"));
+    rows.length ? h("div", { class: "af-workers" }, rows.slice(0, 12).map((each) => workerRow(each, ui, act))) : h("div", { class: "af-soft" }, "no workers"),
+    data.shared_memory ? h("small", { key: "shared" }, `memory of this process: ${megabytes(data.shared_memory)}`) : null);
 }
 
 function workerRow(each, ui, act) {
   const share = each.room && !each.gone ? Math.min(1, each.busy / each.room) : 0;
   const kind = each.gone ? "off" : share === 1 ? "busy" : each.status === "ACTIVE" ? "ok" : "idle";
   const word = ["ACTIVE", "BUSY"].includes(each.status) ? (each.busy ? "busy" : "idle") : each.status.toLowerCase();
+  const usage = [each.cpu === null ? "" : `CPU ${count(each.cpu)} %`, each.memory ? megabytes(each.memory) : ""].filter(Boolean).join(", ");
   const remedy = REVIVE[each.status];
   const does = remedy || (each.gone ? "" : "kill");
   return h("div", { key: each.key, class: "af-worker" },
     h("span", { title: each.name }, fit(each.name, 22)),
     h("span", { class: `af-meter af-${kind}`, role: "meter", "aria-label": each.name, "aria-valuenow": each.busy, "aria-valuemin": 0, "aria-valuemax": each.room }, h("i", { style: `width:${share * 100}%` })),
     h("small", { class: remedy === "restart" ? "af-bad" : "" }, each.gone ? `${remedy ? "✕ " : ""}${word}` : each.text ? `${each.busy}/${each.room}${each.text}` : each.busy ? `${each.busy}/${each.room} ${word}` : word),
-    each.node && ui.act && does ? button(does, { key: "b", class: "af-mini", "aria-label": `${does} ${each.node}`, onClick: () => act(does, { node: each.node }) }) : null);
+    each.node && ui.act && does ? button(does, { key: "b", class: "af-mini", "aria-label": `${does} ${each.node}`, onClick: () => act(does, { node: each.node }) }) : null,
+    usage ? h("small", { key: "usage", class: "af-usage", "data-testid": "af-usage" }, usage) : null);
 }
 
 function slider(label, value, most, step, shown, act) {

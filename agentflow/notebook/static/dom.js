@@ -112,6 +112,11 @@ export function seconds(value) {
   return `${large} ${first}${small ? ` ${small} ${second}` : ""}`;
 }
 
+/** Format a number of bytes, as `pictures/svg.py` does. */
+export function megabytes(number) {
+  return number < 999.5e6 ? `${Math.round(number / 1e6)} MB` : `${(number / 1e9).toFixed(1)} GB`;
+}
+
 const CLOCK = [20, 30, 60, 120, 300, 600, 1200, 1800, 3600, 7200, 21600, 43200, 86400];
 
 /** Return ticks at round times from `start` to `end` seconds, labelled in one unit. */
@@ -163,14 +168,15 @@ export function zoomButtons(what, out, into, whole) {
     button("fit", { class: "af-mini", "aria-label": `fit the ${what}`, onClick: whole }));
 }
 
-/** Draw task counts by state as a bar and as text. */
-export function bar(counts, extra) {
+/** Draw task counts by state as a bar and as text. `partial` is the sum of the running tasks' progress. */
+export function bar(counts, extra, partial = 0) {
   const total = counts.reduce((a, b) => a + b, 0);
   const text = BAR_ORDER.filter((state) => counts[state]).map((state) => `${count(counts[state])} ${WORDS[state]}`);
   return [
     h("div", { class: "af-bar", role: "img", "aria-label": text.join(", ") || "no tasks" },
       BAR_ORDER.filter((state) => counts[state]).map((state) =>
-        h("i", { key: state, class: `af-s-${state}`, style: `flex:${counts[state] / total}` }))),
+        h("i", { key: state, class: `af-s-${state}`, style: `flex:${counts[state] / total}` },
+          state === 2 ? h("i", { style: `width:${Math.min(100, (100 * partial) / counts[2])}%` }) : null))),
     h("div", { class: "af-said" },
       BAR_ORDER.filter((state) => counts[state]).map((state) =>
         h("span", { key: state, class: `af-w-${state}` }, `${MARKS[state]} ${count(counts[state])} ${WORDS[state]}`)),

@@ -9,14 +9,14 @@ export function failuresPart(state) {
   if (!failed || !causes.length) return null;
   const others = failed - causes.reduce((sum, cause) => sum + cause.count, 0);
   const more = (text, filter) => h("button", { key: "more", type: "button", class: "af-link-button af-soft", onClick: () => showTasks(state, filter) }, text);
-  const example = ([task, call, message]) => h("li", { key: task },
-    taskLink(state, task, { "data-testid": "af-failure" }), call ? h("code", null, fit(call, 120)) : null, h("span", null, fit(message, 160)));
+  const example = (type) => ([task, call, message]) => h("li", { key: task },
+    taskLink(state, task, { "data-testid": "af-failure" }), call ? h("code", null, fit(call, 120)) : null, h("span", null, message ? `${type}: ${fit(message, 160)}` : type));
   return h("div", { key: "failures", class: "af-part af-pad", "data-testid": "af-failures" },
     h("div", { key: "head", class: "af-row" }, caption("failures", `${many(failed, "task")} failed; click one for its traceback`), h("span", { class: "af-push" }), retryButton(state, "retry failed tasks")),
     causes.map((cause, i) => h("div", { key: i, class: "af-cause", "data-testid": "af-cause" },
       h("div", { key: "what", class: "af-facts" }, h("b", { class: "af-bad" }, `✗ ${many(cause.count, "task")}: ${cause.type}`),
         cause.place ? h("span", { class: "af-soft" }, cause.place) : null, cause.source ? h("code", null, cause.source) : null),
-      h("ul", { key: "tasks", class: "af-failures" }, cause.examples.map(example),
+      h("ul", { key: "tasks", class: "af-failures" }, cause.examples.map(example(cause.type)),
         cause.count > cause.examples.length ? h("li", { key: "more" }, more(`and ${count(cause.count - cause.examples.length)} more`, `failed ${cause.type}`)) : null))),
     others > 0 ? more(`and ${count(others)} more`, "failed") : null);
 }

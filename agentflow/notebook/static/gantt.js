@@ -205,10 +205,11 @@ function paintGantt(state, canvas) {
       context.fillStyle = ink;
       context.fillRect(x, up + high - 1, long, 2);
     }
-    const sign = bad ? "✗ " : kind === 3 ? "⊘ " : number > 1 ? "↻ " : "";
+    const progress = kind === 0 && long > 40 ? ui.progress.get(task) : null;
+    const sign = (bad ? "✗ " : kind === 3 ? "⊘ " : number > 1 ? "↻ " : "") + (progress ? `${Math.floor(100 * progress)} % ` : "");
     if (high >= 10 && long >= 15) {
       context.fillStyle = bad ? back : state.fixed.ink;
-      context.fillText(sign + barName(context, state.fixed, task, fn, long - 7 - (sign ? 12 : 0)), x + 3, up + high / 2 + 0.5);
+      context.fillText(sign + barName(context, state.fixed, task, fn, long - 7 - (sign && context.measureText(sign).width)), x + 3, up + high / 2 + 0.5);
     } else if (bad) paintCross(context, x + long / 2, up + high / 2, back, failed);
     if (task === ui.task) {
       context.strokeStyle = ink;

@@ -150,6 +150,7 @@ function pressed(act) {
 function taskBox(state, box, i, states, onPath) {
   const task = box.members[0];
   const now = states[task];
+  const progress = state.ui.progress.get(task);
   const label = `${state.fixed.ids[task]}: ${WORDS[now]}`;
   return h("g", {
     key: `b${i}`, class: `af-box af-is-${now}${state.ui.task === task ? " af-chosen" : ""}${onPath ? " af-onpath" : ""}`, tabindex: 0, role: "button", "aria-label": label, "data-box": i,
@@ -157,6 +158,7 @@ function taskBox(state, box, i, states, onPath) {
   },
     h("title", null, label),
     h("rect", { key: "r", x: box.x, y: box.y, width: box.w, height: box.h, rx: 6, class: "af-boxrect" }),
+    now === 2 && progress ? h("rect", { key: "p", x: box.x + 5, y: box.y + box.h - 6, width: (box.w - 10) * progress, height: 3, rx: 1.5, class: "af-f-2" }) : null,
     h("text", { key: "m", x: box.x + 9, y: box.y + 18, class: "af-boxmark" }, MARKS[now]),
     h("text", { key: "l", x: box.x + (MARKS[now] ? 24 : 11), y: box.y + 18, class: "af-boxlabel" }, box.label));
 }

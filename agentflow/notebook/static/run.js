@@ -3,6 +3,7 @@
 import { h, patch, bar, button, many, seconds } from "./dom.js";
 import { foot, view } from "./kernel.js";
 import { cells, detail, finder, follow, onExplanation, pickTask } from "./task.js";
+import { followOutput, onOutput } from "./output.js";
 import { graphPart, keepGraph } from "./graph.js";
 import { ganttPart } from "./gantt.js";
 import { failuresPart } from "./failures.js";
@@ -50,8 +51,11 @@ function draw(state) {
   const size = Math.max(state.fixed.ids.length, data.counts.reduce((a, b) => a + b, 0));
   const states = spread(data.states, size);
   const settled = data.counts[3] + data.counts[4] + data.counts[6] + data.counts[7];
+  ui.progress = new Map(data.running.map(([task, , , , progress]) => [task, progress]));
+  // The task that reported 100 % has not ended yet, and neither has the run.
+  const partial = Math.min(data.partial, Math.max(0, size * 0.999 - settled));
   const free = !data.frozen && !data.done && !state.stale && !state.page.readonly;
-  const toGo = (data.now / Math.max(1, settled)) * (size - settled);
+  const toGo = (data.now / Math.max(1, settled + partial)) * (size - settled - partial);
   // Hide the estimate once no task has finished for twice the time until the last one did: it would only grow.
   const ended = ui.rows.length ? (ui.rows[ui.rows.length - 1][2] + ui.rows[ui.rows.length - 1][3]) / 1000 : 0;
   const left = settled >= 5 && toGo >= 1 && data.now < 3 * ended ? `, about ${seconds(toGo)} to go` : "";
@@ -61,14 +65,15 @@ function draw(state) {
   root.classList.toggle("af-stale", Boolean(state.stale));
   if (ui.box !== null && !ui.boxes[ui.box]) ui.box = null;
   follow(state, states);
+  followOutput(state, states);
   patch(root, [
     h("div", { key: "head", class: "af-head" }, h("strong", null, state.fixed.name), h("span", null, `${state.fixed.id}, ${many(size, "task")}`),
-      h("span", { "data-testid": "af-progress" }, h("b", null, `${size ? Math.floor((100 * settled) / size) : 100} %`)),
+      h("span", { "data-testid": "af-progress" }, h("b", null, `${size ? Math.floor((100 * (settled + partial)) / size) : 100} %`)),
       !data.leader && !data.done ? h("span", { key: "lead", class: "af-bad" }, "✕ no leader: no new tasks start") : null,
       h("span", { class: "af-push" }), h("span", { key: "took" }, took),
       ui.box === null && size > 1 ? finder(state) : null,
       free ? button("cancel", { key: "cancel", onClick: () => state.do("cancel") }) : null),
-    h("div", { key: "bar", class: "af-part af-pad" }, bar(data.counts)),
+    h("div", { key: "bar", class: "af-part af-pad" }, bar(data.counts, null, partial)),
     graphPart(state, states),
     ui.box === null ? null : cells(state, states),
     ui.task === null ? null : detail(state, states),
@@ -88,7 +93,7 @@ export default {
       keep: (state) => {
         state.ui = ui;
         state.taken = (data) => take(state, data.from, data.rows);
-        state.answered = (reply) => { onExplanation(ui, reply); onTable(ui.tables, reply); };
+        state.answered = (reply) => { onExplanation(ui, reply); onOutput(state, reply); onTable(ui.tables, reply); };
         keep(state);
       },
       history: (state, data) => {

@@ -1,10 +1,10 @@
 // The two tables of a run, which open on request: its tasks, and the time by function.
 
-import { h, button, count, fit, seconds } from "./dom.js";
+import { h, button, megabytes, count, fit, seconds } from "./dom.js";
 import { filterField, sortableTable, sortedRows } from "./sorting.js";
 import { taskLink } from "./task.js";
 
-const TIMES = ["function", "share", "total", "attempts", "mean", "longest", "CPU"];
+const TIMES = ["function", "share", "total", "attempts", "mean", "longest", "CPU", "peak memory"];
 const DURATIONS = new Set(["started", "took", "total", "mean", "longest", "CPU"]);
 
 export function newTables() {
@@ -35,6 +35,8 @@ function refreshTasks(state) {
 }
 
 function plainCell(value, column) {
+  if (column === "peak memory") return megabytes(value);
+  if (column === "progress") return `${Math.floor(100 * value)} %`;
   return DURATIONS.has(column) ? seconds(value) : typeof value === "number" ? count(value) : fit(value, 120);
 }
 
@@ -51,7 +53,7 @@ function tasksTable(state) {
 
 function timesTable(state) {
   const { data, ui: { tables } } = state;
-  const rows = data.times.map(([name, attempts, total, longest, cpu]) => [name, total / (data.total_s || 1), total, attempts, total / attempts, longest, cpu]);
+  const rows = data.times.map(([name, attempts, total, ...rest]) => [name, total / (data.total_s || 1), total, attempts, total / attempts, ...rest]);
   const cell = (value, column) => (column !== "share" ? plainCell(value, column)
     : [h("span", { class: "af-meter af-inline" }, h("i", { style: `width:${100 * value}%` })), `${Math.round(100 * value)} %`]);
   const sort = (order) => { tables.timesOrder = order; state.paint(); };

@@ -1,6 +1,7 @@
 // The details of one task, and the task list of a box that is too small to draw its tasks.
 
 import { h, button, caption, colour, count, clearCanvas, fit, many, seconds, MARKS, STATES, WORDS } from "./dom.js";
+import { outputParts } from "./output.js";
 
 // In the order of the kernel's AttemptState.
 export const ATTEMPT = ["running", "completed", "failed", "cancelled", "lost", "timed_out", "postponed", "skipped"];
@@ -10,7 +11,7 @@ export const BAD = new Set([2, 4, 5]);
 const AGAIN_MS = 2000;
 
 export function pickTask(state, task) {
-  Object.assign(state.ui, { task, answer: null, about: null, waits: false });
+  Object.assign(state.ui, { task, answer: null, about: null, waits: false, outputAbout: null });
   state.page.picked(task === null ? null : state.fixed.ids[task]);
 }
 
@@ -163,5 +164,6 @@ export function detail(state, states) {
     answer && answer.after.length ? h("p", { key: "after", class: "af-soft" }, "after ", answer.after.map((task, i) => [i ? ", " : null, taskLink(state, task)]), answer.more_after ? ` and ${count(answer.more_after)} more` : null) : null,
     mine.length ? h("ul", { key: "tries" }, mine.slice(-8).map(([, worker, start, length, end, number]) =>
       h("li", { key: number, class: BAD.has(end) ? "af-bad" : "" }, `attempt ${number} on ${state.data.workers[worker] || "a worker"}: ${ATTEMPT[end].replace("_", " ")}, started at ${seconds(start / 1000)}, took ${seconds(length / 1000)}`))) : null,
+    outputParts(state),
     answer && answer.traceback ? h("pre", { key: "trace", tabindex: 0, "aria-label": "traceback", "data-testid": "af-traceback" }, answer.traceback) : null);
 }

@@ -5,6 +5,7 @@ Nothing is read from a disk or from another process, so the result of another ta
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from itertools import islice
 from typing import Any, Final
@@ -14,7 +15,6 @@ from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.compile import ITEMS_SUFFIX
 from agentflow.objects.memory import MemoryStore
-from agentflow.observe.status.functions import item_of
 from agentflow.observe.status.run_facts import RunFacts
 
 VALUE_CHARS: Final = 100
@@ -26,6 +26,7 @@ ARGUMENTS: Final = 20
 SMALL_BYTES: Final = 1 << 20
 """The items of a map are looked up only in a list of at most this size; a larger one may be on disk."""
 
+_ITEM: Final = re.compile(r"(.*)\[(\d+)\]", re.DOTALL)
 _ARRAY_PACKAGES: Final = ("numpy", "pandas", "polars", "pyarrow")
 _BRACKETS: Final[dict[type, str]] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}"}
 
@@ -33,8 +34,9 @@ _BRACKETS: Final[dict[type, str]] = {list: "[]", tuple: "()", set: "{}", frozens
 def call_text(run: RunFacts, task: int) -> str:
     """Return a task's call, such as `price(3, rate=0.2)`, or "" if this process does not know it."""
     name, objects = run.ids[task], run.backend.calls.objects
-    item = None if name in run.flow else item_of(run.flow, name)
-    caller = name if item is None else item[0]
+    # A map over another task's result has one call for all the items that it adds.
+    item = None if name in run.flow else _ITEM.fullmatch(name)
+    caller = item[1] if item and item[1] in run.flow.expansions else name
     call = run.flow.calls.get(caller)
     if call is None:
         return ""
@@ -43,7 +45,7 @@ def call_text(run: RunFacts, task: int) -> str:
         call = objects.kept(("payload", run.key)).value.call_of(caller) or call
     parts = [value_text(each) for each in call.args[:ARGUMENTS]]
     if item is not None:
-        parts[0] = _item_text(run, *item)
+        parts[0] = _item_text(run, caller, int(item[2]))
     parts += [f"{key}={value_text(value)}" for key, value in islice(call.kwargs.items(), ARGUMENTS)]
     return f"{name_of(call.fn)}({shorten(', '.join(parts), CALL_CHARS)})"
 

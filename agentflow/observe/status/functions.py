@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 import msgspec
 
+from agentflow.core.control.runs import RunState
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.compile import ITEMS_SUFFIX
@@ -17,20 +18,20 @@ from agentflow.observe.status.statuses import AttemptStatus
 _UNINFORMATIVE: Final = frozenset({"lambda", "sleep"})
 """Functions whose names say less about a task than its id does."""
 
-_ITEM: Final = re.compile(r"(.*)\[(\d+)\]", re.DOTALL)
 _FIRST_WORD: Final = re.compile(r"\W*(\w+?)(?:_?\d+$|\b)")
 
 
-def item_of(flow: Workflow, task: TaskId) -> tuple[TaskId, int] | None:
-    """Return the map and the index of a task that a map over another task's result has added."""
-    item = _ITEM.fullmatch(task)
-    return (item[1], int(item[2])) if item and item[1] in flow.expansions else None
+def recorded_functions(run: RunState, flow: Workflow) -> dict[TaskId, str]:
+    """Return the masters' names for the functions of tasks that have no call in `flow`. Call it on the loop."""
+    return {task: run.function_name(at) for at, task in enumerate(run.ids) if task not in flow.calls}
 
 
-def function_names(flow: Workflow, ids: Iterable[TaskId]) -> tuple[str, ...]:
+def function_names(
+    flow: Workflow, ids: Iterable[TaskId], recorded: Mapping[TaskId, str] = {}
+) -> tuple[str, ...]:
     """Return the name of each task's function.
 
-    If this process does not know the function, the first word of the id stands in. The name is empty for the
+    If neither the workflow nor `recorded` has it, the first word of the id stands in. The name is empty for the
     two tasks that list and gather the items of a map.
 
     Examples
@@ -46,12 +47,12 @@ def function_names(flow: Workflow, ids: Iterable[TaskId]) -> tuple[str, ...]:
         if flow.expansions and task.removesuffix(ITEMS_SUFFIX) in flow.expansions:
             return ""
         call = flow.calls.get(task)
-        if call is None and (item := item_of(flow, task)):
-            call = flow.calls.get(item[0])
-        if call is not None:
+        if call is None:
+            found = recorded.get(task)
+        else:
             found = names.get(id(call.fn)) or names.setdefault(id(call.fn), name_of(call.fn))
-            if found not in _UNINFORMATIVE:
-                return found
+        if found and found not in _UNINFORMATIVE:
+            return found
         # The tasks of a workflow that a task returned are called "parent/child".
         word = _FIRST_WORD.match(task if task in flow else task.removesuffix(ITEMS_SUFFIX).rpartition("/")[2])
         return word[1] if word and not word[1].isdigit() else "task"
@@ -67,6 +68,7 @@ class FunctionTime(msgspec.Struct):
     total_s: float = 0.0
     longest_s: float = 0.0
     cpu_s: float = 0.0
+    peak_memory_bytes: int = 0
 
 
 def time_by_function(
@@ -89,4 +91,6 @@ def time_by_function(
             sums.total_s += took
             sums.longest_s = max(sums.longest_s, took)
             sums.cpu_s += each.cpu_s
+            if each.peak_memory_bytes:
+                sums.peak_memory_bytes = max(sums.peak_memory_bytes, each.peak_memory_bytes)
     return sorted(found.values(), key=lambda sums: -sums.total_s)

@@ -14,7 +14,7 @@ from agentflow.execution.live_output import LiveOutput
 from agentflow.observe.status.arguments import call_text
 from agentflow.observe.status.clusters import PATIENCE_SECS, within
 from agentflow.observe.status.failures import causes_of
-from agentflow.observe.status.functions import function_names
+from agentflow.observe.status.functions import function_names, recorded_functions
 from agentflow.observe.status.milestones import Milestone, during, end_of, milestones
 from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.status.statuses import AttemptStatus, Cause, RunStatus
@@ -26,7 +26,7 @@ def run_status(run: RunFacts) -> RunStatus:
     backend = run.backend
     telemetry = backend.telemetry()
     telemetry.refresh_output()
-    now, parts = backend.read(lambda: (backend.now, _run_parts(backend.plane(), run.id, telemetry)))
+    now, parts = backend.read(lambda: (backend.now, _run_parts(backend.plane(), run, telemetry)))
     errors = tuple(
         (run.ids[task], failure.report.type, failure.report.message)
         for task, failure in run.failures.items()
@@ -41,12 +41,12 @@ def run_status(run: RunFacts) -> RunStatus:
     if "tries" in parts:
         rows, running = parts["tries"]
         parts["tries"] = (*(finished_attempt(row, events, telemetry) for row in rows), *running)
+    parts["functions"] = function_names(run.flow, parts["ids"], parts.get("functions", {}))
     status = RunStatus(id=run.id, name=run.flow.name, origin=run.flow.origin, now=now, errors=errors, **parts)
     end = now if status.finished is None else status.finished
     return msgspec.structs.replace(
         status,
         critical=critical_of(status),
-        functions=function_names(run.flow, status.ids),
         causes=causes_in(run),
         milestones=tuple(during(events, status.submitted, end)),
     )
@@ -88,8 +88,8 @@ def published_run(run: RunFacts, patience: float = PATIENCE_SECS) -> RunStatus:
     return RunStatus(id=run.id, name=run.flow.name, origin=run.flow.origin, now=0.0, **own)
 
 
-def _run_parts(plane: Any, run_id: str, telemetry: Telemetry) -> dict[str, Any] | None:
-    run: RunState | None = plane.runs.get(run_id)
+def _run_parts(plane: Any, facts: RunFacts, telemetry: Telemetry) -> dict[str, Any] | None:
+    run: RunState | None = plane.runs.get(facts.id)
     if run is None:
         return None
     return {
@@ -97,6 +97,7 @@ def _run_parts(plane: Any, run_id: str, telemetry: Telemetry) -> dict[str, Any] 
         "states": bytes(run.state),
         "needs": tuple(map(tuple, run.dependencies)),
         "tries": (tuple(run.history), running_attempts(plane, run, telemetry)),
+        "functions": recorded_functions(run, facts.flow),
         "submitted": run.submitted_at,
         "finished": None if run.finished_at < 0 else run.finished_at,
         "done": run.done,

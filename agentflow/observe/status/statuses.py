@@ -67,11 +67,21 @@ class WorkerStatus(msgspec.Struct, frozen=True):
         return self.status in ("OFFLINE", "DOWN", "PAUSED", "STARTING", "UNKNOWN")
 
     @property
+    def own_memory_bytes(self) -> int | None:
+        """Its memory, unless that is shared with other workers."""
+        return None if self.shares_memory else self.memory_bytes
+
+    @property
     def activity(self) -> str:
         """`idle` or `busy` for a worker that accepts tasks; otherwise its status in lower case."""
         if self.status in ("ACTIVE", "BUSY"):
             return "busy" if self.running else "idle"
         return self.status.lower()
+
+
+def shared_memory_bytes(workers: Sequence[WorkerStatus]) -> int | None:
+    """Return the memory of this process, if the tasks of any worker are its threads."""
+    return next((each.memory_bytes for each in workers if each.shares_memory), None)
 
 
 class QueuePoint(msgspec.Struct, frozen=True):

@@ -46,7 +46,7 @@ def test_runs_have_a_state_and_a_date_and_their_names_stay_apart():
     assert ("south" in south[1], south[2], "north" in north[1], north[2]) == (True, "failed", True, "done")
     assert datetime.fromisoformat(south[3]) == sim.frames.runs().submitted_at[1].floor("s")
     _, (worker,) = TABLES["workers"](sim).rows(ClusterReading(sim, Tail()))
-    assert worker[2] == "idle"
+    assert worker[1:4] == ("idle", None, None), "a simulation measures nothing"
 
 
 def test_a_terminal_is_shown_the_whole_table():

@@ -128,6 +128,18 @@ def test_one_worker_that_is_down_is_named_among_sixty(read):
     assert "worker-17 down" in words
 
 
+def test_workers_show_their_cpu_and_memory_and_shared_memory_is_counted_once(read):
+    def words(count, **usage):
+        found = tuple(
+            WorkerStatus(f"w{i}", cpu_percent=50, memory_bytes=10**8, **usage) for i in range(count)
+        )
+        return read(panel.workers_svg(ClusterStatus("demo", 1.0, workers=found))).words
+
+    assert "w0 idle CPU 50 %, 100 MB" in words(2)
+    assert "CPU 1,500 %, 3.0 GB" in words(30)
+    assert "CPU 1,500 % memory of this process: 100 MB" in words(30, shares_memory=True)
+
+
 def test_a_candidate_is_dashed_and_wears_its_votes(new_cluster):
     drawn = panel.cluster_svg(new_cluster(terms=3))
     candidate = drawn[drawn.index("<title>master-3: candidate") :]
