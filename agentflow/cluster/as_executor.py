@@ -232,7 +232,8 @@ class ClusterExecutor(Executor):
         return self._backend.read(self._count_slots)
 
     def _count_slots(self) -> int:
-        return count_slots(self._backend, self._settings.get("group"))
+        concurrency: int = self._settings.get("concurrency") or 1
+        return concurrency * count_slots(self._backend, self._settings.get("group"))
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         """Schedule a call on the cluster and return its future.

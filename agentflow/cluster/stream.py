@@ -27,7 +27,8 @@ from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.submit import check_iterables, map_flow
 from agentflow.core.control.runs import SETTLED
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.call_limits import checked_concurrency
+from agentflow.core.scheduling.task_options import GivenOptions, name_of
 from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, Refused, Unknown, Unpicklable
 from agentflow.execution.batches import as_yielded
 from agentflow.execution.slot_lending import lending
@@ -120,6 +121,8 @@ class _Buffer:
         self._backend = backend = runs.backend
         self._fn = fn
         self._options = options
+        concurrency = GivenOptions(options, fn).given.get("concurrency")
+        self._concurrency = 1 if concurrency is None else checked_concurrency(concurrency)
         self._is_adaptive = buffersize is None
         self._size = buffersize or self._least_size()
         self._allowed = 0
@@ -281,7 +284,10 @@ class _Buffer:
 
     def _least_size(self) -> int:
         backend = self._backend
-        return max(MIN_SIZE, ITEMS_PER_SLOT * backend.read(lambda: count_slots(backend, None)))
+        slots = backend.read(lambda: count_slots(backend, None))
+        # Half of the buffer is refilled at a time, so it must hold twice what runs at once.
+        shared = 2 * min(self._concurrency * slots, max(self._concurrency, MAX_SIZE // 2))
+        return max(MIN_SIZE, ITEMS_PER_SLOT * slots, shared)
 
     def _submit_items(self) -> None:
         with self._changed:

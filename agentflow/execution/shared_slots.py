@@ -12,9 +12,10 @@ import functools
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Mapping
 from typing import Final
 
+from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
 from agentflow.execution.call_runner import BatchLost
 from agentflow.executors import ProcessRunner, Runner, ThreadRunner, captured_output
@@ -51,8 +52,8 @@ class SharedSlots:
     ----------
     runner : Runner
         The worker's runner.
-    slot_of : callable
-        Returns the shared slot of an attempt that is being started.
+    orders : mapping
+        The worker's current orders, which name their slots.
     worker : str
         The worker's id.
     clock : callable
@@ -60,10 +61,10 @@ class SharedSlots:
     """
 
     def __init__(
-        self, runner: Runner, slot_of: Callable[[AttemptId], AttemptId], *, worker: NodeId, clock: Clock
+        self, runner: Runner, orders: Mapping[AttemptId, Order], *, worker: NodeId, clock: Clock
     ) -> None:
         self._runner = runner
-        self._slot_of = slot_of
+        self._orders = orders
         self._worker = worker
         self._clock = clock
         self._lock = threading.Lock()
@@ -79,7 +80,7 @@ class SharedSlots:
             done(key, self._failure(self._refusal()))
             return
         # A process that was started before a module was reloaded would run the old code.
-        place = self._slot_of(key), runner.environment() if isinstance(runner, ProcessRunner) else None
+        place = self._orders[key].slot, runner.environment() if isinstance(runner, ProcessRunner) else None
         with self._lock:
             slot = self._open.get(place)
             if slot is None:

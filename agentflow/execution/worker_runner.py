@@ -119,9 +119,7 @@ class WorkerRunner:
         """The batches in agentflow's own threads and processes, keyed by their first attempts."""
         self._throttle = calls.objects.throttle if isinstance(calls.objects, MemoryStore) else Throttle()
         self._shipper = Shipper(calls.objects) if isinstance(runner, ProcessRunner) else None
-        self._shared = SharedSlots(
-            runner, lambda key: self.orders[key].slot, worker=worker, clock=calls.clock
-        )
+        self._shared = SharedSlots(runner, self.orders, worker=worker, clock=calls.clock)
         if isinstance(runner, ProcessRunner):
             runner.receive = notify
 

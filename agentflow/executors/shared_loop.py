@@ -171,6 +171,10 @@ class _Steps(Coroutine[Any, Any, CallOutcome]):
     def __await__(self) -> Generator[Any, Any, CallOutcome]:
         return self._coroutine.__await__()
 
+    def __getattr__(self, name: str) -> Any:
+        """Pass on `cr_frame` and the like, which anyio and debuggers read from a task's coroutine."""
+        return getattr(self._coroutine, name)
+
     def _step(self, resume: Callable[..., Any], *args: Any) -> Any:
         before = THREAD_TIME()
         try:

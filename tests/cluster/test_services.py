@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import http.client
 import http.server
+import inspect
 import os
 import sys
 import threading
@@ -136,6 +137,20 @@ def test_a_timeout_cancels_the_coroutine(cluster, tmp_path):
     with pytest.raises(af.TaskFailed, match="timeout"):
         cluster.submit(fate, "hangs", tmp_path, concurrency=8, timeout=0.5).result(timeout=SOON)
     assert other.result(timeout=SOON) == ("outlasts", 1)
+
+
+@only("threads")
+def test_an_executor_submits_enough_calls_to_fill_the_shared_slots(cluster, tmp_path):
+    with cluster.as_executor(concurrency=3) as pool:
+        assert len(list(pool.map(meet, range(6), [tmp_path] * 6, [6] * 6, timeout=SOON))) == 6
+
+
+@only("threads")
+def test_libraries_can_inspect_the_coroutine_of_a_task(cluster):
+    async def state():
+        return inspect.getcoroutinestate(asyncio.current_task().get_coro())
+
+    assert cluster.submit(state, concurrency=2).result(timeout=SOON) == inspect.CORO_RUNNING
 
 
 async def block(passed, folder):

@@ -151,3 +151,13 @@ def test_waiting_tasks_share_slots_only_when_asked(sim):
         1.0,
         0.5,
     ]
+
+
+def test_apply_and_imap_take_both_options(sim):
+    began = sim.now
+    table = sim.apply(call, af.grid(x=range(4)), chunksize=4, rate_limit="2/min").wait().table()
+    assert list(table.iloc[:, 1]) == list(sim.imap(call, range(4), rate_limit="2/min")) == [0, 1, 2, 3]
+    assert 180 < sim.now - began < 190
+    began = sim.now
+    assert list(sim.imap(wait, range(200), concurrency=25, duration=1)) == list(range(200))
+    assert sim.now - began < 2

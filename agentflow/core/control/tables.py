@@ -217,7 +217,7 @@ class Tables:
             batched += 1
             option = options[option_of[task]]
             if option.resources or option.locks or option.rate or option.share:
-                self.release(attempt, option, worker, at)
+                self.release(attempt, option, worker, None if completion.is_cached else at)
                 if self.gate.held_up:
                     self.gate.clear_delay(option.locks)
             started, finished, size = completion.started, completion.finished, completion.bytes

@@ -43,8 +43,10 @@ def end_attempt(
     tables: Tables, attempt: AttemptId, state: AttemptState, completion: Completion | None = None
 ) -> Live:
     """Remove an attempt from its worker and add it to the run's history."""
-    # Without a report, the worker may not know that the attempt has ended, and may yet start it.
-    live = _detach(tables, attempt, tables.at + (STALE_SECS if completion is None else 0.0))
+    if completion is None:  # the worker may not know that the attempt has ended, and may yet start it
+        live = _detach(tables, attempt, tables.at + STALE_SECS)
+    else:
+        live = _detach(tables, attempt, None if completion.is_cached else tables.at)
     run, task, number, worker, assigned = live.run, live.task, live.number, live.worker, live.assigned
     if tables.gate.held_up:
         tables.gate.clear_delay(run.option(task).locks)
@@ -77,7 +79,7 @@ def end_attempt(
 
 
 def _detach(tables: Tables, attempt: AttemptId, called_by: float | None = None) -> Live:
-    """Remove an attempt from its worker and release what it holds. `called_by` is None if it never started."""
+    """Remove an attempt from its worker and release what it holds. `called_by` is None if it made no call."""
     live = tables.live[attempt]
     if live.worker.lent:
         reclaim_slots(tables, live.worker, (attempt,))

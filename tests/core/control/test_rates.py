@@ -56,6 +56,14 @@ def test_a_retry_counts_and_a_task_that_never_started_does_not(bench):
     assert (bench.take(), bench.plane.deadline) == ([], 10.0)
 
 
+@pytest.mark.parametrize("when", ["all_success", "all_done"])
+def test_a_result_that_the_worker_found_in_the_cache_does_not_count(bench, when):
+    bench.workers()
+    submit(bench, "ab", count=1, when=when)
+    bench.report(bench.take()[0], is_cached=True)
+    assert bench.names() == ["b"]
+
+
 @pytest.mark.parametrize("how", ["lost", "cancelled", "timed out"])
 def test_an_attempt_that_was_given_up_counts_as_long_as_it_could_still_start(bench, how):
     bench.workers(2)
