@@ -273,6 +273,13 @@ class RunState(msgspec.Struct):
             return task not in self.borrowed
         return last is not None and last.is_cached and last.attempt == value
 
+    def cached(self) -> bytes:
+        """Return 1 for each task whose value came from a cache, and 0 for the others."""
+        hits = {row.task: row for row in self.history if row.is_cached}
+        if not hits and max(self.value, default=0) < FIRST_CACHED:
+            return bytes(len(self.value))
+        return bytes([self.is_cached(task, hits.get(task)) for task in range(len(self.value))])
+
     def is_excused(self, task: int, before: int) -> bool:
         """Return whether a task may run even if the dependency `before` did not complete.
 

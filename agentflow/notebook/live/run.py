@@ -61,6 +61,7 @@ class RunReading(msgspec.Struct):
     finished: float | None
     done: bool
     known: bool = True
+    cached: bytes = b""
 
 
 class RunScene(Scene):
@@ -171,15 +172,17 @@ class RunScene(Scene):
             tables = plane.runs.get(run.id)
             if tables is None:
                 return None
+            rows, may_have_cached = tables.history[seen_so_far:], self._seen is None or 1 in self._seen.cached
             finished = tables.finished_at if tables.finished_at >= 0 else None
             return RunReading(
                 cluster.now,
                 bytes(tables.state),
-                tables.history[seen_so_far:],
+                rows,
                 running_attempts(plane, tables, telemetry),
                 tables.submitted_at,
                 finished,
                 tables.done,
+                cached=tables.cached() if may_have_cached or any(row.is_cached for row in rows) else b"",
             )
 
         found: RunReading | None = cluster.read(look)
@@ -212,6 +215,7 @@ class RunScene(Scene):
         return {
             "now": round((seen.now if seen.finished is None else seen.finished) - begun, 5),
             "states": lengths(seen.states),
+            **({"cached": lengths(seen.cached)} if 1 in seen.cached else {}),
             "counts": counts,
             "from": first,
             "rows": self._rows[first:],

@@ -53,6 +53,7 @@ def graph_part(
     tries: Mapping[int, int] | None = None,
     tallest: float = 560.0,
     functions: Sequence[str] = (),
+    cached: bytes = b"",
 ) -> tuple[str, float]:
     """Draw a graph within a width, and return it with its height. `states` is None for an unsubmitted workflow."""
     if not ids:
@@ -83,6 +84,8 @@ def graph_part(
                 tries or {},
             )
         )
+        if 1 in cached:
+            parts.append(_cached_tag(box, placed.centres[i], sizes[i], cached))
     spare = width - placed.width * factor
     left = max(0.0, spare / 2) if edges and factor == 1.0 and spare < width * 0.4 else 0.0
     inner = f"<g transform='translate({n(left)} 0) scale({factor:.3f})'>{''.join(parts)}</g>"
@@ -140,6 +143,19 @@ def _box(
             + svg.text(x + size.width, y + 3.6, again, "k1 b", 9.5, "middle", 13)
         )
     return svg.hint(tip, *parts)
+
+
+def _cached_tag(box: Box, centre: tuple[float, float], size: Shape, cached: bytes) -> str:
+    """Label the lower edge of a box whose results came from the cache; `cachedTag` in `graph.js` does the same."""
+    count = sum(cached[task] for task in box.tasks if task < len(cached))
+    if not count:
+        return ""
+    text = "cached" if count == len(box.tasks) else f"{count:,} cached"
+    wide = svg.measure(text, 9) + 8
+    x, y = centre[0] + size.width / 2 - wide - 3, centre[1] + size.height / 2 - 5.5
+    return svg.rect(x, y, wide, 11, "bg l-completed", 5) + svg.text(
+        x + wide / 2, y + 8.5, text, "t", 9, "middle"
+    )
 
 
 def _outline(x: float, y: float, size: Shape, state: str, heavy: bool, fill: str = "") -> str:

@@ -47,7 +47,14 @@ def run_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
     chain = describe_critical_path(run)
     parts.append(svg.caption(PAD, y + 22, "graph" if any(run.needs) else "tasks", chain, room))
     drawn, height = graph_part(
-        run.ids, run.needs, run.states, run.critical, room, tries_of(run), functions=run.functions
+        run.ids,
+        run.needs,
+        run.states,
+        run.critical,
+        room,
+        tries_of(run),
+        functions=run.functions,
+        cached=run.cached,
     )
     parts.append(svg.group(PAD, y + 36, drawn))
     y += 36 + height + 14
@@ -124,7 +131,14 @@ def describe_critical_path(run: RunStatus) -> str:
 def graph_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
     """Draw only the graph."""
     drawn, height = graph_part(
-        run.ids, run.needs, run.states, run.critical, width - 2 * PAD, tries_of(run), functions=run.functions
+        run.ids,
+        run.needs,
+        run.states,
+        run.critical,
+        width - 2 * PAD,
+        tries_of(run),
+        functions=run.functions,
+        cached=run.cached,
     )
     head = svg.caption(PAD, 24, f"graph of {run.id}", describe_critical_path(run), width - 2 * PAD)
     return svg.document(width, height + 54, head + svg.group(PAD, 38, drawn), describe(run), theme)
@@ -169,6 +183,7 @@ def task_svg(run: RunStatus, task: int, width: float = 480, theme: str = "auto")
         parts.append(svg.text(PAD, y, line, "t mono", 10.5, width=(width - 2 * PAD) * 0.85))
         y += 15
     if not mine:
-        parts.append(svg.text(PAD, y, "no attempt yet", "m", 11.5))
+        text = "its result came from the cache" if 1 in run.cached[task : task + 1] else "no attempt yet"
+        parts.append(svg.text(PAD, y, text, "m", 11.5))
         y += 18
     return svg.document(width, y, "".join(parts), f"task {run.ids[task]}: {WORDS[state]}", theme)

@@ -58,7 +58,7 @@ function flow(ui, width) {
   return y + tall;
 }
 
-export function graphPart(state, states) {
+export function graphPart(state, states, cached) {
   const { ui, data } = state;
   const { graph, zoom } = ui;
   if (!graph || !ui.boxes.length) {
@@ -133,7 +133,20 @@ export function graphPart(state, states) {
       h("g", { transform: `translate(${dx.toFixed(1)} ${dy.toFixed(1)}) scale(${scale.toFixed(4)})` },
         graph.edges.map(([a, b, d]) => h("path", { key: `e${a}-${b}`, d, class: heavy.has(`${a}-${b}`) ? "af-edge af-heavy" : "af-edge" })),
         h("path", { key: "heads", d: graph.edges.map((edge) => edge[3]).join(""), class: "af-arrowheads" }),
-        ui.boxes.map((box, i) => (box.members.length > 1 ? groupBox : taskBox)(state, box, i, states, onPath.has(i))))));
+        ui.boxes.map((box, i) => (box.members.length > 1 ? groupBox : taskBox)(state, box, i, states, onPath.has(i))),
+        cached ? ui.boxes.map((box, i) => cachedTag(box, i, cached)) : null)));
+}
+
+/** Label the lower edge of a box whose results came from the cache. */
+function cachedTag(box, i, cached) {
+  const found = box.members.filter((task) => cached[task]).length;
+  if (!found) return null;
+  const text = found === box.members.length ? "cached" : `${count(found)} cached`;
+  const wide = 5.2 * text.length + 8;
+  const x = box.x + box.w - wide - 3;
+  const y = box.y + box.h - 5.5;
+  return h("g", { key: `c${i}`, class: "af-cached", "data-testid": "af-cached" },
+    h("rect", { x, y, width: wide, height: 11, rx: 5 }), h("text", { x: x + wide / 2, y: y + 8.5 }, text));
 }
 
 function pressed(act) {

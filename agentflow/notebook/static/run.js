@@ -74,7 +74,7 @@ function draw(state) {
       ui.box === null && size > 1 ? finder(state) : null,
       free ? button("cancel", { key: "cancel", onClick: () => state.do("cancel") }) : null),
     h("div", { key: "bar", class: "af-part af-pad" }, bar(data.counts, null, partial)),
-    graphPart(state, states),
+    graphPart(state, states, data.cached && spread(data.cached, size)),
     ui.box === null ? null : cells(state, states),
     ui.task === null ? null : detail(state, states),
     size ? ganttPart(state) : null,

@@ -95,6 +95,7 @@ def _run_parts(plane: Any, facts: RunFacts, telemetry: Telemetry) -> dict[str, A
     return {
         "ids": tuple(run.ids),
         "states": bytes(run.state),
+        "cached": run.cached(),
         "needs": tuple(map(tuple, run.dependencies)),
         "tries": (tuple(run.history), running_attempts(plane, run, telemetry)),
         "functions": recorded_functions(run, facts.flow),

@@ -266,6 +266,8 @@ class RunStatus(msgspec.Struct, frozen=True):
     origin: Origin | None = None
     functions: tuple[str, ...] = ()
     causes: tuple[Cause, ...] = ()
+    cached: bytes = b""
+    """1 for each task whose result came from the cache; empty if that is unknown."""
 
     @property
     def counts(self) -> tuple[int, ...]:

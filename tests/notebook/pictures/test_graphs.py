@@ -195,3 +195,10 @@ def test_the_words_of_a_long_graph_can_be_read_at_every_width(width):
     names = [f"transform table {i}" for i in range(14)]
     drawn, _ = flow.graph_part(names, [(), *((i,) for i in range(13))], None, (), width)
     assert float(re.search(r"scale\(([\d.]+)\)", drawn)[1]) >= flow.MIN_SCALE
+
+
+def test_boxes_say_how_many_of_their_results_came_from_the_cache():
+    names = ["load", *(f"clean[{at}]" for at in range(40)), "report"]
+    needs = [(), *[(0,)] * 40, tuple(range(1, 41))]
+    drawn, _ = flow.graph_part(names, needs, bytes([3] * 42), (), 920, cached=bytes([1] * 31 + [0] * 11))
+    assert re.findall(r">([\d ]*cached)<", drawn) == ["cached", "30 cached"]
