@@ -1,12 +1,15 @@
-"""The run of a call or map whose results are all in the cache.
+"""Answers a call or map from the cache, without the masters.
 
-A round trip to the masters costs ten times as much as reading a small result. Such a run is therefore submitted only
-when something asks for more than its result, such as its id or its tables. It then becomes an ordinary `Run`.
+A round trip to the masters costs ten times as much as reading a small result. A run whose results are all in the cache
+is therefore submitted only when something asks for more than its result, such as its id or its tables. It then becomes
+an ordinary `Run`.
 """
 
 from __future__ import annotations
 
+import contextlib
 import threading
+import weakref
 from collections.abc import Callable
 from typing import Any, Self
 
@@ -14,16 +17,124 @@ import msgspec
 
 from agentflow._util.forks import free_in_children
 from agentflow._util.short_tracebacks import errors_end_at_caller
+from agentflow.cluster.cache import Cache
 from agentflow.cluster.run import Run
-from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow
+from agentflow.cluster.submit import flow_of
+from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow
+from agentflow.core.scheduling.argument_search import ATOMS
+from agentflow.core.scheduling.handles import find_handles
+from agentflow.core.scheduling.task_options import OPTIONS
+from agentflow.deploy.backend import Backend
 from agentflow.deploy.checks import checked_timeout
-from agentflow.errors import ObjectLost
+from agentflow.errors import Closed, ObjectLost, Refused, Unknown
 from agentflow.execution.arguments import snapshot_calls
-from agentflow.execution.cache.plan import Plan
+from agentflow.execution.cache.keys import KeyMaker, Repeats
+from agentflow.execution.cache.plan import Plan, plan_call, plan_flow
+from agentflow.execution.caller_settings import CallerSettings
 from agentflow.ids import TaskId
 from agentflow.objects.copying import CopyContext
 
-__all__ = ["AnsweredRun", "submit_now"]
+__all__ = ["AnsweredRun", "Answers"]
+
+
+class Answers:
+    """Looks up the submissions of one cluster in its cache.
+
+    Parameters
+    ----------
+    cache : Cache
+        The cache.
+    backend : Backend
+        The cluster.
+    submit : callable
+        `submit(run, flow, key, plan)` submits a workflow, and gives `run` the place of its finished `Run`.
+    """
+
+    def __init__(
+        self, cache: Cache, backend: Backend, submit: Callable[[Run, Workflow, str, Plan], None]
+    ) -> None:
+        self._backend = backend
+        self._submit = submit
+        self._lock = free_in_children(threading.Lock())
+        self._maker = KeyMaker(str(cache.folder), cache.max_bytes)
+        self._unsubmitted: weakref.WeakValueDictionary[str, Run] = weakref.WeakValueDictionary()
+
+    def plan(self, flow: Workflow, settings: CallerSettings | None, repeats: Repeats | None) -> Plan:
+        """Look a workflow up. `settings` are its library settings; by default those of this thread."""
+        return plan_flow(
+            self._maker, flow, CallerSettings.capture() if settings is None else settings, repeats
+        )
+
+    def of_flow(self, flow: Workflow, plan: Plan) -> Run | None:
+        """Return a run for the workflow of `submit(fn)` or `map`, if all its tasks are hits."""
+        if len(plan.hits) < max(1, len(flow)):
+            return None
+        (end,) = flow.ends()
+        return self._run(flow.calls, end if isinstance(end, str) else [each.id for each in end], plan, flow)
+
+    def of_call(self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run | None:
+        """Return a run for `submit(fn, ...)` if it is a hit that is cheap to find. This builds no workflow."""
+        values = [*args, *kwargs.values()]
+        if not OPTIONS.keys().isdisjoint(kwargs) or (
+            not ATOMS.issuperset(map(type, values)) and find_handles(values)
+        ):
+            return None
+        call = Call(fn, args, kwargs)
+        if (plan := plan_call(self._maker, call)) is None:
+            return None
+        (task,) = plan.hits
+        return self._run({task: call}, task, plan, None)
+
+    def submit_all(self) -> None:
+        """Submit the answered runs that the program still holds, as far as the masters reply."""
+        if self._unsubmitted and not self._backend.must_await:
+            with contextlib.suppress(Refused, Unknown, Closed):  # each run raises it when it is asked
+                for key, run in list(self._unsubmitted.items()):
+                    _submit_now(run)
+                    self._unsubmitted.pop(key, None)
+
+    def _run(
+        self, calls: dict[TaskId, Call], end: TaskId | list[TaskId], plan: Plan, flow: Workflow | None
+    ) -> Run:
+        key = self._backend.new_key()
+        # A result that leaves the cache is computed again, from the arguments as they are now.
+        tasks = list(calls)
+        kept, lent = snapshot_calls(list(calls.values()), tasks)
+
+        def submit(run: Run) -> None:
+            if self._backend.closed:
+                raise Closed(
+                    f"the cluster was closed before it recorded {plan.keys.workflow!r}; only result() works"
+                )
+            originals = dict(zip(tasks, _lend(kept, lent), strict=True))
+            if flow is None:
+                (call,) = originals.values()
+                self._submit(run, flow_of(call.fn, call.args, call.kwargs), key, plan)
+            else:
+                flow.calls.update(originals)
+                self._submit(run, flow, key, plan)
+
+        run = self._unsubmitted[key] = AnsweredRun(_Answer(end, plan, submit, self._lock))
+        return run
+
+
+def _lend(kept: list[Any], lent: dict[int, Any]) -> list[Call]:
+    """Return copies of the calls of `snapshot_calls`, which share what the originals shared."""
+    parts = [(call.fn, call.args, call.kwargs) for call in kept]
+    copies = CopyContext((next(iter(lent.values())),)).copy_all(parts) if lent else parts
+    return [
+        msgspec.structs.replace(call, fn=fn, args=args, kwargs=kwargs)
+        for call, (fn, args, kwargs) in zip(kept, copies, strict=True)
+    ]
+
+
+class _Answer(msgspec.Struct):
+    """The final task or the tasks of the final map, the plan that has their results, and how to submit the run."""
+
+    end: TaskId | list[TaskId]
+    plan: Plan
+    submit: Callable[[Run], None]
+    lock: threading.Lock
 
 
 class _OnceSubmitted:
@@ -32,55 +143,22 @@ class _OnceSubmitted:
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
 
-    def __get__(self, run: AnsweredRun | None, owner: type) -> Any:
+    def __get__(self, run: Run | None, owner: type) -> Any:
         if run is None:
             return self
-        submit_now(run)
+        _submit_now(run)
         return vars(run)[self._name]
-
-
-class _Answer:
-    """A workflow that no one else holds, with its results and a snapshot of its arguments."""
-
-    def __init__(self, flow: Workflow, plan: Plan, submit: Callable[[Run], None]) -> None:
-        self.flow = flow
-        self.hits = plan.hits
-        self.lock = free_in_children(threading.Lock())
-        self._submit = submit
-        # A result that leaves the cache is computed again, from the arguments as they are now.
-        self._calls, self._lent = snapshot_calls(list(flow.calls.values()), list(flow.calls))
-
-    def submit(self, run: Run) -> None:
-        if self._lent:
-            lent = [each for at in self._lent if (each := self._calls[at]) is not None]
-            context = CopyContext((next(iter(self._lent.values())),))
-            copies = context.copy_all([(call.fn, call.args, call.kwargs) for call in lent])
-            tasks = list(self.flow.calls)
-            for at, call, (fn, args, kwargs) in zip(self._lent, lent, copies, strict=True):
-                self.flow.calls[tasks[at]] = msgspec.structs.replace(call, fn=fn, args=args, kwargs=kwargs)
-            self._lent = {}
-        self._submit(run)
 
 
 @errors_end_at_caller()
 class AnsweredRun(Run):
-    """A finished run that the masters do not know yet.
-
-    Parameters
-    ----------
-    flow : Workflow
-        The workflow of `submit(fn)` or `map`, which has one final task or map.
-    plan : Plan
-        Its plan, in which every task is a hit.
-    submit : callable
-        Submits it, and gives the run that it is passed the attributes of the finished `Run`.
-    """
+    """A finished run that the masters do not know yet."""
 
     _progress: Any = _OnceSubmitted()
     _manager: Any = _OnceSubmitted()
 
-    def __init__(self, flow: Workflow, plan: Plan, submit: Callable[[Run], None]) -> None:
-        self._answer = _Answer(flow, plan, submit)
+    def __init__(self, answer: _Answer) -> None:
+        self._answer = answer
 
     @property
     def done(self) -> bool:  # noqa: D102
@@ -104,17 +182,13 @@ class AnsweredRun(Run):
         checked_timeout(timeout)
         answer = vars(self).get("_answer")
         if task is None and answer is not None:
-            (end,), hits = answer.flow.ends(), answer.hits
-            try:
-                return (
-                    hits[end].load(-1) if isinstance(end, str) else [hits[each.id].load(-1) for each in end]
-                )
-            except ObjectLost:
-                submit_now(self)
+            end, hits = answer.end, answer.plan.hits
+            with contextlib.suppress(ObjectLost):  # the submitted run computes it again
+                return hits[end].load(-1) if isinstance(end, str) else [hits[each].load(-1) for each in end]
         return Run.result(self, task, timeout, progress=progress)
 
 
-def submit_now(run: Run) -> None:
+def _submit_now(run: Run) -> None:
     """Submit a run if it is still an `AnsweredRun`."""
     answer: _Answer | None = vars(run).get("_answer")
     if answer is not None:

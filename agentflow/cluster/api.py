@@ -160,6 +160,13 @@ class ClusterAPI(Watchable, SuggestsNames):
         6
         """
         self._backend.check_open()
+        is_plain = idempotency_key is None and commit_timeout is None and keep is None and reuse is None
+        if (
+            is_plain
+            and not isinstance(work, Workflow)
+            and (run := self._runs.answer(work, args, kwargs)) is not None
+        ):
+            return run
         flow = flow_of(work, args, kwargs)
         if not isinstance(work, Workflow):
             check_unambiguous(
@@ -981,7 +988,7 @@ class ClusterAPI(Watchable, SuggestsNames):
     @property
     def frames(self) -> ClusterFrames:
         """The cluster's tables as DataFrames, such as `frames.tasks()` and `frames.workers()`."""
-        self._runs.submit_answered()
+        self._runs.catch_up()
         return ClusterFrames(self)
 
     def queue_stats(self) -> QueueStats:

@@ -11,16 +11,15 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.folder import folder_at
-from agentflow.execution.cache.keys import Repeats, keys_of
+from agentflow.execution.cache.keys import KeyMaker
 from agentflow.execution.cache.outdated import Outdated, outdated
-from agentflow.execution.cache.plan import Plan
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.objects.memory_limit import bytes_in
 
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["Cache", "cache_of", "outdated_frame", "plan_of"]
+__all__ = ["Cache", "cache_of", "outdated_frame"]
 
 _COLUMNS: Final = ("task", "function", "workflow", "bytes", "run_s", "created_at", "used_at", "key")
 
@@ -158,25 +157,10 @@ def cache_of(given: Any) -> Cache | None:
     return given if given is None or isinstance(given, Cache) else Cache(given)
 
 
-def plan_of(cache: Cache, flow: Workflow, settings: CallerSettings | None, repeats: Repeats | None) -> Plan:
-    """Look a workflow up. `settings` are its library settings; by default those of this thread."""
-    folder = cache._folder
-    plan = Plan(
-        flow,
-        CallerSettings.capture() if settings is None else settings,
-        folder.path,
-        cache.max_bytes,
-        repeats,
-    )
-    if len(plan.hits) < len(flow.calls):
-        folder.prepare()  # it may have been deleted, which is a way to clear it
-    return plan
-
-
 def outdated_frame(cache: Cache, flow: Workflow) -> pd.DataFrame:
     """Implement `Cluster.outdated`."""
     import pandas as pd
 
     flow.validate()
-    keys, _ = keys_of(flow, CallerSettings.capture(), cache._folder.path, cache.max_bytes)
+    keys = KeyMaker(str(cache.folder), cache.max_bytes).of_flow(flow, CallerSettings.capture())
     return pd.DataFrame(list(outdated(flow, keys)), columns=list(Outdated._fields)).astype({"certain": bool})

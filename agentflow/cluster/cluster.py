@@ -228,7 +228,8 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
                 self.home = backend.site.home
             else:
                 self.told_to_end = backend.site.stopped
-        runs.cache = opened
+        if opened is not None:
+            runs.use_cache(opened)
         super().__init__(backend, commands, runs)
         self._autoscalers: dict[str, Adaptive] = {}
         self._schedules: list[Schedule] = []
@@ -295,12 +296,12 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         """
         if not isinstance(flow, Workflow):
             raise InvalidConfig(f"outdated takes a Workflow, not {short_repr(flow, 80)}", field="flow")
-        if self._runs.cache is None:
+        if self.cache is None:
             raise InvalidConfig(
                 "this cluster has no cache, so every task would run; af.Cluster(cache='folder') has one",
                 field="cache",
             )
-        return outdated_frame(self._runs.cache, flow)
+        return outdated_frame(self.cache, flow)
 
     # --- More ways to submit work ---------------------------------------------------------------------------
 
@@ -590,7 +591,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
             scaler.stop()
         for schedule in self._schedules:
             schedule.end()  # not `stop`: without a quorum, waiting for its submission would delay the closing
-        self._runs.submit_answered()
+        self._runs.catch_up()
         _open.discard(self)
         warning = backend.close(shut_down=shut_down)
         self._runs.abandon_all()

@@ -153,7 +153,7 @@ class ResultReader:
         self._waits = waits
         self._checked: dict[TaskId, AttemptId] = {}
         """The values that were last checked for loss."""
-        self._recomputing: Collection[TaskId] = ()
+        self._recomputing: set[TaskId] = set()
         """Those among them that are being recomputed."""
         self._refusal: Exception | None = None
 
@@ -260,11 +260,10 @@ class ResultReader:
             kept = run.kept_values()
             names = kept if self._wanted is None else [run.ids[each] for each in self._wanted]
             self._checked = {**{each: kept[each] for each in names if each in kept}, name: attempt}
-            self._recomputing, self._refusal = (), None
-            try:
-                self._recomputing = self._source.recompute(run, self._checked)
-            except (NoQuorum, Unknown, ObjectLost) as error:
-                self._refusal = error
+            self._recomputing, self._refusal = set(), None
+            self._request(self._checked)
+        elif name not in self._recomputing and self._refusal is None:
+            self._request({name: attempt})  # it may have been evicted from a cache since that check
         if isinstance(self._refusal, ObjectLost):
             raise ObjectLost(
                 f"the value of {name!r} of {run.id} is lost, and {self._refusal}", key=name
@@ -273,6 +272,12 @@ class ResultReader:
             self._refusal.add_note(f"the value of {name!r} is lost; reading it again recomputes it")
             raise self._refusal
         return name in self._recomputing
+
+    def _request(self, values: Mapping[TaskId, AttemptId]) -> None:
+        try:
+            self._recomputing.update(self._source.recompute(self._run, values))
+        except (NoQuorum, Unknown, ObjectLost) as error:
+            self._refusal = error
 
     def _await_new_outcome(self, at: int, lost: AttemptId) -> None:
         run = self._run

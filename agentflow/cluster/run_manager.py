@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import contextvars
 import functools
 import secrets
 import threading
-import weakref
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from typing import Any, Final, cast
 
 import msgspec
 
-from agentflow.cluster.answered import AnsweredRun, submit_now
-from agentflow.cluster.cache import Cache, plan_of
+from agentflow.cluster.answered import Answers
+from agentflow.cluster.cache import Cache
 from agentflow.cluster.commands import Commands, UpdateBuffer
 from agentflow.cluster.retention import Retention, RunRegistry
 from agentflow.cluster.reuse import reusable
@@ -33,7 +31,6 @@ from agentflow.deploy.backend import Backend, Callback
 from agentflow.deploy.checks import check_readable
 from agentflow.errors import (
     AgentflowError,
-    Closed,
     InvalidConfig,
     NoSuchTask,
     ObjectLost,
@@ -97,7 +94,7 @@ class RunManager:
         self._commands = commands
         self._registering = threading.Lock()
         self.cache: Cache | None = None
-        self._answered: weakref.WeakValueDictionary[str, Run] = weakref.WeakValueDictionary()
+        self._answers: Answers | None = None
         self._unreadable: set[AttemptId] = set()
         """The values that could not be loaded from the cache."""
 
@@ -129,12 +126,13 @@ class RunManager:
             )
             return cast("Run", PendingRun(later))
         spans = spans_here() if self.is_traced else None
-        plan = None if self.cache is None else plan_of(self.cache, flow, settings, repeats)
-        if plan is not None:
+        plan = None
+        if self._answers is not None:
+            plan = self._answers.plan(flow, settings, repeats)
             settings = plan.settings
-            is_plain = key is None and timeout is None and keep is None and reuse is None and spans is None
-            if is_private and is_plain and len(plan.hits) == len(flow) > 0:
-                return self._answer(flow, plan)
+            is_plain = key is None and timeout is None and keep is None and reuse is None
+            if is_private and is_plain and (answered := self._answers.of_flow(flow, plan)) is not None:
+                return answered
         submit = functools.partial(self._submit, flow, key, timeout, keep, reuse, settings, tick, plan)
         run: Run = submit() if spans is None else spans.submit(flow.name, submit, progress_of)
         return run
@@ -149,28 +147,26 @@ class RunManager:
         """Submit a batch of a stream: one task for each row of `columns`."""
         return self.submit(map_flow(fn, columns, None, options), key)
 
-    def _answer(self, flow: Workflow, plan: Plan) -> Run:
-        key = self.backend.new_key()
+    def answer(self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run | None:
+        """Return the run of a call if the cache answers it at once; see `Answers.of_call`."""
+        if self._answers is None or self.backend.must_await:
+            return None
+        return self._answers.of_call(fn, args, kwargs)
 
-        def submit(run: Run) -> None:
-            if self.backend.closed:
-                raise Closed(
-                    f"the cluster was closed before it recorded {flow.name!r}; only its result can be read"
-                )
-            made = self._submit(flow, key, None, None, None, plan.settings, None, plan).wait(progress=False)
-            vars(run).update(vars(made))
-            self.registry[made.id] = run
+    def use_cache(self, cache: Cache) -> None:
+        """Make all further runs use a cache."""
+        self.cache = cache
+        self._answers = Answers(cache, self.backend, self._submit_answered)
 
-        run = self._answered[key] = AnsweredRun(flow, plan, submit)
-        return run
+    def _submit_answered(self, run: Run, flow: Workflow, key: str, plan: Plan) -> None:
+        made = self._submit(flow, key, None, None, None, plan.settings, None, plan).wait(progress=False)
+        vars(run).update(vars(made))
+        self.registry[made.id] = run
 
-    def submit_answered(self) -> None:
-        """Submit the runs that the cache has answered and that the program still holds, if the masters reply."""
-        if self._answered and not self.backend.must_await:
-            with contextlib.suppress(Refused, Unknown, Closed):  # each run raises it when it is asked
-                for key, run in list(self._answered.items()):
-                    submit_now(run)
-                    self._answered.pop(key, None)
+    def catch_up(self) -> None:
+        """Tell the masters of the runs that the cache has answered."""
+        if self._answers is not None:
+            self._answers.submit_all()
 
     def _submit(
         self,
@@ -201,7 +197,7 @@ class RunManager:
         taken = {**(taken or {}), **cached} if cached else taken
         command, table = compile_flow(flow, key=key, payload=key, keep=keep, taken=taken, settings=settings)
         if plan is not None:
-            table.cache = plan.for_workers()
+            table.cache = plan.keys
             # With no budget at all, a batch would pass large results on without storing them.
             command = msgspec.structs.replace(command, budget=command.budget or 1)
         table.about, table.traceparent = (flow, marks), traceparent
@@ -330,7 +326,7 @@ class RunManager:
 
     def all(self) -> dict[RunId, Run]:
         """Return all runs by id."""
-        self.submit_answered()
+        self.catch_up()
         return dict(self.registry)
 
     def count(self) -> int:
@@ -451,7 +447,7 @@ class RunManager:
         for attempt in attempts:
             objects.delete(("value", attempt))
             objects.delete(("error", attempt))
-            if self.cache is not None:
+            if self._answers is not None:
                 objects.delete(("receipt", attempt))
             objects.delete(("payload", growth_of(attempt)))
         if state is not None:

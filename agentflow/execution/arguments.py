@@ -66,6 +66,8 @@ def snapshot_calls(
     InvalidConfig
         If an argument is a one-shot iterator, such as a generator, and might be needed more than once.
     """
+    if len(calls) == 1 and (calls[0] is None or _is_immutable(calls[0])):
+        return list(calls), {}
     group, kept = ValueGroup(), list(calls)
     lent: dict[int, CopyHints] = {}
     readers: dict[int, str] = {}

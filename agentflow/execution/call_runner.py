@@ -30,7 +30,7 @@ from agentflow.errors import (
     TaskSkipped,
     Unpicklable,
 )
-from agentflow.execution.cache.keys import keys_of
+from agentflow.execution.cache.keys import KeyMaker
 from agentflow.execution.cache.serving import Serving
 from agentflow.execution.cache.values import CachedValue, Loader, is_evicted, loaded
 from agentflow.execution.compile import CallTable, compile_growth, is_worth_retrying
@@ -482,7 +482,9 @@ class CallRunner:
             parent = self.table(order)
             table.traceparent, table.settings, table.code = parent.traceparent, parent.settings, parent.code
             if parent.cache is not None:
-                table.cache = keys_of(value, parent.settings, parent.cache.path, parent.cache.max_bytes)[0]
+                table.cache = KeyMaker(parent.cache.path, parent.cache.max_bytes).of_flow(
+                    value, parent.settings
+                )
             size = self.objects.put(("payload", growth_of(order.attempt)), table) if keep else 0
         elif keep:
             serving = self._record(order, value, outcome) if self._has_seen_cache else None

@@ -14,6 +14,7 @@ import contextlib
 import functools
 import importlib
 import importlib.util
+import operator
 import sys
 import threading
 import warnings
@@ -104,6 +105,8 @@ def _picklable(kind: str, values: Values) -> Values:
 
 
 def _changed(values: Mapping[str, Any], defaults: Mapping[str, Any]) -> Values:
+    if values == defaults:  # the usual case, in every submission
+        return {}
     return {key: value for key, value in values.items() if key not in defaults or value != defaults[key]}
 
 
@@ -121,6 +124,13 @@ _DECIMAL_DEFAULTS: Final = {
 
 
 def _read_decimal() -> Values:
+    # Listing the traps takes five times as long as the repr, which shows them too.
+    return dict(_decimal_values(repr(sys.modules["decimal"].getcontext())))
+
+
+@functools.lru_cache(16)
+def _decimal_values(shown: str) -> Values:
+    """Return the settings of the current context, whose repr is `shown`."""
     context = sys.modules["decimal"].getcontext()
     values = {name: getattr(context, name) for name in _DECIMAL_DEFAULTS}
     values["traps"] = tuple(sorted(signal.__name__ for signal, is_on in context.traps.items() if is_on))
@@ -184,6 +194,8 @@ def _read_printing() -> Values:
     if not _is_printing_per_thread():
         return {}
     options: Mapping[str, Any] = np.get_printoptions()
+    if _PRINT_DEFAULTS.items() <= options.items():
+        return {}
     return _changed({name: options[name] for name in _PRINT_DEFAULTS}, _PRINT_DEFAULTS)
 
 
@@ -229,18 +241,23 @@ _overrides: Final[dict[str, _Override]] = {}
 
 def _read_pandas() -> dict[str, Any]:
     """Return this process's pandas options that differ from their defaults."""
+    keys, holders, names, defaults = _option_locations(len(_pandas_config()._registered_options))
+    values = tuple(map(operator.getitem, holders, names))
+    if values == defaults:
+        return {}
     return {
         key: value
-        for key, values, name, default in _option_locations(len(_pandas_config()._registered_options))
-        if (value := values[name]) is not default and value != default
+        for key, value, default in zip(keys, values, defaults, strict=True)
+        if value is not default and value != default
     }
 
 
 @functools.cache
-def _option_locations(count: int) -> list[tuple[str, dict[str, Any], str, Any]]:
-    """Return the location and default of the first `count` options. Cached, since they are read for every call."""
+def _option_locations(count: int) -> list[tuple[Any, ...]]:
+    """Return the keys, holding dicts, names there and defaults of the first `count` options. They are read for every call."""
     options = list(_pandas_config()._registered_options.items())[:count]
-    return [(key, *_pandas_config()._get_root(key), option.defval) for key, option in options]
+    rows = [(key, *_pandas_config()._get_root(key), option.defval) for key, option in options]
+    return list(zip(*rows, strict=True)) or [()] * 4  # there are none while pandas is being imported
 
 
 def has_pandas_overrides() -> bool:

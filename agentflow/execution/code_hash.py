@@ -12,6 +12,7 @@ import enum
 import functools
 import importlib.util
 import inspect
+import itertools
 import os
 import re
 import sys
@@ -33,7 +34,7 @@ from agentflow.execution.code_reading import Use, reading_of
 from agentflow.execution.value_hash import Budget, ValueHash
 from agentflow.execution.value_parts import Incomparable
 
-__all__ = ["CodeHash", "Scope", "variables_named"]
+__all__ = ["CodeHash", "Scope", "bindings_of", "variables_named"]
 
 _ABSENT: Final = object()
 
@@ -220,7 +221,7 @@ class CodeHash(ValueHash):
         self.write(b"function", analysis.digest)
         self.add((fn.__name__, fn.__doc__, _annotations(fn)))
         if fn.__defaults__ or fn.__kwdefaults__ or attributes:
-            self.add((fn.__defaults__, fn.__kwdefaults__, attributes))
+            self.add((fn.__defaults__, tuple((fn.__kwdefaults__ or {}).items()), tuple(attributes.items())))
         cells = dict(zip(code.co_freevars, map(_content, fn.__closure__ or ()), strict=True))
         if module_name is not None and not is_local(module_name):
             self.add((version_of(module_name), tuple(cells.values())))
@@ -342,6 +343,29 @@ class CodeHash(ValueHash):
             self.add(value)  # the user has patched the library
         elif callable(value):
             self._add_generator(value)
+
+
+def bindings_of(fn: types.FunctionType) -> list[Any]:
+    """List the objects that `CodeHash` finds directly in a function, whatever they contain.
+
+    While they stay the same objects, only a change inside one of them can change the function's digest.
+    """
+    contents = list(map(_content, fn.__closure__ or ()))
+    cells = dict(zip(fn.__code__.co_freevars, contents, strict=True))
+    found = [fn.__code__, fn.__name__, fn.__doc__, fn.__defaults__, unloaded_edit(fn.__globals__), *contents]
+    found += itertools.chain(*(fn.__kwdefaults__ or {}).items(), *vars(fn).items())
+    for use in reading_of(fn.__code__).uses:
+        try:
+            value = _resolve(use, fn, cells)
+        except Incomparable:
+            value = _ABSENT
+        found.append(type(value) if use.is_store and type(value) in _RECORDS else value)
+        for name in use.path or ():
+            if type(value) is not types.ModuleType:
+                break
+            edit = unloaded_edit(vars(value)) if is_local(value.__name__) else None
+            found += (edit, value := vars(value).get(name, _ABSENT))
+    return found
 
 
 class _NotImported(NamedTuple):

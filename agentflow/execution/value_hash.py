@@ -39,6 +39,7 @@ from agentflow.objects.copying import CopyContext
 __all__ = ["ArgumentHash", "Budget", "ValueHash", "is_code"]
 
 _SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
+_HANDLES: Final = (TaskHandle, MapHandle)
 _TEXTS: Final = frozenset({str, bytes})
 _CONTAINERS: Final = frozenset({list, tuple, dict, set, frozenset})
 
@@ -228,6 +229,8 @@ def is_code(value: Any) -> bool:
     Nor do the class methods of libraries.
     """
     kind = type(value)
+    if kind is types.FunctionType:
+        return True
     if kind is functools.partial or kind is TaskHandle:
         return False
     if issubclass(kind, METHODS):
@@ -272,7 +275,7 @@ class ArgumentHash(ValueHash):
 
     def add_other(self, value: Any) -> None:
         """Add a handle or an object. Code is only numbered and collected in `code`."""
-        if isinstance(value, TaskHandle | MapHandle):
+        if isinstance(value, _HANDLES):
             self.write(b"result of", ascii((type(value).__name__, value.id)).encode())
         elif callable(value) and (name := installed_name(value)):
             self.write(b"installed", name.encode())

@@ -28,7 +28,6 @@ __all__ = [
     "Dumps",
     "contents_of",
     "is_whole",
-    "is_whole_value",
     "pack_value",
     "pickle_value",
     "plain_dumps",
@@ -160,16 +159,8 @@ def is_whole(path: str) -> bool:
     """Return whether a value's file exists and passes all checksums, without unpickling it."""
     try:
         with open(path, "rb") as file:
-            return is_whole_value(contents_of(file, os.fstat(file.fileno()).st_size))
-    except FileNotFoundError:
-        return False
-
-
-def is_whole_value(data: Any) -> bool:
-    """Return whether the contents of a value's file pass all checksums."""
-    try:
-        _parts(data, checked=True)
-    except Damaged:
+            _parts(contents_of(file, os.fstat(file.fileno()).st_size), checked=True)
+    except (FileNotFoundError, Damaged):
         return False
     return True
 

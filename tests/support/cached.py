@@ -47,6 +47,12 @@ class Notebook:
         """Start a small cluster with the cache."""
         return af.Cluster(**{"masters": 1, "workers": 1, "cache": self.cache, **settings})
 
+    def lasting_cluster(self) -> af.Cluster:
+        """Start a cluster for several tests. Its only thread is started here, so that no test seems to leave it behind."""
+        cluster = self.cluster(max_tasks=1)
+        cluster.submit(int, cache=af.Option(False)).wait()
+        return cluster
+
 
 def cached_tasks(run) -> list[str]:
     """Return the tasks of a run that came from the cache."""

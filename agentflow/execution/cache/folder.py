@@ -52,7 +52,10 @@ ABANDONED_SECS: Final = 3600.0
 """An incomplete file of this age was left by a process that died."""
 
 _HEAD: Final = struct.Struct("<8sIIQ")
-"""The magic bytes, the checksum and length of the `Entry`, and the length of the value."""
+"""The magic bytes, the checksum and length of the `Entry`, and the length of the value.
+
+The checksum includes a value within `INLINE_BYTES`. A larger one is checked only when it is loaded.
+"""
 _MAGIC: Final = b"afcache%d" % FORMAT
 _NAME: Final = re.compile(r"[0-9a-f]{64}\.entry(\.[0-9a-f]{16}\.new)?")
 
@@ -66,7 +69,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
         The key.
     digest, token, items
         As in `Receipt`.
-    run : bytes
+    run : str
         Identifies the run that wrote it.
     workflow, task, function : str
         Names for people. An entry without a task only remembers the digest of a file.
@@ -86,7 +89,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     digest: bytes
     token: bytes = b""
     items: tuple[bytes, ...] | None = None
-    run: bytes = b""
+    run: str = ""
     workflow: str = ""
     task: str = ""
     function: str = ""
@@ -168,13 +171,12 @@ class CacheFolder:
             descriptor = open_descriptor(path, os.O_RDONLY)
             try:
                 found = _read_entry(descriptor, key)[0]
+                if is_used:
+                    _touch(descriptor if os.utime in os.supports_fd else path)
             finally:
                 os.close(descriptor)
         except (OSError, Damaged):
             return None
-        if is_used:
-            with suppress(OSError):  # it was just evicted, or the disk is read-only
-                _touch(path)
         return found
 
     def packed_value(self, key: bytes, digest: bytes) -> Any:
@@ -212,9 +214,10 @@ class CacheFolder:
         """Write an entry, and evict others if necessary. Return False if it alone exceeds the limit."""
         encoded = _encode(entry)
         length = sum(memoryview(part).nbytes for part in value)
-        head = _HEAD.pack(_MAGIC, zlib.crc32(encoded), len(encoded), length) + encoded
-        head += bytes(-len(head) % ALIGNED)
-        size, path = len(head) + length, self._path(entry.key)
+        padding = bytes(-(_HEAD.size + len(encoded)) % ALIGNED)
+        size, path = _HEAD.size + len(encoded) + len(padding) + length, self._path(entry.key)
+        checksum = zlib.crc32(b"".join([encoded, padding, *value]) if size <= INLINE_BYTES else encoded)
+        head = _HEAD.pack(_MAGIC, checksum, len(encoded), length) + encoded + padding
         if max_bytes is not None and size > max_bytes:
             return False
         _check_private(Path(self._entries))
@@ -287,11 +290,13 @@ def _read_entry(descriptor: int, key: bytes) -> tuple[Found, int]:
     if magic != _MAGIC or start + value_bytes != seen.st_size:
         raise Damaged("it has no valid header")
     encoded = data[_HEAD.size : end] if end <= len(data) else read_at(descriptor, entry_bytes, _HEAD.size)
-    if zlib.crc32(encoded) != checksum or (entry := _decode(encoded)).key != key:
+    is_inline = len(data) == seen.st_size
+    if (
+        zlib.crc32(data[_HEAD.size :] if is_inline else encoded) != checksum
+        or (entry := _decode(encoded)).key != key
+    ):
         raise Damaged("its checksum does not match")
-    return Found(
-        entry, data[start:] if len(data) == seen.st_size else None, seen.st_size, seen.st_mtime
-    ), start
+    return Found(entry, data[start:] if is_inline else None, seen.st_size, seen.st_mtime), start
 
 
 def _write_atomically(path: str, parts: Sequence[bytes | memoryview]) -> None:
@@ -306,9 +311,12 @@ def _write_atomically(path: str, parts: Sequence[bytes | memoryview]) -> None:
         raise
 
 
-def _touch(path: str) -> None:
+def _touch(file: str | int) -> None:
     now = time.time_ns()  # the file system's own clock is too coarse to order uses
-    os.utime(path, ns=(now, now))
+    try:
+        os.utime(file, ns=(now, now))
+    except OSError:  # the disk is read-only, so nothing is evicted either
+        return
 
 
 def _unlink(path: str) -> bool:

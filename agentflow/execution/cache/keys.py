@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import functools
 import hashlib
+import itertools
 import os
 import platform
 import zlib
@@ -24,18 +25,17 @@ from agentflow import __version__
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.cache.folder import FORMAT, CacheFolder, Entry, folder_at
-from agentflow.execution.cache.survey import Reach, Survey, Watch, file_digest
+from agentflow.execution.cache.survey import Reach, Survey, file_digest
 from agentflow.execution.cache.values import CachedValue, Receipt
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.code_origin import version_of
-from agentflow.execution.files import File
 from agentflow.execution.fingerprint import Fingerprinter, code_digest
 from agentflow.execution.value_parts import Incomparable
 from agentflow.ids import TaskId
-from agentflow.objects.value_files import is_whole_value
 
 __all__ = [
     "CallKey",
+    "KeyMaker",
     "Makeup",
     "Repeats",
     "RunKeys",
@@ -43,8 +43,9 @@ __all__ = [
     "combined",
     "digest_of",
     "gathered",
-    "keys_of",
 ]
+
+RECENT_CODE: Final = 64
 
 _VERSIONS: Final = {
     "the version of Python": zlib.crc32(platform.python_version().encode()),
@@ -128,7 +129,7 @@ class RunKeys(msgspec.Struct, dict=True):
         The `CallKey` of each task that has a function.
     classes : dict
         The user's classes that the calls reach, by digest.
-    run : bytes
+    run : str
         Identifies the run. It never takes its own entries, so a first run calls the same functions as one without a cache.
     served : frozenset of str
         The tasks that were found at submission. If one is started anyway, it is meant to be computed.
@@ -139,7 +140,7 @@ class RunKeys(msgspec.Struct, dict=True):
     workflow: str
     calls: dict[TaskId, CallKey]
     classes: dict[bytes, type]
-    run: bytes
+    run: str
     served: frozenset[TaskId] = frozenset()
 
     @property
@@ -157,8 +158,6 @@ class RunKeys(msgspec.Struct, dict=True):
         found = self.folder.find(key, is_used=is_used) if key else None
         if found is None or found.entry.run == self.run or self.flaw(found.entry):
             return None
-        if found.packed is not None and not is_whole_value(found.packed):
-            return None
         entry = found.entry
         classes = {digest: self.classes[digest] for digest in entry.classes} if entry.classes else None
         receipt = Receipt(entry.digest, entry.token, entry.items, "", True)
@@ -172,8 +171,9 @@ class RunKeys(msgspec.Struct, dict=True):
         for digest in entry.classes:
             if digest not in self.classes:
                 return "the class of its result changed"
-        path = self.changed_file(entry.files)
-        return path and f"its result {path} {'changed' if os.path.exists(path) else 'is missing'}"
+        if entry.files and (path := self.changed_file(entry.files)):
+            return f"its result {path} {'changed' if os.path.exists(path) else 'is missing'}"
+        return ""
 
     def changed_file(self, files: Iterable[tuple[bytes, bytes]]) -> str:
         """Return the first of these paths whose file does not have the digest beside it, or ""."""
@@ -201,86 +201,113 @@ def gathered(parts: Sequence[Receipt], *, is_hit: bool = False) -> Receipt:
     return Receipt(combined(digests), combined([each.token for each in parts]), digests, is_hit=is_hit)
 
 
-class Surveyor:
-    """Takes the fingerprints of calls and values with `Survey`.
-
-    Attributes
-    ----------
-    surveyed : dict
-        For each piece of code by its `id`: the code, its digest, its survey and its reach.
-    """
+class Surveyor(Fingerprinter):
+    """Takes thorough fingerprints with `Survey`."""
 
     def __init__(self, folder: CacheFolder) -> None:
-        self.fingerprinter = Fingerprinter(is_thorough=True, hasher=lambda budget: Survey(budget, folder))
-        self.surveyed: dict[int, tuple[Any, bytes, Survey, Reach]] = {}
+        super().__init__(is_thorough=True, hasher=lambda budget: Survey(budget, folder))
+        self._reaches: dict[int, Reach] = {}
+        self._classes: dict[int, type] = {}
 
     def reach(self, code: Any) -> Reach:
         """Return what a piece of code reaches."""
-        known = self.surveyed.get(id(code))
+        known = self._reaches.get(id(code))
         if known is None:
-            digest, survey = self.fingerprinter.code_mark(code)[1], self.fingerprinter.hash_of(code)
-            assert isinstance(survey, Survey), "the fingerprinter makes these"
-            known = self.surveyed[id(code)] = code, digest, survey, survey.reach()
-        return known[3]
-
-    def watch(self) -> None:
-        """Give each reach a `Watch` of its code."""
-        for code, digest, survey, reach in self.surveyed.values():
-            if digest and type(code) is not File:
-                reach.watch = Watch(code, survey, digest)
+            survey = self.hash_of(code)
+            assert isinstance(survey, Survey), "the hasher makes these"
+            known = self._reaches[id(code)] = survey.reach(code, self.code_mark(code)[1])
+            self._classes.update((id(cls), cls) for cls in survey.classes)
+        return known
 
     def classes(self) -> dict[bytes, type]:
-        """Return the user's classes in the code so far, by digest. Classes that cannot be told apart are left out."""
-        found = {id(cls): cls for _, _, survey, _ in self.surveyed.values() for cls in survey.classes}
-        digests = [self.fingerprinter.code_mark(cls)[1] for cls in found.values()]
-        return {
-            digest: cls
-            for digest, cls in zip(digests, found.values(), strict=True)
-            if digest and digests.count(digest) == 1
-        }
+        """Return the user's classes in the reaches so far, by digest, except those that cannot be told apart."""
+        found: dict[bytes, list[type]] = {}
+        for cls in self._classes.values():
+            found.setdefault(self.code_mark(cls)[1], []).append(cls)
+        return {digest: alike[0] for digest, alike in found.items() if digest and len(alike) == 1}
 
 
-def keys_of(
-    flow: Workflow, settings: CallerSettings, path: str, max_bytes: int | None, repeats: Repeats | None = None
-) -> tuple[RunKeys, Surveyor]:
-    """Return the keys of a workflow's calls in their current state, and the surveyor that took them."""
-    surveyor = Surveyor(folder_at(path))
-    salt, common, doubt = _of_settings(settings)
-    ids, dependencies, nodes = flow.parts()
-    uncached = {node.id for _, node in nodes if not node.cache}
-    calls: dict[TaskId, CallKey] = {}
-    repeats = {} if repeats is None else repeats
-    for task, before in zip(ids, dependencies, strict=True):
-        call = flow.calls.get(task)
-        if call is None:
-            continue
-        if task in uncached or doubt:
-            surveyor.reach(call.fn)  # the results of later tasks may hold instances of its classes
-            calls[task] = CallKey(doubt="it has cache=False" if task in uncached else doubt)
-            continue
-        source = flow.expansions.get(task)
-        call, takes = _anonymous(call, is_map=source is not None) if call.has_handles else (call, ())
-        fingerprint, digests, code = surveyor.fingerprinter.thorough(call)
-        if fingerprint.doubt:
-            calls[task] = CallKey(doubt=fingerprint.doubt)
-            continue
-        after: tuple[TaskId, ...] = ()
-        if before:
-            taken = set(takes) if source is None else {*takes, source.id}
-            after = tuple(each for each in before if each not in taken)
-        alike = (fingerprint, takes, after, None if source is None else source.id)
-        count = repeats[alike] = repeats.get(alike, 0) + 1
-        names = (*range(len(call.args) + 1), *call.kwargs)
-        calls[task] = CallKey(
-            digest_of(salt, fingerprint.data, fingerprint.code, count),
-            "",
-            takes,
-            after,
-            name_of(call.fn),
-            dict(zip(names, map(zlib.crc32, digests), strict=False)),
-            (common, *map(surveyor.reach, code)),
+class KeyMaker:
+    """Makes the keys of the runs that use one cache.
+
+    It remembers the digest of recent code that consists of functions and constants. A later call of that code with
+    small arguments is then cheap to look up; see `of_call`.
+    """
+
+    def __init__(self, path: str, max_bytes: int | None) -> None:
+        self._path, self._max_bytes = path, max_bytes
+        self._runs = map(f"{os.urandom(12).hex()}-{{}}".format, itertools.count())
+        self._recent: dict[tuple[int, ...], tuple[bytes, list[Reach]]] = {}
+        """By the ids of the code, which the watches keep alive."""
+
+    def of_flow(self, flow: Workflow, settings: CallerSettings, repeats: Repeats | None = None) -> RunKeys:
+        """Return the keys of a workflow's calls in their current state."""
+        surveyor, (salt, common, doubt) = Surveyor(folder_at(self._path)), _of_settings(settings)
+        ids, dependencies, nodes = flow.parts()
+        doubts = {node.id: "it has cache=False" for _, node in nodes if not node.cache}
+        calls: dict[TaskId, CallKey] = {}
+        repeats = {} if repeats is None else repeats
+        for task, before in zip(ids, dependencies, strict=True):
+            if (call := flow.calls.get(task)) is None:
+                continue
+            if task in doubts or doubt:
+                surveyor.reach(call.fn)  # the results of later tasks may hold instances of its classes
+                calls[task] = CallKey(doubt=doubts.get(task, doubt))
+                continue
+            source = flow.expansions[task].id if task in flow.expansions else None
+            call, takes = _anonymous(call, is_map=source is not None) if call.has_handles else (call, ())
+            fingerprint, digests, code = surveyor.thorough(call)
+            reaches = list(map(surveyor.reach, code))
+            if fingerprint.doubt:
+                calls[task] = CallKey(doubt=fingerprint.doubt)
+                continue
+            after = tuple(itertools.filterfalse({*takes, source}.__contains__, before)) if before else ()
+            alike = (fingerprint, takes, after, source)
+            count = repeats[alike] = repeats.get(alike, 0) + 1
+            digest = digest_of(salt, fingerprint.data, fingerprint.code, count)
+            calls[task] = _call_key(call, digest, digests, (common, *reaches), takes, after)
+            if len(ids) == 1:
+                self._remember(code, fingerprint.code, reaches)
+        return RunKeys(self._path, self._max_bytes, flow.name, calls, surveyor.classes(), next(self._runs))
+
+    def of_call(self, call: Call, settings: CallerSettings) -> RunKeys | None:
+        """Return what `of_flow` would for a workflow of this call, or None unless that is known without hashing code."""
+        data, digests, code = Fingerprinter().of_data(call)
+        known = self._recent.get(tuple(map(id, code)))
+        if (
+            not data
+            or known is None
+            or not all(each.watch and each.watch.is_surely_same() for each in known[1])
+        ):
+            return None
+        salt, common, doubt = _of_settings(settings)
+        key = _call_key(call, digest_of(salt, data, known[0], 1), digests, (common, *known[1]))
+        name = key.function
+        return (
+            None if doubt else RunKeys(self._path, self._max_bytes, name, {name: key}, {}, next(self._runs))
         )
-    return RunKeys(path, max_bytes, flow.name, calls, surveyor.classes(), os.urandom(16)), surveyor
+
+    def _remember(self, code: list[Any], digest: bytes, reaches: list[Reach]) -> None:
+        if all(each.watch and each.watch.is_frozen for each in reaches):
+            if len(self._recent) >= RECENT_CODE:
+                self._recent.clear()
+            self._recent[tuple(map(id, code))] = digest, reaches
+
+
+def _call_key(
+    call: Call,
+    digest: bytes,
+    of_arguments: Sequence[bytes],
+    reaches: tuple[Reach, ...],
+    takes: tuple[TaskId, ...] = (),
+    after: tuple[TaskId, ...] = (),
+) -> CallKey:
+    names: tuple[int | str, ...] = (*range(len(call.args) + 1), *call.kwargs)
+    # Arguments that share a mutable part have only one digest, which then counts for each.
+    checksums = map(zlib.crc32, itertools.cycle(of_arguments))
+    return CallKey(
+        digest, "", takes, after, name_of(call.fn), dict(zip(names, checksums, strict=False)), reaches
+    )
 
 
 def _of_settings(settings: CallerSettings) -> tuple[bytes, Reach, str]:

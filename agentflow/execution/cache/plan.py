@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
-from agentflow.core.scheduling import TaskDependencyGraph, TriggerRule, Workflow
-from agentflow.execution.cache.keys import Repeats, RunKeys, keys_of
+from agentflow.core.scheduling import Call, TaskDependencyGraph, TriggerRule, Workflow
+from agentflow.execution.cache.keys import KeyMaker, Repeats, RunKeys
 from agentflow.execution.cache.values import CachedValue, Receipt
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.ids import TaskId
 
-__all__ = ["AFTER_FAILURE", "Plan", "in_order"]
+__all__ = ["AFTER_FAILURE", "Plan", "in_order", "plan_call", "plan_flow"]
 
 AFTER_FAILURE: Final = (TriggerRule.ALL_FAILED, TriggerRule.ONE_FAILED)
 """The trigger rules under which a task is skipped if all its dependencies complete."""
 
 
-class Plan:
+class Plan(NamedTuple):
     """The keys of a workflow, and the results that need no worker.
 
     Attributes
@@ -31,34 +31,41 @@ class Plan:
         that a run has the same tasks with and without a cache.
     """
 
-    def __init__(
-        self,
-        flow: Workflow,
-        settings: CallerSettings,
-        path: str,
-        max_bytes: int | None,
-        repeats: Repeats | None,
-    ) -> None:
-        self.settings = settings
-        self.keys, surveyor = keys_of(flow, settings, path, max_bytes, repeats)
-        self.hits: dict[TaskId, CachedValue] = {}
-        for task, before, rule in in_order(flow):
-            call = self.keys.calls.get(task)
-            if call is None or task in flow.expansions or rule in AFTER_FAILURE:
-                continue
-            key = call.key(call.inputs(self._receipt) if before else ())
-            if (hit := self.keys.find(key)) is not None:
-                self.hits[task] = hit
-        self.keys.served = frozenset(self.hits)
-        self._surveyor = surveyor
+    settings: CallerSettings
+    keys: RunKeys
+    hits: dict[TaskId, CachedValue]
 
-    def for_workers(self) -> RunKeys:
-        """Return the keys, ready for results to be stored under them."""
-        self._surveyor.watch()
-        return self.keys
 
-    def _receipt(self, task: TaskId) -> Receipt | None:
-        return self.hits[task].receipt if task in self.hits else None
+def plan_flow(maker: KeyMaker, flow: Workflow, settings: CallerSettings, repeats: Repeats | None) -> Plan:
+    """Look a workflow up."""
+    keys = maker.of_flow(flow, settings, repeats)
+    hits: dict[TaskId, CachedValue] = {}
+
+    def receipt(task: TaskId) -> Receipt | None:
+        return hits[task].receipt if task in hits else None
+
+    for task, before, rule in in_order(flow):
+        call = keys.calls.get(task)
+        if call is None or task in flow.expansions or rule in AFTER_FAILURE:
+            continue
+        if (hit := keys.find(call.key(call.inputs(receipt) if before else ()))) is not None:
+            hits[task] = hit
+    if len(hits) < len(flow.calls):
+        keys.folder.prepare()  # it may have been deleted, which is a way to clear it
+    keys.served = frozenset(hits)
+    return Plan(settings, keys, hits)
+
+
+def plan_call(maker: KeyMaker, call: Call) -> Plan | None:
+    """Return the plan for a workflow of one call without handles, if it is a hit that is cheap to find."""
+    settings = CallerSettings.capture()
+    if (keys := maker.of_call(call, settings)) is None:
+        return None
+    ((task, key),) = keys.calls.items()
+    if (hit := keys.find(key.digest)) is None:
+        return None
+    keys.served = frozenset((task,))
+    return Plan(settings, keys, {task: hit})
 
 
 def in_order(flow: Workflow) -> Iterator[tuple[TaskId, tuple[TaskId, ...], TriggerRule]]:

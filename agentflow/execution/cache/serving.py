@@ -188,8 +188,8 @@ class Serving:
     def _digest(self, value: Any, surveyor: Surveyor) -> tuple[bytes, tuple[tuple[bytes, bytes], ...]]:
         """Return the digest of a value, empty if it is incomparable, and its files."""
         known = self._keys.class_digests
-        data, code = surveyor.fingerprinter.data_and_code(value)
-        digests = [known.get(id(each)) or surveyor.fingerprinter.code_mark(each)[1] for each in code]
+        data, code = surveyor.of_value(value)
+        digests = [known.get(id(each)) or surveyor.code_mark(each)[1] for each in code]
         files = [file for each in code if id(each) not in known for file in surveyor.reach(each).files]
         return combined([data, *digests]), tuple(files)
 

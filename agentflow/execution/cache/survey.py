@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import math
+import operator
 import os
 import stat
 import time
@@ -22,11 +23,11 @@ import msgspec
 
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.folder import CacheFolder, Entry
-from agentflow.execution.code_hash import CodeHash
-from agentflow.execution.code_reading import reading_of
+from agentflow.execution.code_hash import CodeHash, bindings_of
 from agentflow.execution.files import File, path_now
 from agentflow.execution.value_hash import Budget
 from agentflow.execution.value_parts import Incomparable
+from agentflow.objects.copying import IMMUTABLE
 
 __all__ = ["Reach", "Survey", "Watch", "changed_parts", "file_digest"]
 
@@ -39,6 +40,8 @@ COARSE_SETTLED_SECS: Final = 2.0
 
 CHEAP_SECS: Final = 0.002
 """Code that is hashed within this time is checked after every task."""
+
+UNNAMED: Final = "something that it uses"
 
 
 class Survey(CodeHash):
@@ -63,6 +66,16 @@ class Survey(CodeHash):
         self.functions: list[types.FunctionType] = []
         self.folder = folder
         self._checksum = 0
+        self._has_objects = False
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether it has met only functions and immutable values, so that `bindings_of` shows any change."""
+        return not (self._has_objects or self.files or self.scopes) and len(self.seen) == len(self.functions)
+
+    def add_object(self, value: Any) -> None:  # noqa: D102
+        self._has_objects |= type(value) not in IMMUTABLE
+        super().add_object(value)
 
     def write(self, tag: bytes, data: Any = b"") -> None:  # noqa: D102
         super().write(tag, data)
@@ -111,10 +124,11 @@ class Survey(CodeHash):
             self.parts.setdefault(name, self._checksum)
         self._checksum = outer
 
-    def reach(self) -> Reach:
-        """Return the findings that a run keeps."""
-        rest = {"something that it uses": self._checksum} if self._checksum else {}
-        return Reach(self.parts | rest, tuple(self.files.items()))
+    def reach(self, code: Any, digest: bytes) -> Reach:
+        """Return the findings that a run keeps, given the code that was surveyed and its digest."""
+        rest = {UNNAMED: self._checksum} if self._checksum else {}
+        watch = Watch(code, self, digest) if digest and type(code) is not File else None
+        return Reach(self.parts | rest, tuple(self.files.items()), watch)
 
 
 class Reach(msgspec.Struct):
@@ -152,49 +166,53 @@ class Watch:
         The survey of it.
     digest : bytes
         Its digest.
+
+    Attributes
+    ----------
+    is_frozen : bool
+        As for `Survey`.
     """
 
     def __init__(self, code: Any, survey: Survey, digest: bytes) -> None:
         self._code = code
         self._digest = digest
         self._folder, self._parts, self._functions = survey.folder, survey.parts, survey.functions
-        self._bound = self._variables()
+        self.is_frozen = survey.is_frozen
+        self._bound = self._bindings()
         self._change = ""
         self._cost = self._next_check = 0.0
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(None), ()
 
+    def is_surely_same(self) -> bool:
+        """Return whether the code is unchanged, if that is certain without hashing it."""
+        return self.is_frozen and not self._change and self._is_bound_alike()
+
     def change(self, task_secs: float) -> str:
         """Return the name of a part that has changed, or "", after a task that took this long.
 
         Hashing large globals may take much longer than a task. It then gets a tenth of the time, and in between only
-        assignments to the variables are noticed.
+        assignments to variables are noticed.
         """
         began = time.monotonic()
-        is_due = self._cost < max(CHEAP_SECS, task_secs) or began >= self._next_check
-        bound = self._variables()
-        if not self._change and (is_due or list(map(id, bound)) != list(map(id, self._bound))):
-            survey, digest = Survey(Budget(math.inf), self._folder), b""
+        is_due = not self.is_frozen and (self._cost < max(CHEAP_SECS, task_secs) or began >= self._next_check)
+        if not self._change and (is_due or not self._is_bound_alike()):
+            survey, digest, bound = Survey(Budget(math.inf), self._folder), b"", self._bindings()
             with suppress(Incomparable):  # it was comparable before, so it has changed
                 digest = survey.digest_of(self._code)
             if digest != self._digest:
-                self._change = next(iter(changed_parts(self._parts, survey.parts)), "something that it uses")
-            self._bound, self._cost = bound, time.monotonic() - began
+                self._change = next(iter(changed_parts(self._parts, survey.parts)), UNNAMED)
+            self._functions, self._bound, self._cost = survey.functions, bound, time.monotonic() - began
             self._next_check = began + 10 * self._cost
         return self._change
 
-    def _variables(self) -> list[Any]:
-        found: list[Any] = []
-        for fn in self._functions:
-            uses = reading_of(fn.__code__).uses
-            found += [
-                fn.__globals__.get(use.name) for use in uses if use.scope == "global" and not use.is_store
-            ]
-            for cell in fn.__closure__ or ():
-                with suppress(ValueError):  # not assigned yet
-                    found.append(cell.cell_contents)
-        return found
+    def _is_bound_alike(self) -> bool:
+        bound = self._bindings()
+        return len(bound) == len(self._bound) and all(map(operator.is_, bound, self._bound))
+
+    def _bindings(self) -> list[Any]:
+        return [each for fn in self._functions for each in bindings_of(fn)]
 
 
 def file_digest(path: bytes, folder: CacheFolder) -> bytes:
