@@ -17,6 +17,8 @@ from typing import Annotated, Final
 import msgspec
 
 from agentflow._util.forks import free_in_children
+from agentflow._util.text import shorten
+from agentflow.core.nodes.messages import sendable
 from agentflow.executors.captured_output import join_parts, render_carriage_returns
 from agentflow.executors.output_buffer import (
     ATTEMPT,
@@ -36,6 +38,9 @@ __all__ = ["KEPT_CHARS", "LiveOutput", "OutputBoard", "RecentOutputs"]
 KEPT_CHARS: Final = 1 << 25
 """How much output a process keeps of attempts that it has seen running. The least recently changed goes first."""
 
+TEXT_CHARS: Final = BUFFER_BYTES + 100
+"""The longest output of one attempt, including the line that counts what was left out."""
+
 ENTRY_CHARS: Final = 1024
 """What an attempt counts in addition to its text."""
 
@@ -47,7 +52,7 @@ class LiveOutput(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What an attempt has printed and reported so far. `done` and `total` are None if it has not said."""
 
     attempt: AttemptId
-    text: Annotated[str, msgspec.Meta(max_length=BUFFER_BYTES + 100)] = ""
+    text: Annotated[str, msgspec.Meta(max_length=TEXT_CHARS)] = ""
     done: float | None = None
     total: float | None = None
 
@@ -154,6 +159,15 @@ class OutputBoard:
         """Copy the buffers of this process that have changed. This makes no system call."""
         for key, memory in enumerate(list(self.pool.memories)):
             self._copy(key, memory)
+
+    def keep(self, attempt: AttemptId, text: str) -> None:
+        """Refresh, and keep the final output of an attempt that was abandoned, if it has returned any."""
+        self.refresh()
+        if text:
+            with self._lock:
+                last = self.get(attempt) or LiveOutput(attempt)
+                text = shorten(sendable(text), TEXT_CHARS, keep_end=True)
+                self._recent.put(msgspec.structs.replace(last, text=text))
 
     def tidy(self) -> None:
         """Refresh now and then, so that a pool that keeps replacing its processes does not fill the folder."""

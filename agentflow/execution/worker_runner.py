@@ -164,12 +164,11 @@ class WorkerRunner:
             call = functools.partial(self._perform, order, given)
             return perform(call, calls.clock, captured_output.current())
 
-        # In the program's own process, the memory of a task cannot be told from that of the user's cells.
-        meter = peak_meter() if captured_output.is_worker_process() else None
+        is_measured = len(orders) == 1 and captured_output.is_worker_process()  # see `ThreadRunner._serve`
 
         def finish(order: Order, outcome: CallOutcome) -> tuple[Completion, bool]:
-            if meter is not None and len(orders) == 1:
-                outcome.peak_bytes = meter.leave(outcome.finished - outcome.started)
+            if is_measured:
+                outcome.peak_bytes = peak_meter().leave(outcome.finished - outcome.started)
             completion = calls.complete(order, outcome, keep=key not in self._abandoned)
             return completion, completion.has_value
 
@@ -186,13 +185,9 @@ class WorkerRunner:
 
         def run() -> list[Completion]:
             self._throttle.enter(key)
-            if meter is not None:
-                meter.enter()
             try:
                 return batch.run()
             finally:
-                if meter is not None:
-                    meter.leave(0.0)
                 self._throttle.leave(key)
 
         self.runner.start(key, run, ended)
@@ -306,7 +301,7 @@ class WorkerRunner:
         if keep:
             self._board.tidy()
         else:  # the masters will not store its output, and the next task may reuse its buffer
-            self._board.refresh()
+            self._board.keep(key, outcome.stdout)
 
     def _perform(self, order: Order, given: HeldInputs | None = None) -> Any:
         self._last[threading.get_ident()] = order

@@ -107,8 +107,8 @@ class Capture:
         """Copy the output from here on to a buffer of this attempt, which is opened on first use."""
         self.attempt, self._pool = attempt, pool
         if self._buffer is not None:
-            self._buffer, before = None, self._buffer
-            before.close()
+            self._buffer.close()
+            self._buffer = None
 
     def buffer_of(self, attempt: int) -> OutputBuffer | None:
         """Return an attempt's buffer, or None if the capture is not publishing for it."""

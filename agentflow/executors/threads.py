@@ -24,6 +24,7 @@ from agentflow._util.forks import ForkGuard
 from agentflow.errors import Closed, InvalidConfig
 from agentflow.executors import captured_output
 from agentflow.executors.base import Call, CallOutcome, Clock, Done, perform
+from agentflow.executors.peak_memory import peak_meter
 
 log = logging.getLogger("agentflow.executors")
 
@@ -193,11 +194,17 @@ class ThreadRunner:
 
     def _serve(self, slot: _Slot, name: str, capture: captured_output.Capture | None) -> None:
         """Run calls until the runner closes or the thread is replaced."""
+        # In the program's own process, the memory of a task cannot be told from that of the user's cells.
+        meter = peak_meter() if capture is not None and capture.is_remote else None
         while not slot.is_leaked and (key := self._work.get()) is not None:
             slot.key, slot.is_working = key, True
             claimed = self._queued.pop(key, None)
             if claimed is not None:
+                if meter is not None:
+                    meter.enter()
                 outcome = perform(claimed[0], self._clock, capture, name)
+                if meter is not None:
+                    outcome.peak_bytes = meter.leave(outcome.finished - outcome.started)
                 slot.is_working = False
                 self._finish(key, claimed[1], outcome)
                 # An idle thread must not keep the last task's arguments alive.

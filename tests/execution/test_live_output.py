@@ -3,6 +3,7 @@
 import asyncio
 import os
 import pickle
+from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
 import pytest
@@ -15,9 +16,10 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.masters import master_config
 from agentflow.execution.live_output import ENTRY_CHARS, LiveOutput, OutputBoard, RecentOutputs
 from agentflow.execution.usage import Sample, UsageMeter
-from agentflow.executors import output_buffer
+from agentflow.executors import output_buffer, peak_memory
 from agentflow.executors.captured_output import Capture, split_parts
 from agentflow.executors.output_buffer import HALF_BYTES, BufferPool, read_buffer
+from agentflow.executors.peak_memory import PeakMeter
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors
 from agentflow.remote.operations import (
@@ -137,17 +139,13 @@ def test_following_prints_each_line_once_or_counts_it_as_left_out(sizes):
 
 
 def test_cpu_use_is_a_rate_over_a_recent_interval():
-    now, times = 0.0, {"a": 5.0}
-    meter = UsageMeter(lambda: {"w": Sample(dict(times), 1)}, lambda: now)
+    steps = [(0.0, {"a": 5.0}), (1.0, {"a": 5.5, "b": 1.0}), (2.0, {"b": 1.25}), (60.0, {"b": 9.0})]
+    meter = UsageMeter(lambda: {"w": Sample(steps[0][1], 1)}, lambda: steps[0][0])
     seen = []
-    for now, times in [
-        (0.0, {"a": 5.0}),
-        (1.0, {"a": 5.5, "b": 1.0}),
-        (2.0, {"b": 1.25}),
-        (60.0, {"b": 9.0}),
-    ]:  # noqa: B007
+    while steps:
         meter.refresh()
         seen.append(meter.latest["w"].cpu_percent)
+        del steps[0]
     assert seen == [None, 150.0, 25.0, None]
 
 
@@ -178,3 +176,20 @@ def test_requests_and_reports_without_the_fields_for_output_are_understood():
     assert unpack_operation(msgspec.msgpack.encode(["look", 0, 0, -1, 5])) == StatusRequest(seen=5)
     old = ["sight", 1.0, 1, {}, b"", 0, 10, None, [[], {}, {}, "", [], {}]]
     assert unpack_answer(msgspec.msgpack.encode(old)).worker == WorkerReport()
+
+
+def test_a_peak_is_reported_only_for_a_thread_that_was_alone():
+    meter = PeakMeter()
+    with ThreadPoolExecutor(1) as other:
+        meter.enter()
+        assert other.submit(lambda: (meter.enter(), meter.leave(1.0))[1]).result() == 0
+        assert meter.leave(1.0) == 0
+
+
+def test_a_mark_that_cannot_be_lowered_counts_only_if_it_rose(monkeypatch):
+    marks = [100, 100, 130]
+    monkeypatch.setattr(peak_memory, "_lower_mark", lambda: False)
+    monkeypatch.setattr(peak_memory, "_mark_bytes", lambda: marks.pop(0))
+    meter = PeakMeter()
+    meter.reset()
+    assert [meter.read(1.0), meter.read(1.0), meter.read(0.0)] == [0, 130, 0]

@@ -1,5 +1,6 @@
 """The output, progress, CPU and memory of running tasks, on every kind of executor."""
 
+import asyncio
 import ctypes
 import json
 import logging
@@ -107,6 +108,19 @@ def the_output_of_a_shell_command_shows_while_it_runs(cluster, gate, folder):
     assert run.result(timeout=SOON) == "begun"
 
 
+def tasks_that_share_a_slot_have_their_own_output(cluster, gate, folder):
+    async def talk(number, wait):
+        print("task", number)
+        await asyncio.to_thread(lambda: af.current_task().progress(number, 4))
+        await asyncio.to_thread(wait)
+
+    run = cluster.map(talk, [1, 2], kwargs={"wait": gate.passed}, concurrency=2)
+    until(lambda: run.frames.tasks().progress.tolist() == [0.25, 0.5])
+    assert sorted(run.frames.attempts().stdout) == ["task 1\n", "task 2\n"]
+    gate.open()
+    assert run.wait(SOON).ok
+
+
 def peak_memory_is_that_of_each_attempt(cluster, gate, folder):
     def allocate(size):
         block = b"x" * size
@@ -154,6 +168,7 @@ EVERYWHERE = [
     the_output_of_a_shell_command_shows_while_it_runs,
     *([a_tqdm_loop_moves_the_progress_and_leaves_one_line] if find_spec("tqdm") else []),
 ]
+SHARING = [tasks_that_share_a_slot_have_their_own_output]
 PEAK = [peak_memory_is_that_of_each_attempt] if IS_LINUX else []
 CPU = [cpu_use_follows_the_load] if IS_LINUX else []
 
@@ -171,7 +186,7 @@ def go_through(cluster, checks, tmp_path):
 
 def test_tasks_in_threads_can_be_watched(tmp_path):
     with af.Cluster(masters=1, workers=1, max_tasks=1) as cluster:
-        go_through(cluster, EVERYWHERE + CPU, tmp_path)
+        go_through(cluster, EVERYWHERE + CPU + SHARING, tmp_path)
         assert cluster.frames.workers().shares_memory[0]
         run = cluster.submit(time.sleep, 0.01).wait(SOON)
         assert run.frames.attempts().peak_memory_bytes[0] is pd.NA
@@ -183,7 +198,7 @@ def test_tasks_in_processes_can_be_watched(tmp_path):
     with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as cluster:
         go_through(cluster, PEAK + CPU + EVERYWHERE, tmp_path)
         assert not cluster.frames.workers().shares_memory[0]
-        go_through(cluster, fatal, tmp_path)
+        go_through(cluster, SHARING + fatal, tmp_path)
 
 
 def test_tasks_in_a_thread_pool_can_be_watched(tmp_path):

@@ -188,7 +188,7 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
 
     Notes
     -----
-    Logs of disk format 1 have no `order`, `functions` or `streams`.
+    Logs of disk format 1 have no `order`, `functions` or `streams`, and those before format 4 no `function_names`.
     """
 
     key: str

@@ -28,7 +28,8 @@ VERSION = 5
 READABLE = (2, 3, 4, VERSION)
 """The snapshot formats that can be loaded. Missing fields get their defaults.
 
-Format 4 lacks rate limits and shared slots; format 3 also lacks the identity, steps and ticks; format 2 also lacks
+Format 4 lacks rate limits, shared slots, function names and peak memory;
+format 3 also lacks the identity, steps and ticks; format 2 also lacks
 orders, costs and batches.
 """
 

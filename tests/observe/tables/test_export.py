@@ -317,7 +317,13 @@ def test_the_summary_counts_what_the_tables_hold(sim):
     assert summary.loc["tasks", "rows"] == 5
     assert summary.loc["tasks", "columns"] == len(schemas.TASKS.columns)
     assert summary.loc["nodes", "meaning"] == "one row for each master and each custom node"
-    assert list(sim.frames_run.frames.summary().index) == ["attempts", "errors", "results", "tasks"]
+    assert list(sim.frames_run.frames.summary().index) == [
+        "attempts",
+        "errors",
+        "functions",
+        "results",
+        "tasks",
+    ]
 
 
 def test_exporting_is_the_method(sim, tmp_path):
