@@ -36,7 +36,7 @@ from agentflow.execution.cache.values import CachedValue, Loader, is_evicted, lo
 from agentflow.execution.compile import CallTable, compile_growth, is_worth_retrying
 from agentflow.execution.failures import report_of, shorten, without_frames
 from agentflow.execution.tracing import spans_here
-from agentflow.executors.base import CallOutcome
+from agentflow.executors.base import Call, CallOutcome
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.objects.base import Key, ObjectStore, Reference, StoreUnavailable, is_intact
 from agentflow.objects.copying import IMMUTABLE, CopyContext
@@ -161,12 +161,12 @@ class CallRunner:
         """The most recently used call table: its payload key, its run, the table, and when the entry expires."""
 
     def perform(
-        self, order: Order, given: HeldInputs | None = None, announce: Callable[[], None] | None = None
+        self, order: Order, given: HeldInputs | None = None, wrap: Callable[[Call], Call] | None = None
     ) -> Any:
         """Execute an order on the calling thread, and return its result. `given` is cleared.
 
         A result that is assembled from other results is returned as a `StoredValue`; `local_call` returns a
-        private copy instead. `announce` is called last before the user's function.
+        private copy instead. `wrap` wraps the user's call once its arguments are resolved.
         """
         kind, table = order.kind, self.table(order)
         if table.cache is not None and (hit := Serving(self.objects, order, table).find()) is not None:
@@ -179,12 +179,13 @@ class CallRunner:
             given.clear()  # a task may return its input, which is stored without a copy only if it has no other references
         if fn is None:
             return None
-        call, spans = functools.partial(fn, *args, **kwargs), spans_here()
+        call: Call = functools.partial(fn, *args, **kwargs)
+        if wrap is not None:
+            call = wrap(call)
+        spans = spans_here()
         try:
             if spans is not None:
                 call = functools.partial(spans.attempt, table.traceparent, call)
-            if announce is not None:
-                announce()
             return table.settings.call(call)
         except ValueError as error:
             if "read-only" in str(error):

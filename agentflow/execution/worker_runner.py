@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from agentflow.core.control.commands import Completion
 from agentflow.core.nodes.messages import Order
-from agentflow.core.nodes.worker import Called, Notice, Wait
+from agentflow.core.nodes.worker import Notice, Wait
 from agentflow.errors import InvalidConfig, LockHeld
 from agentflow.execution.announced_call import AnnouncedCall
 from agentflow.execution.batch_run import BatchRun
@@ -308,16 +308,15 @@ class WorkerRunner:
         set_slot(self, order)
         if not order.locks:
             enter(order, self._worker, self._pool)
-        if order.reach_secs and self._notify:
-            return self._calls.perform(order, given, functools.partial(self._announce, order))
+        if order.reach_secs:
+            return self._calls.perform(order, given, functools.partial(self._announced, order))
         return self._calls.perform(order, given)
 
-    def _announce(self, order: Order) -> None:
-        """Report a rate-limited call, or prevent it if its attempt was abandoned while its inputs were being read."""
-        assert self._notify is not None, "checked by the caller"
+    def _announced(self, order: Order, call: Call) -> Call:
+        """Wrap a rate-limited call, or prevent it if its attempt was abandoned while its inputs were being read."""
         if order.attempt in self._abandoned:
             raise OrderReturned
-        self._notify(Called(order.attempt))
+        return call if self._notify is None else AnnouncedCall(call, order.attempt, self._notify)
 
     def _perform_in_pool(self, order: Order, call: Call) -> Any:
         """Run a call on a thread of the user's pool, after recording its slot in the context."""

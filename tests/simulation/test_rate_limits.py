@@ -110,10 +110,7 @@ def test_a_paused_worker_does_not_start_the_calls_that_others_have_made_meanwhil
     assert busiest(starts(sim, run.wait()), 1.0) == 4
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(6), *(pytest.param(each, marks=pytest.mark.long) for each in range(6, 200))]
-)
-def test_no_window_holds_more_starts_than_the_limit_under_faults(seed):
+def check_under_faults(seed):
     rng = random.Random(seed)
     count, period = rng.choice([1, 3, 8]), rng.choice([0.5, 1.0, 2.0])
     sim = af.Simulation(
@@ -135,8 +132,19 @@ def test_no_window_holds_more_starts_than_the_limit_under_faults(seed):
     sim.run_for(12)
     sim.mend()
     assert [run.result() for run in runs] == [list(items)] * 2
-    assert busiest(starts(sim, *runs), period) <= count
+    assert busiest(starts(sim, *runs), period) <= count, f"seed {seed}"
     sim.plane().check_invariants()
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_no_window_holds_more_starts_than_the_limit_under_faults(seed):
+    check_under_faults(seed)
+
+
+@pytest.mark.long
+def test_no_window_holds_more_starts_than_the_limit_with_many_seeds():
+    for seed in range(6, 200):
+        check_under_faults(seed)
 
 
 def test_waiting_tasks_share_slots_only_when_asked(sim):

@@ -11,7 +11,7 @@ from agentflow.core.scheduling.check_settings import count, refuse
 from agentflow.core.scheduling.signatures import PassesKeywords, name_of
 from agentflow.errors import InvalidConfig
 
-__all__ = ["check_async", "checked_concurrency", "function_name", "parse_rate"]
+__all__ = ["check_async", "checked_concurrency", "function_name", "is_async", "parse_rate"]
 
 MAX_CALLS: Final = 1_000_000
 """The largest number of calls per period. The masters remember the time of each."""
@@ -84,10 +84,15 @@ def _unwrapped(fn: Any) -> Any:
     return fn
 
 
-def check_async(fn: Any) -> None:
-    """Refuse `concurrency=` unless the function, or one that it decorates, is a coroutine function."""
+def is_async(fn: Any) -> bool:
+    """Return whether a function, or one that it decorates, is a coroutine function."""
     inner = inspect.unwrap(_unwrapped(fn), stop=inspect.iscoroutinefunction)
-    if not (inspect.iscoroutinefunction(inner) or inspect.iscoroutinefunction(type(inner).__call__)):
+    return inspect.iscoroutinefunction(inner) or inspect.iscoroutinefunction(type(inner).__call__)
+
+
+def check_async(fn: Any) -> None:
+    """Refuse `concurrency=` for a plain function."""
+    if not is_async(fn):
         raise InvalidConfig(
             f"concurrency= lets the tasks of an `async def` function share a slot while they wait, and {name_of(fn)} is "
             "not one. Plain functions take a slot each: set their number with af.Cluster(max_tasks=...), or limit "
