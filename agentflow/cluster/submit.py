@@ -89,6 +89,10 @@ class Spread(Wrapper):
             raise InvalidConfig(f"{fn!r} is not a function, and a map needs one", field="fn")
         super().__init__(fn)
 
+    def split(self, row: tuple[Any, ...]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Return the items as positional arguments."""
+        return row, {}
+
     def __call__(self, items: tuple[Any, ...], /, *args: Any, **kwargs: Any) -> Any:
         """Call the function."""
         return self.fn(*items, *args, **kwargs)

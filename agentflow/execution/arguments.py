@@ -161,6 +161,10 @@ class Wrapper(PassesKeywords):
         with contextlib.suppress(TypeError, ValueError):
             self.__signature__ = signature_of(fn)  # so that its parameters are not taken for options
 
+    def split(self, row: tuple[Any, ...]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Return the positional and the keyword arguments that `fn` receives in place of a first argument."""
+        return (row,), {}
+
     def __init_subclass__(cls) -> None:
         register_copier(_copy_wrapper, cls)
 

@@ -94,6 +94,22 @@ def test_arguments_are_shown_as_they_were_submitted(sim):
     assert calls["each[1]"] == "measure(8, <result of 'years'>)"
 
 
+def test_the_call_is_the_users_own_whichever_method_submitted_it(sim):
+    runs = sim.map(price, ["eur"], [2]), sim.apply(price, af.grid(currency=["eur"], amount=[2]))
+    calls = [call_text(progress_of(run), 0) for run in runs]
+    assert calls == ["price('eur', 2)", "price(currency='eur', amount=2)"]
+
+
+def test_passwords_and_tokens_among_the_arguments_are_masked(sim):
+    def fetch(url, password, headers, api_key, max_tokens): ...
+
+    arguments = "postgresql://ann:s3cret@db/sales", "s3cret", {"Authorization": "s3cret"}
+    run = sim.submit(fetch, *arguments, api_key="s3cret", max_tokens=5)
+    assert call_text(progress_of(run), 0) == (
+        "fetch('postgresql://ann:***@db/sales', ***, {'Authorization': ***}, api_key=***, max_tokens=5)"
+    )
+
+
 def test_an_argument_of_any_size_or_with_a_broken_repr_is_one_short_line():
     class Broken:
         def __repr__(self):
@@ -153,6 +169,12 @@ def test_the_time_by_function_agrees_with_the_table_of_attempts(sim, packages):
     wanted = attempts.groupby(attempts.task.replace("^[A-Z]+$", "measure", regex=True)).run_s.sum()
     times = look(RunScene(packages), sim)["times"]
     assert {name: total for name, _, total, *_ in times} == pytest.approx(wanted.to_dict(), abs=1e-4)
+
+
+def test_the_timeline_on_a_matplotlib_axis_has_the_functions_in_its_legend(failed):
+    axis = failed.plot.gantt(pytest.importorskip("matplotlib.figure").Figure().add_subplot(), end=9)
+    assert [each.get_text() for each in axis.get_legend().get_texts()] == ["price", "failed or lost"]
+    assert axis.get_xlim()[1] == 9
 
 
 def test_the_timeline_zooms_to_an_interval(packages):

@@ -52,9 +52,9 @@ def gantt(run: RunStatus, ax: Any) -> Any:
         )
         labelled.add(label)
     end = max((run.now if each.finished is None else each.finished for each in run.tries), default=run.now)
-    for each in during(run.milestones, run.submitted, end):
-        if each.kind in MARKERS and each.node in workers:
-            _mark(ax, each.kind, each.time - run.submitted, workers.index(each.node))
+    for event in during(run.milestones, run.submitted, end):
+        if event.kind in MARKERS and event.node in workers:
+            _mark(ax, event.kind, event.time - run.submitted, workers.index(event.node))
     _vacant(ax, _since_submission(run, end))
     _rows(ax, workers)
     return _finish(ax, f"{run.id} {run.name}", "time since submission [s]", bool(run.tries))

@@ -1,19 +1,23 @@
 """Formats a task's call with its arguments, briefly however large they are.
 
 Nothing is read from a disk or from another process, so the result of another task appears by its name.
+The text ends up in saved notebooks, so what looks like a password or a token is masked.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from itertools import islice
+from itertools import chain, islice, repeat
 from typing import Any, Final
 
+from agentflow._util.late_annotations import signature_of
 from agentflow._util.text import short_repr, shorten
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.core.scheduling.task_options import name_of
+from agentflow.execution.arguments import Wrapper
 from agentflow.execution.compile import ITEMS_SUFFIX
+from agentflow.execution.joblib_calls import JoblibTask
 from agentflow.objects.memory import MemoryStore
 from agentflow.observe.status.run_facts import RunFacts
 
@@ -23,10 +27,15 @@ ITEMS: Final = 6
 """How many items of a list or a dict are shown."""
 
 ARGUMENTS: Final = 20
+LONGEST_URL: Final = 2000
 SMALL_BYTES: Final = 1 << 20
 """The items of a map are looked up only in a list of at most this size; a larger one may be on disk."""
 
 _ITEM: Final = re.compile(r"(.*)\[(\d+)\]", re.DOTALL)
+_SECRET: Final = re.compile(
+    r"passw|secret|token$|(api|access|private)[-_]?key|credential|authorization", re.IGNORECASE
+)
+_URL_PASSWORD: Final = re.compile(r"(://[^/:@\s]*:)[^/\s]*@")
 _ARRAY_PACKAGES: Final = ("numpy", "pandas", "polars", "pyarrow")
 _BRACKETS: Final[dict[type, str]] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}"}
 
@@ -43,22 +52,50 @@ def call_text(run: RunFacts, task: int) -> str:
     if isinstance(objects, MemoryStore) and ("payload", run.key) in objects:
         # The workflow holds the caller's own objects, which may have changed since. These are as submitted.
         call = objects.kept(("payload", run.key)).value.call_of(caller) or call
-    parts = [value_text(each) for each in call.args[:ARGUMENTS]]
+    fn, args, kwargs = call.fn, call.args, call.kwargs
     if item is not None:
-        parts[0] = _item_text(run, caller, int(item[2]))
-    parts += [f"{key}={value_text(value)}" for key, value in islice(call.kwargs.items(), ARGUMENTS)]
+        args = (_item(run, caller, int(item[2])), *args[1:])
+    if isinstance(fn, JoblibTask):
+        fn, args = args[0], args[1:]
+    elif isinstance(fn, Wrapper) and args and type(args[0]) is tuple:
+        first, named = fn.split(args[0])
+        fn, args, kwargs = fn.fn, (*first, *args[1:]), {**named, **kwargs}
+    parts = list(map(_named_text, chain(_positional_names(fn), repeat("")), args[:ARGUMENTS]))
+    parts += [f"{key}={_named_text(key, value)}" for key, value in islice(kwargs.items(), ARGUMENTS)]
     return f"{name_of(call.fn)}({shorten(', '.join(parts), CALL_CHARS)})"
 
 
-def _item_text(run: RunFacts, stem: str, index: int) -> str:
-    """Format an item of a map over another task's result."""
+def _positional_names(fn: Any) -> list[str]:
+    try:
+        return list(signature_of(fn).parameters)
+    except (TypeError, ValueError):  # many built-in functions have no signature
+        return []
+
+
+def _named_text(name: Any, value: Any, depth: int = 2) -> str:
+    """Format the value of a parameter or a key, unless its name suggests a secret."""
+    is_secret = isinstance(name, str) and isinstance(value, str | bytes) and _SECRET.search(name[:100])
+    return "***" if is_secret else value_text(value, depth)
+
+
+class _Placeholder(str):
+    """Text that stands for a value."""
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return str(self)
+
+
+def _item(run: RunFacts, stem: str, index: int) -> Any:
+    """Return an item of a map over another task's result, or a placeholder if it is not at hand."""
     objects = run.backend.calls.objects
     key = ("value", run.attempts[run.find(stem + ITEMS_SUFFIX)])
     if isinstance(objects, MemoryStore) and key in objects and objects.size(key) <= SMALL_BYTES:
         items = objects.kept(key).value
         if isinstance(items, list | tuple) and index < len(items):
-            return value_text(items[index])
-    return f"<item {index} of {run.flow.expansions[stem].id!r}>"
+            return items[index]
+    return _Placeholder(f"<item {index} of {run.flow.expansions[stem].id!r}>")
 
 
 def value_text(value: Any, depth: int = 2) -> str:
@@ -72,14 +109,19 @@ def value_text(value: Any, depth: int = 2) -> str:
     kind = type(value)
     if isinstance(value, TaskHandle | MapHandle):
         return f"<result of {value.id!r}>"
+    if kind is str:
+        value = (
+            _URL_PASSWORD.sub(r"\1***@", value[:LONGEST_URL])
+            + value[max(LONGEST_URL, len(value) - VALUE_CHARS) :]
+        )
     if isinstance(value, str | bytes | bytearray) and len(value) > 2 * VALUE_CHARS:
         value = value[:VALUE_CHARS] + value[-VALUE_CHARS:]  # type: ignore[operator]
     elif isinstance(value, dict) and value:
-        pairs = (f"{value_text(k, 0)}: {value_text(v, depth - 1)}" for k, v in value.items())
+        pairs = (f"{value_text(k, 0)}: {_named_text(k, v, depth - 1)}" for k, v in value.items())
         return _listed("{}", pairs, len(value), depth)
     elif kind in _BRACKETS and value:
         return _listed(_BRACKETS[kind], (value_text(each, depth - 1) for each in value), len(value), depth)
-    elif kind.__module__.startswith(_ARRAY_PACKAGES) and getattr(value, "shape", ()):
+    elif kind.__module__.startswith(_ARRAY_PACKAGES) and getattr(value, "shape", None):
         return f"<{kind.__name__} of {' × '.join(f'{size:,}' for size in value.shape)}>"
     return short_repr(value, VALUE_CHARS, keep_end=True)
 
