@@ -16,7 +16,7 @@ def test_the_line_shows_states_as_lengths_and_ends_as_a_sentence():
     assert "train of &lt;b&gt;" in shown
     assert "5 of 8 tasks, 1 failed, about 5 s to go" in shown
     assert (
-        shown.index("--af-s-completed)'") < shown.index("--af-s-running)'") < shown.index("--af-s-failed)'")
+        shown.index("--af-s-completed)'") < shown.index("--af-s-failed)'") < shown.index("--af-s-running)'")
     )
     over = line_html(WaitStatus("etl", (0, 0, 0, 8, 0, 0, 0, 0), waited_s=64.0, over=True))
     assert over.endswith("<div class='agentflow-wait'>etl: 8 tasks, waited 1 min 4 s</div>")
