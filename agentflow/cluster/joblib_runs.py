@@ -24,6 +24,7 @@ from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.core.control.runs import AttemptRow
 from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling.call_limits import function_name
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import AgentflowError, Closed, NoQuorum, TaskFailed, TimedOut, Unknown
 from agentflow.execution.cache.keys import Repeats
@@ -446,8 +447,8 @@ def _flow_of(tasks: list[_Task], plan: Plan, at_once: int) -> Workflow:
         first, calls = task[0], [call for piece in task for call in piece.calls]
         fn, args, kwargs = calls[0]
         name = name_of(fn)
-        if (kind := (name, first.sklearn is None)) not in functions:
-            functions[kind] = JoblibTask(name, level=plan.level, at_once=at_once, sklearn=first.sklearn)
+        if (kind := (function_name(fn), first.sklearn is None)) not in functions:
+            functions[kind] = JoblibTask(fn, level=plan.level, at_once=at_once, sklearn=first.sklearn)
         if len(calls) > 1:
             fn, args, kwargs = CallBatch.run, (CallBatch.of(calls),), {}
         handle = flow.add(functions[kind], fn, *args, id=f"{name}[{first.number}]", kwargs=kwargs)

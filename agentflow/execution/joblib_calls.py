@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterator, Sequence
 from types import FunctionType
 from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
+from agentflow.core.scheduling.call_limits import function_name
+from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.value_parts import Incomparable
 from agentflow.executors.log_records import process_id
 from agentflow.executors.thread_pools import sharing_cores
@@ -52,8 +54,8 @@ class JoblibTask:
 
     Parameters
     ----------
-    name : str
-        The name of the user's function.
+    fn : callable
+        The user's function, of which only the names are kept. Views show them, and rate limits count by them.
     level : int
         joblib's nesting level in the caller.
     at_once : int
@@ -62,8 +64,9 @@ class JoblibTask:
         The settings of calls that scikit-learn makes.
     """
 
-    def __init__(self, name: str, *, level: int, at_once: int, sklearn: SklearnSettings | None) -> None:
-        self.__name__ = name
+    def __init__(self, fn: Any, *, level: int, at_once: int, sklearn: SklearnSettings | None) -> None:
+        self.__name__ = name_of(fn)
+        self.__module__, _, self.__qualname__ = function_name(fn).partition(".")
         self._level = level
         self._at_once = at_once
         self._sklearn = None if sklearn is None else sklearn._replace(filters=tuple(sklearn.filters))
@@ -204,7 +207,7 @@ register_shared(WritableMap)
 def with_maps_by_name(calls: Sequence[Delayed]) -> Sequence[Delayed]:
     """Replace the arguments that are writable maps by references."""
     _, positional, keywords = zip(*calls, strict=True)
-    kinds = map(type, itertools.chain(*positional, *map(dict.values, keywords)))
+    kinds = set(map(type, itertools.chain(*positional, *map(dict.values, keywords))))
     if getattr(sys.modules.get("numpy"), "memmap", None) not in kinds:
         return calls
     return [
@@ -249,21 +252,27 @@ def _without_search(args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, 
     """
     unread = ["candidate_progress"] if kwargs.get("verbose", 10) < 10 else []
     if "callback_ctx" in kwargs and not _has_callbacks(
-        [kwargs.get("caller"), args[:1], kwargs.get("parameters")]
+        kwargs.get("caller"), args[:1], kwargs.get("parameters")
     ):
         unread += ["caller", "callback_ctx"]
     return {name: value for name, value in kwargs.items() if name not in unread}
 
 
-def _has_callbacks(value: Any) -> bool:
-    """Return whether a value is or contains an estimator with callbacks."""
-    if is_estimator(value):
-        # The grid of a search is left out: each fit has its own candidate.
-        state = {name: each for name, each in vars(value).items() if not name.startswith("param_")}
-        return bool(state.get("_skl_callbacks")) or _has_callbacks(state)
-    if type(value) is dict:
-        return any(map(_has_callbacks, value.values()))
-    return type(value) in (list, tuple) and any(map(_has_callbacks, value))
+def _has_callbacks(*values: Any) -> bool:
+    """Return whether these values are or contain an estimator with callbacks."""
+    waiting, seen = list(values), set[int]()
+    for value in waiting:
+        if type(value) in IMMUTABLE or id(value) in seen:
+            continue
+        seen.add(id(value))
+        if is_estimator(value):
+            if vars(value).get("_skl_callbacks"):
+                return True
+            # The grid of a search is left out: each fit has its own candidate.
+            waiting += [each for name, each in vars(value).items() if not name.startswith("param_")]
+        elif type(value) in (dict, list, tuple):
+            waiting += value.values() if type(value) is dict else value
+    return False
 
 
 def is_estimator(value: Any) -> bool:

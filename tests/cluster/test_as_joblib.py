@@ -136,6 +136,13 @@ def test_short_calls_are_batched_unless_an_option_applies_to_each(sim):
     assert [node.timeout_secs for node in last_run(sim).flow.tasks.values()] == [100] * 160
 
 
+def test_a_rate_limit_applies_to_the_calls_of_each_function(sim):
+    with sim.as_joblib(rate_limit="1/min"):
+        Parallel()([delayed(abs)(1), delayed(abs)(2), delayed(invert)(1)])
+    started = last_run(sim).frames.attempts().set_index("task").started_s
+    assert started["abs[1]"] - started["abs[0]"] >= 60 > started["invert[2]"] - started["abs[0]"]
+
+
 def test_each_call_gets_its_own_copy_of_a_bound_method(live):
     class Model:
         def fit(self, x):

@@ -82,6 +82,13 @@ def test_an_error_of_a_fit_keeps_its_type(sim):
         cross_val_score(DecisionTreeClassifier(max_depth=-1), X, Y, error_score="raise")
 
 
+def test_an_estimator_may_refer_to_itself(sim):
+    found = GridSearchCV(DecisionTreeClassifier(), {"max_depth": [1]}, cv=2)
+    found.owners = [found]
+    with sim.as_joblib():
+        assert found.fit(X, Y).best_params_ == {"max_depth": 1}
+
+
 @pytest.mark.skipif(not hasattr(GridSearchCV, "set_callbacks"), reason="callbacks came with scikit-learn 1.9")
 def test_the_callbacks_of_a_search_see_every_fit(sim):
     seen = []
