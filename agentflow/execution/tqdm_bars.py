@@ -130,7 +130,8 @@ def _patch_widgets(find_buffer: FindBuffer, module: Any) -> None:
     @functools.wraps(create)
     def __init__(self: Any, *args: Any, **kwargs: Any) -> None:
         if find_buffer() is not None:
-            kwargs.update(display=False, delay=0)
+            kwargs["display"] = False
+            kwargs.pop("delay", None)  # tqdm would display the widget after the delay
         create(self, *args, **kwargs)
 
     bars.__init__ = __init__

@@ -73,6 +73,7 @@ def main():
             report, line = (
                 cluster.submit(call_often, each, given.calls).result() for each in ("progress", "print")
             )
+            cluster.frames.attempts()  # imports pandas
             delay = max(delay_secs(cluster) for _ in range(3))
             quiet, flooded = (round_trip_ms(cluster, prints) for prints in (False, True))
         print(

@@ -9,6 +9,7 @@ import zlib
 from contextlib import ExitStack, chdir
 
 import pytest
+from polling import until
 
 import agentflow as af
 from agentflow.execution import run_code
@@ -39,6 +40,10 @@ def grow():
     flow = af.Workflow("grown")
     flow.add(whose, flow.add(Owned))
     return flow
+
+def talk(stop):
+    print({name!r})
+    meet(stop + {name!r}, stop)
 
 def crash_once(mark):
     if not os.path.exists(mark):
@@ -123,6 +128,16 @@ def test_two_projects_run_their_own_modules_at_the_same_time(projects, group, tm
     )
     assert ann(f"result({runs[0]!r})") == ["ann"]
     assert bob(f"result({runs[1]!r})") == ["bob"]
+
+
+def test_the_output_of_both_projects_shows_while_they_run(projects, tmp_path):
+    cluster, ann, bob = projects
+    runs = [each(f"call('talk', {str(tmp_path / 'stop')!r})") for each in (ann, bob)]
+    try:
+        until(lambda: list(cluster.frames.attempts().query(f"run in {runs}").stdout) == ["ann\n", "bob\n"])
+    finally:
+        (tmp_path / "stop").touch()
+    assert [ann(f"result({runs[0]!r})"), bob(f"result({runs[1]!r})")] == [None, None]
 
 
 def test_a_workflow_that_a_task_returns_has_the_code_of_its_run(projects):
