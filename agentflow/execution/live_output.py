@@ -160,9 +160,10 @@ class OutputBoard:
         for key, memory in enumerate(list(self.pool.memories)):
             self._copy(key, memory)
 
-    def keep(self, attempt: AttemptId, text: str) -> None:
+    def keep(self, attempt: AttemptId, text: str, *, refresh: bool = True) -> None:
         """Refresh, and keep the final output of an attempt that was abandoned, if it has returned any."""
-        self.refresh()
+        if refresh:
+            self.refresh()
         if text:
             with self._lock:
                 last = self.get(attempt) or LiveOutput(attempt)

@@ -1,4 +1,4 @@
-"""Runs the attempts that share a slot (`concurrency=`) on one event loop, which is a single call of the worker's runner.
+"""Runs the attempts that share a slot (`concurrency=`) on one event loop, as a single call of the worker's runner.
 
 The control plane decides which attempts share which slot; see `core.control.sharing`.
 
@@ -11,7 +11,6 @@ from __future__ import annotations
 import functools
 import logging
 import threading
-import time
 from collections.abc import Mapping
 from typing import Final
 
@@ -29,7 +28,7 @@ __all__ = ["SharedSlots"]
 _log = logging.getLogger("agentflow")
 
 CLEANUP_SECS: Final = 2.0
-"""How long a cancelled call may take to end. After that its process is killed, or its thread replaced."""
+"""The least time that a cancelled call gets to end. After that its process is killed, or its thread replaced."""
 
 
 class _Slot:
@@ -40,8 +39,8 @@ class _Slot:
         self.place = place
         self.loop = loop
         self.calls: dict[int, Done] = {}
-        self.cancelled: dict[int, float] = {}
-        """When each of the cancelled calls must have ended, in order."""
+        self.cancelled: dict[int, None] = {}
+        """The calls that were cancelled and have not ended, in order. `timer` watches one of them at a time."""
         self.timer: threading.Timer | None = None
 
 
@@ -100,9 +99,9 @@ class SharedSlots:
             slot = self._holding.get(key)
             if slot is None or key in slot.cancelled:
                 return None
-            slot.cancelled[key] = time.monotonic() + CLEANUP_SECS
+            slot.cancelled[key] = None
             if slot.timer is None:
-                self._watch(slot, CLEANUP_SECS)
+                self._watch(slot, key)
         slot.loop.cancel(key)
         return None
 
@@ -169,23 +168,22 @@ class SharedSlots:
         if slot.timer is not None:
             slot.timer.cancel()
 
-    def _watch(self, slot: _Slot, seconds: float) -> None:
-        slot.timer = threading.Timer(seconds, self._check, (slot,))
+    def _watch(self, slot: _Slot, key: int) -> None:
+        slot.timer = threading.Timer(CLEANUP_SECS, self._check, (slot, key))
         slot.timer.name, slot.timer.daemon = "agentflow-cancel-timer", True
         slot.timer.start()
 
-    def _check(self, slot: _Slot) -> None:
+    def _check(self, slot: _Slot, key: int) -> None:
         """Give up a loop on which a cancelled call keeps running: it blocks, or ignores the cancellation."""
         with self._lock:
             slot.timer = None
-            if not slot.cancelled:
-                return
-            if (left := next(iter(slot.cancelled.values())) - time.monotonic()) > 0:
-                self._watch(slot, left)
+            if key not in slot.cancelled:
+                if slot.cancelled:
+                    self._watch(slot, next(iter(slot.cancelled)))
                 return
             self._retire(slot)
         if (thread := self._runner.replace(slot.key)) is not None:
-            fact = "a task with concurrency= was given up but still runs in %s, where it blocks or ignores CancelledError"
+            fact = "a task with concurrency= was given up but still runs in %s: it blocks or ignores CancelledError"
             _log.warning(fact, thread, extra={"node": self._worker})
 
     def _failure(self, error: BaseException) -> CallOutcome:
@@ -193,8 +191,8 @@ class SharedSlots:
 
     def _refusal(self) -> InvalidConfig:
         return InvalidConfig(
-            f"the executor of {self._worker} cannot honour concurrency=, since it takes one call at a time per slot; the "
-            "function was not called. Use executor='threads' or 'processes', or leave concurrency= out",
+            f"the executor of {self._worker} cannot honour concurrency=, since it takes one call at a time per "
+            "slot; the function was not called. Use executor='threads' or 'processes', or leave concurrency= out",
             field="concurrency",
         )
 

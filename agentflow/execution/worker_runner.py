@@ -301,7 +301,8 @@ class WorkerRunner:
         if keep:
             self._board.tidy()
         else:  # the masters will not store its output, and the next task may reuse its buffer
-            self._board.keep(key, outcome.stdout)
+            # Refreshing for each task of a cancelled shared slot would take quadratic time.
+            self._board.keep(key, outcome.stdout, refresh=order is None or not order.slot)
 
     def _perform(self, order: Order, given: HeldInputs | None = None) -> Any:
         self._last[threading.get_ident()] = order
@@ -448,7 +449,8 @@ class WorkerRunner:
             self.orders.pop(attempt, None)
             return None
         self._throttle.leave(key)
-        self._board.refresh_own()
+        if not order.slot:  # a cancelled coroutine returns its output
+            self._board.refresh_own()
         return self._runner_of(order).replace(key)
 
     def forsake(self) -> None:

@@ -123,7 +123,7 @@ class ProcessRunner:
             raise
 
     def send(self, key: int, message: Any) -> None:
-        """Send a message to a running call; see `worker_process.receive_from_program`. It is lost if the call has ended."""
+        """Send a message to a call's `worker_process.receive_from_program`. It is lost if the call has ended."""
         job = self._jobs.get(key)
         if job is not None and job.process is not None:
             job.process.send(message)

@@ -72,7 +72,8 @@ def worker_launcher(
     clock : callable
         Returns the cluster's time in seconds.
     report_wait : callable
-        `report_wait(worker_id, notice)` reports that an attempt waits for a run, or begins a rate-limited call. Must be thread-safe.
+        `report_wait(worker_id, notice)` reports that an attempt waits for a run, or begins a rate-limited call.
+        Must be thread-safe.
     max_result_bytes : int, optional
         A task with a larger result fails.
     processes : int, optional

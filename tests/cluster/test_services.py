@@ -16,6 +16,7 @@ from polling import SOON, async_until, until
 
 import agentflow as af
 from agentflow.execution import shared_slots
+from agentflow.execution.live_output import OutputBoard
 from agentflow.executors import captured_output
 
 pytestmark = pytest.mark.real_time
@@ -213,6 +214,25 @@ def test_a_thousand_waits_need_one_thread_and_survive_their_worker():
         cluster.kill(next(iter(arrived)))
         assert run.result(timeout=SOON) == list(range(1000))
     assert [len(set(threads)) for threads, _ in arrived.values()] == [1, 1]
+
+
+def test_cancelling_a_shared_slot_keeps_each_output_without_copying_all_buffers_for_each_task(monkeypatch):
+    refreshes, started = [], []
+    refresh = OutputBoard.refresh_own
+    monkeypatch.setattr(OutputBoard, "refresh_own", lambda board: refreshes.append(refresh(board)))
+
+    async def hang(x):
+        print("at", x)
+        started.append(x)
+        await asyncio.Event().wait()
+
+    with af.Cluster(masters=1, workers=1, max_tasks=1) as cluster:
+        run = cluster.map(hang, range(50), concurrency=50)
+        until(lambda: len(started) == 50)
+        run.cancel()
+        cluster.submit(int).result(timeout=SOON)
+        assert len(refreshes) < 10
+        assert set(run.frames.attempts().stdout) == {f"at {x}\n" for x in range(50)}
 
 
 def test_tasks_that_await_other_runs_lend_their_shared_slot_and_may_hold_locks():

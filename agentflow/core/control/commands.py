@@ -98,7 +98,8 @@ class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class TaskOptions(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
     """The scheduling options of a task. A submission lists each distinct set of options once.
 
-    `retry_late` is whether a timeout matches the task's `retry_on=`. Logs before disk format 4 have no `rate` or `share`.
+    `retry_late` is whether a timeout matches the task's `retry_on=`. Logs before disk format 4 have no `rate`
+    or `share`.
     """
 
     priority: int = 2

@@ -90,7 +90,8 @@ class WorkerState(msgspec.Struct):
 
     `lent` maps the attempts that wait for other runs to the lowest level of task that may borrow their
     slots. `batches` counts the unfinished attempts of each batch, and `slot_of` maps attempts to their
-    `shared` slots. `queued` counts the attempts of both kinds beyond the first in each slot. For `ahead` and `pace`, see `prefetch`.
+    `shared` slots. `queued` counts the attempts of both kinds beyond the first in each slot. For `ahead` and
+    `pace`, see `prefetch`.
     """
 
     id: NodeId
@@ -425,7 +426,7 @@ class ReadyQueue:
         return math.inf if first is None else first.at
 
     def eldest(self, without: Sequence[Rate] = ()) -> Waiting | None:
-        """Return the task that has waited longest, except for those with these rate limits, or None if there is none."""
+        """Return the task that has waited longest, if any, leaving out those with these rate limits."""
         heads = (
             lane.head()
             for demand, lanes in self._lanes.items()

@@ -193,7 +193,7 @@ class Plane:
         return (*self.made, sum(len(run.changes) for run in self.runs.values()))
 
     def attempts_in_slots(self) -> list[Live]:
-        """Return one running attempt per busy slot, and all of a shared slot. For a batch, it is the first unreported one."""
+        """Return one running attempt per busy slot, and all of a shared slot. Of a batch, the first unreported."""
         firsts: dict[AttemptId, Live] = {}
         for attempt, live in self.live.items():
             firsts.setdefault(live.batch or attempt, live)

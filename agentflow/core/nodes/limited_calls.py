@@ -2,8 +2,8 @@
 
 An assignment may arrive long after the plane gave it up, for example when a paused worker resumes. Its call would then
 be one too many. The clocks of the leader and the worker are not comparable, so the leader repeats the time of the
-worker's latest heartbeat, which bounds the age of the assignment. A stale one is ignored. If it still stands, the leader
-sends it again in reply to the next heartbeat.
+worker's latest heartbeat, which bounds the age of the assignment. A stale one is ignored. If it still stands, the
+leader sends it again in reply to the next heartbeat.
 
 See `core.control.rates` for the plane's part.
 """
@@ -21,7 +21,7 @@ from agentflow.ids import AttemptId
 __all__ = ["LimitedCalls"]
 
 REPORT_GAP_SECS: Final = 0.01
-"""The minimum interval between heartbeats that are sent early to report calls. Each lists all of the worker's attempts."""
+"""The minimum interval between extra heartbeats that report calls. Each lists all of the worker's attempts."""
 
 
 class LimitedCalls:

@@ -146,7 +146,8 @@ class Pulse(msgspec.Struct, frozen=True, tag="pulse", array_like=True, gc=False,
     """A worker's heartbeat, with the attempts that it is running or has finished without acknowledgement.
 
     `waits` lists the attempts that are waiting for other runs, each with that run. `made` lists the rate-limited
-    attempts whose calls have been made, and `sent` is the worker's time once it has had such attempts; see `limited_calls`.
+    attempts whose calls have been made, and `sent` is the worker's time once it has had such attempts; see
+    `limited_calls`.
     """
 
     epoch: int

@@ -36,7 +36,7 @@ items of a map. The file formats are in `read_tasks` (lists and tables), `workfl
 `networkx_graphviz`.
 
 Supporting modules: `adjacency`, `graph_states` and `critical_path` for the graph, `queue_stats` for the
-queue, `workers` for the registry, and `cron` for schedules.
+queue, `workers` for the registry, `cron` for schedules, and `call_limits` for `rate_limit=` and `concurrency=`.
 """
 
 from agentflow.core.scheduling.critical_path import CriticalPath

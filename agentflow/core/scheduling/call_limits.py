@@ -94,9 +94,9 @@ def check_async(fn: Any) -> None:
     """Refuse `concurrency=` for a plain function."""
     if not is_async(fn):
         raise InvalidConfig(
-            f"concurrency= lets the tasks of an `async def` function share a slot while they wait, and {name_of(fn)} is "
-            "not one. Plain functions take a slot each: set their number with af.Cluster(max_tasks=...), or limit "
-            "their calls with rate_limit=",
+            "concurrency= lets the tasks of an `async def` function share a slot while they wait, and "
+            f"{name_of(fn)} is not one. Plain functions take a slot each: set their number with "
+            "af.Cluster(max_tasks=...), or limit their calls with rate_limit=",
             field="concurrency",
         )
 

@@ -1,4 +1,4 @@
-"""Explains why a ready task has not started: no suitable worker, no free slot or resource, a held lock, or a rate limit."""
+"""Explains why a ready task has not started: no suitable worker, slot or resource, a held lock, or a rate limit."""
 
 from __future__ import annotations
 
