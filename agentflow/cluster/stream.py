@@ -3,12 +3,13 @@
 Invariant: at most `size` items have been read from the source whose results have not been delivered.
 
 Each batch is a run, which is released as soon as its last result has been delivered. So the masters, the object store
-and the list of runs hold no more than the buffer. Everything but reading the source happens on the consumer's thread.
+and the list of runs hold no more than the buffer, and this process's trace only the latest items. Everything but reading the source happens on the consumer's thread.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import weakref
 from collections import deque
@@ -20,7 +21,7 @@ from agentflow._util.forks import ForkGuard, free_in_children
 from agentflow._util.garbage import collection_watcher
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow._util.text import plural, short_repr
-from agentflow.cluster.as_executor import count_slots
+from agentflow.cluster.as_executor import AHEAD_SECS, ROUND_TRIPS, count_slots
 from agentflow.cluster.read_ahead import ReadAhead
 from agentflow.cluster.results import ResultReader, wait_for
 from agentflow.cluster.run import Run, progress_of
@@ -29,6 +30,7 @@ from agentflow.cluster.submit import check_iterables, map_flow
 from agentflow.core.control.runs import SETTLED
 from agentflow.core.scheduling.call_limits import checked_concurrency
 from agentflow.core.scheduling.task_options import GivenOptions, name_of
+from agentflow.deploy.backend import Backend
 from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, Refused, Unknown, Unpicklable
 from agentflow.execution.batches import as_yielded
 from agentflow.execution.slot_lending import lending
@@ -40,16 +42,25 @@ _log = logging.getLogger("agentflow")
 MIN_SIZE: Final = 16
 MAX_SIZE: Final = 4096
 ITEMS_PER_SLOT: Final = 4
-AHEAD_SECS: Final = 0.25
-"""Without `buffersize=`, the buffer holds `ITEMS_PER_SLOT` items per slot, and at least `MIN_SIZE`. While it is emptied in
-less than `AHEAD_SECS`, it doubles, up to `MAX_SIZE`."""
+"""Without `buffersize=`, the buffer holds `ITEMS_PER_SLOT` items per slot, and at least `MIN_SIZE`.
+
+It doubles, up to `MAX_SIZE`, while it is emptied in less than `AHEAD_SECS` or `ROUND_TRIPS` submissions take.
+"""
+
+MAX_ROUND_TRIP_SECS: Final = 0.25
 
 LINGER_SECS: Final = 0.001
-"""Half a buffer is submitted at once. Fewer items wait for this time multiplied by the square of the number of open
-batches, which bounds that number even if the source is slow."""
+"""Half a buffer is submitted at once, and so are the last items. Fewer wait for this time, or a submission's if that is
+longer, multiplied by the square of the number of open batches. That bounds the number even if the source is slow."""
 
 READ_SECS: Final = 0.005
 """How long to wait for the source's thread before going on with the items that it has read."""
+
+EVENTS_PER_ITEM: Final = 16
+"""The trace is trimmed after every `trace_limit / EVENTS_PER_ITEM` items, to the events of that many items.
+
+One event can list thousands of tasks, so the limit on events alone would let a stream fill gigabytes.
+"""
 
 OUTAGE_SECS: Final = 60.0
 RETRY_SECS: Final = 0.25
@@ -105,6 +116,27 @@ class _Batch:
         return self.progress.done or self.progress.states[self.at] in SETTLED
 
 
+class _TraceTrimmer:
+    """Keeps this process's trace from growing with a stream; see `EVENTS_PER_ITEM`."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._trace = trace = backend.deployment.host.trace
+        self._interval = math.inf if trace.limit is None else trace.limit / EVENTS_PER_ITEM
+        self._delivered = 0
+        self._first_kept = 0
+
+    def note(self, delivered: int) -> None:
+        """Trim the trace if enough results have been delivered since the last time."""
+        if delivered - self._delivered >= self._interval:
+            self._delivered = delivered
+            self._backend.read(self._trim)
+
+    def _trim(self) -> None:
+        self._trace.forget(keep=self._trace.next - self._first_kept)
+        self._first_kept = self._trace.next
+
+
 class _Buffer:
     """The state of a stream. It does not reference the `Stream`, so it can clean up when that is dropped."""
 
@@ -131,8 +163,10 @@ class _Buffer:
         self._batches: deque[_Batch | AgentflowError] = deque()
         """The undelivered items in order. An error stands for one item that could not be submitted."""
         self._spent: list[Run] = []
+        self._trimmer = _TraceTrimmer(backend)
         self._is_closed = False
         self._submitted_at: float | None = None
+        self._round_trip_secs = 0.0
         self._fork_guard = ForkGuard("the iterator of imap", "call imap on a cluster that was opened there")
         self._turn = free_in_children(threading.RLock())
         self._changed = free_in_children(threading.Condition())
@@ -194,7 +228,7 @@ class _Buffer:
                 raise StopIteration if source.error is None else source.error
             self._backend.check_open()
             self._allow()
-            if source.items and not self._linger_left():
+            if self._is_due(len(source.items)):
                 self._submit_items()
             elif head is not None or not source.has_ended:
                 self._wait(head)
@@ -209,7 +243,9 @@ class _Buffer:
             return
 
         def has_changed() -> bool:
-            if self._is_closed or (timeout is None and source.items):
+            if self._is_closed or (
+                source.items and (timeout is None or self._is_full_batch(len(source.items)))
+            ):
                 return True
             return source.has_ended or backend.closed if head is None else not head.is_watched
 
@@ -231,8 +267,14 @@ class _Buffer:
 
     def _is_refill_due(self) -> bool:
         source = self._source
-        unsubmitted = len(source.items) + (0 if source.has_ended else self._free())
-        return unsubmitted > 0 and (2 * unsubmitted >= self._size or not self._linger_left())
+        return self._is_due(len(source.items) + (0 if source.has_ended else self._free()))
+
+    def _is_due(self, count: int) -> bool:
+        """Return whether this many items should be submitted without waiting for more."""
+        return count > 0 and (self._is_full_batch(count) or not self._linger_left())
+
+    def _is_full_batch(self, count: int) -> bool:
+        return 2 * count >= self._size or self._source.has_ended
 
     def _free(self) -> int:
         return self.delivered + self._size - self._allowed
@@ -240,7 +282,8 @@ class _Buffer:
     def _linger_left(self) -> float:
         if self._submitted_at is None:
             return 0.0
-        left = self._submitted_at + LINGER_SECS * len(self._batches) ** 2 - self._backend.clock()
+        secs = max(LINGER_SECS, self._round_trip_secs) * len(self._batches) ** 2
+        left = self._submitted_at + secs - self._backend.clock()
         return left if left > LINGER_SECS / 10 else 0.0
 
     def _top_up(self, is_spent: bool) -> None:
@@ -248,6 +291,7 @@ class _Buffer:
         try:
             if is_spent:
                 self._release_spent()
+                self._trimmer.note(self.delivered)
             if self._is_refill_due():
                 self._refill()
         except AgentflowError as error:
@@ -277,10 +321,11 @@ class _Buffer:
     def _adapt_size(self) -> None:
         now = self._backend.clock()
         secs, self._lap = now - self._lap[1], (self.delivered, now)
-        if secs < AHEAD_SECS:
+        ahead_secs = max(AHEAD_SECS, ROUND_TRIPS * self._round_trip_secs)
+        if secs < ahead_secs:
             self._size = max(self._size, min(2 * self._size, MAX_SIZE))
         else:
-            self._size = max(self._least_size(), self._size // 2 if secs > 4 * AHEAD_SECS else self._size)
+            self._size = max(self._least_size(), self._size // 2 if secs > 4 * ahead_secs else self._size)
 
     def _least_size(self) -> int:
         backend = self._backend
@@ -292,7 +337,13 @@ class _Buffer:
     def _submit_items(self) -> None:
         with self._changed:
             items, self._source.items = self._source.items, []
+        began = self._backend.clock()
         self._submit(items)
+        self._submitted_at = self._backend.clock()
+        # A moving average. Pickling large items counts too, so the cap keeps them from enlarging the buffer.
+        self._round_trip_secs += (
+            min(self._submitted_at - began, MAX_ROUND_TRIP_SECS) - self._round_trip_secs
+        ) / 4
 
     def _submit(self, items: list[tuple[Any, ...]]) -> None:
         """Submit items as one batch. If that is refused because of an item, isolate the item."""
@@ -304,7 +355,6 @@ class _Buffer:
             else:
                 self._submit(items[: len(items) // 2])
                 self._submit(items[len(items) // 2 :])
-        self._submitted_at = self._backend.clock()
 
     def _submit_run(self, items: list[tuple[Any, ...]]) -> Run:
         backend, key = self._backend, None

@@ -173,6 +173,19 @@ def test_a_long_stream_holds_only_its_buffer_in_the_masters_the_store_and_the_li
     assert (fresh.runs, fresh.read(lambda: dict(fresh.plane().runs)), len(store)) == ({}, {}, 0)
 
 
+def test_the_default_buffer_grows_if_the_masters_are_far_away():
+    sim, numbers = af.Simulation(masters=3, workers=1, network=af.Network(latency_ms=40)), itertools.count()
+    take(sim.imap(abs, numbers, duration=0), 200)
+    assert next(numbers) > 200 + 32
+
+
+def test_the_trace_keeps_only_the_latest_items_of_a_long_stream():
+    with af.Cluster(masters=1, workers=1, trace_limit=16 * 500) as cluster:
+        assert sum(cluster.imap(abs, range(3000), buffersize=250)) == sum(range(3000))
+        updates = [each.payload for each in cluster.records() if each.kind == "answer"]
+    assert 0 < sum(len(getattr(each, "tasks", ())) for each in updates) <= 1750
+
+
 def test_the_default_buffer_grows_only_for_short_calls(sim):
     def read_ahead(secs):
         numbers = itertools.count()
