@@ -23,6 +23,8 @@ HERE = Path(__file__).resolve().parent
 ADVICE = "`python notebooks/refresh.py` writes what the notebooks show; look at it before you commit it"
 VARIES = "varies"
 PICTURE = re.compile(r"data:image/svg\+xml;base64,([\w+/=]+)")
+TEMPORARY = re.compile(rf"(?<![\w+/]){re.escape(tempfile.gettempdir())}/[\w-]+/")
+"""A temporary folder, but not the same letters inside an encoded picture."""
 AT_ONCE = 2
 LIMIT_SECS = 280
 
@@ -60,10 +62,12 @@ def tidy(shown):
             continue
         if output.output_type == "stream":
             text = re.sub(r"/\S+/ipykernel_\d+/\d+\.py", "this cell", output.text)
-            output.text = re.sub(rf"{re.escape(tempfile.gettempdir())}/[\w-]+/", "", text)
+            output.text = TEMPORARY.sub("", text)
             if kept and kept[-1].get("name") == output.name:
                 kept[-1].text += output.text
                 continue
+        for kind, text in output.get("data", {}).items():
+            output.data[kind] = TEMPORARY.sub("", text) if kind.startswith("text/") else text
         kept.append(output)
     return kept
 
