@@ -161,7 +161,7 @@ class ThreadRunner:
 
     def cpu_times(self) -> dict[str, float] | None:
         """Return the CPU seconds that each thread has used, by name; None if this system cannot tell."""
-        if not hasattr(time, "pthread_getcpuclockid"):
+        if sys.platform == "win32" or not hasattr(time, "pthread_getcpuclockid"):
             return None
         times = {}
         for slot in self._active + self._leaked:
