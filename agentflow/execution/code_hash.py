@@ -256,6 +256,9 @@ class CodeHash(ValueHash):
 
         `done` holds the variables already hashed.
         """
+        if _reads_one_variable(use, value):
+            self.add_variable(f"os.environ[{use.literal!r}]", os.environ.get(use.literal or ""))
+            return
         path = use.path
         while path and type(value) is types.ModuleType and is_local(value.__name__):
             space = vars(value)
@@ -359,6 +362,9 @@ def bindings_of(fn: types.FunctionType) -> list[Any]:
             value = _resolve(use, fn, cells)
         except Incomparable:
             value = _ABSENT
+        if _reads_one_variable(use, value):
+            text = os.environ.get(use.literal or "")
+            found.append(text and sys.intern(text))
         found.append(type(value) if use.is_store and type(value) in _RECORDS else value)
         for name in use.path or ():
             if type(value) is not types.ModuleType:
@@ -396,6 +402,15 @@ def _resolve(use: Use, fn: types.FunctionType, cells: dict[str, Any]) -> Any:
     if is_redirected and is_local(name):
         raise _not_imported(name)
     return module
+
+
+def _reads_one_variable(use: Use, value: Any) -> bool:
+    """Return whether a use only looks up the environment variable that its `literal` names."""
+    if use.literal is None:
+        return False
+    if value is os:
+        return use.path in (("environ",), ("environ", "get"), ("getenv",))
+    return use.path in ((), ("get",)) if value is os.environ else value is os.getenv and use.path == ()
 
 
 def _is_library(value: Any) -> bool:

@@ -43,6 +43,8 @@ class Use(NamedTuple):
     """Whether the code only writes to it, as in `seen[key] = 1` or `calls += 1`."""
     is_unconditional: bool = False
     """Whether it comes before the first branch or loop."""
+    literal: str | None = None
+    """The string by which it is indexed or with which it is called, as in `os.environ["HOME"]` or `os.getenv("HOME", "")`."""
 
 
 class CodeAnalysis(NamedTuple):
@@ -168,15 +170,34 @@ def _uses(
         after = steps[at + 1 : at + 12]
         loads = itertools.takewhile(lambda each: each.opname in _ATTRIBUTE_LOADS, after)
         path = tuple(each.argval for each in loads)
+        literal = _literal(after[len(path) :])
         if is_global or (step.opname in _CELL_LOADS and name in code.co_freevars):
             is_store = _is_store(name, after)
-            yield Use("global" if is_global else "closure", name, path, is_store, is_unconditional)
+            yield Use("global" if is_global else "closure", name, path, is_store, is_unconditional, literal)
         # Any other load of a cell passes it to an inner function, whose uses are found separately.
         is_passed_on = name in cells and step.opname not in _CELL_LOADS
         for use in () if is_passed_on else imported.get(name, ()):
-            yield use._replace(path=(*(use.path or ()), *path), is_unconditional=is_unconditional)
+            yield use._replace(
+                path=(*(use.path or ()), *path), is_unconditional=is_unconditional, literal=literal
+            )
         if others and step.opname.startswith("LOAD"):
             yield from imported.get(others[0], ())
+
+
+def _literal(after: Sequence[dis.Instruction]) -> str | None:
+    """Return the string with which these instructions index or call the value that was just loaded."""
+    steps = [step for step in after if step.opname not in ("PUSH_NULL", "PRECALL")]
+    if len(steps) < 2 or steps[0].opname != "LOAD_CONST" or type(steps[0].argval) is not str:
+        return None
+    count = 2 if steps[1].opname in _SIMPLE_LOADS else 1
+    if len(steps) <= count or any(step.is_jump_target for step in after[: after.index(steps[count]) + 1]):
+        return None
+    is_call = (steps[count].opname, steps[count].arg) == ("CALL", count)
+    return steps[0].argval if is_call or (count == 1 and _is_indexing(steps[1])) else None
+
+
+def _is_indexing(step: dis.Instruction) -> bool:
+    return step.opname == "BINARY_SUBSCR" or (step.opname, step.argrepr) == ("BINARY_OP", "[]")
 
 
 def _is_store(name: str, after: Sequence[dis.Instruction]) -> bool:
@@ -228,9 +249,7 @@ def _is_reading(steps: Sequence[dis.Instruction], above: int) -> bool:
         if not first.opname.startswith(_PLAIN_LOADS):
             return first.opname in ("CONTAINS_OP", "GET_ITER")
     for step in steps:
-        if above == 1 and (
-            step.opname == "BINARY_SUBSCR" or (step.opname, step.argrepr) == ("BINARY_OP", "[]")
-        ):
+        if above == 1 and _is_indexing(step):
             return True
         if step.opcode in dis.hasjrel or step.opname.startswith(
             ("SWAP", "COPY", "STORE", "UNPACK", "RETURN")

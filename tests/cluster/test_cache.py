@@ -473,3 +473,27 @@ def test_the_cache_agrees_with_computing_again_under_random_edits(book, cluster,
         tasks = run.wait(SOON).frames.tasks()
         computed = {task.partition("[")[0] for task in tasks.task[~tasks.cached & tasks.function.notna()]}
         assert computed <= {task.partition("[")[0] for task in forecast.task}
+
+
+@pytest.mark.parametrize(
+    ("expression", "reads_all"),
+    [
+        ("os.environ['WANTED']", False),
+        ("os.environ.get('WANTED', '')", False),
+        ("getenv('WANTED')", False),
+        ("os.environ['WANT' + rest]", True),
+        ("os.getenv('WANTED' if rest else 'OTHER')", True),
+        ("(lambda get, name: get('WANTED'))(os.getenv, 'OTHER')", True),
+        ("(os.environ if not rest else {'OTHER': os.environ['WANTED']})['OTHER']", True),
+    ],
+)
+def test_only_the_environment_variables_that_code_names_count(
+    book, cluster, monkeypatch, expression, reads_all
+):
+    task = book.restart(f"import os\nfrom os import getenv\ndef task(rest): called(0); return {expression}")[
+        "task"
+    ]
+    for wanted, other, calls in (("a", "a", ["0"]), ("a", "b", ["0"] * reads_all), ("b", "b", ["0"])):
+        monkeypatch.setenv("WANTED", wanted)
+        monkeypatch.setenv("OTHER", other)
+        assert (cluster.submit(task, "ED").result(), book.calls()) == (wanted, calls)
