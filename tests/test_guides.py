@@ -37,6 +37,7 @@ def defined_names():
         "cluster",
         "simulation",
         "execution",
+        "execution.cache",
         "deploy",
         "observe.tables",
         "remote",

@@ -33,6 +33,7 @@ The other modules:
 - `retention`, `reuse`, `shared_runs`: freeing results, reusing those of an earlier run, and the runs of other programs.
 - `apply`, `table`: one call per row of a DataFrame, and a run's inputs and results as a DataFrame.
 - `stream`, `read_ahead`: `imap`, which submits an iterable in batches, and the reader of its items.
+- `cache`, `answered`: the public `Cache`, and the runs that it answers without the masters.
 - `as_executor`, `schedule`: submitting work through a `ClusterExecutor`, or periodically.
 - `as_joblib`, `joblib_runs`: the backend for joblib, and the runs that it makes of one call of joblib's Parallel.
 - `membership`, `handles`, `keyvalue`: nodes and autoscaling, their handles, and the key-value client.

@@ -95,7 +95,7 @@ class Cache:
         -------
         DataFrame
             The `task`, `function` and `workflow` that computed each, its `bytes`, the `run_s` that it took, `created_at`,
-            `used_at`, and its `key`.
+            `used_at`, and the beginning of its `key`, which is also that of its file's name.
         """
         import pandas as pd
 
@@ -108,14 +108,15 @@ class Cache:
                 entry.secs,
                 entry.created,
                 used,
-                entry.key.hex(),
+                entry.key.hex()[:16],
             )
             for entry, _, size, used in self._folder.results()
         ]
         table = pd.DataFrame(rows, columns=list(_COLUMNS)).astype({"bytes": "int64", "run_s": "float64"})
+        table = table.sort_values("used_at", ascending=False, ignore_index=True)
         for column in ("created_at", "used_at"):
-            table[column] = pd.to_datetime(table[column], unit="s", utc=True)
-        return table.sort_values("used_at", ascending=False, ignore_index=True)
+            table[column] = pd.to_datetime(table[column], unit="s", utc=True).dt.round("ms")
+        return table
 
     def clear(self, function: Any = None) -> None:
         """Delete all results, or those of one function. Runs that still need one compute it again.

@@ -179,6 +179,10 @@ class Retention:
         """Count the values that a run took from a cache as its own."""
         self._cached[run_id] = set(attempts), size
 
+    def forget(self, run_id: RunId) -> None:
+        """Drop the record of `add_cached` for a run that was released."""
+        self._cached.pop(run_id, None)
+
     def keep_sources(self, run: RunProgress, reused: RunId | None) -> None:
         """Keep the runs whose values `run` takes, until it has finished."""
         sources = run.flow.sources
@@ -262,14 +266,14 @@ class Retention:
     def _attempts_of(self, run_id: RunId) -> set[AttemptId]:
         state = self._tables.get(run_id)
         own = set() if state is None else {row.attempt for row in state.history}
-        return own | self._cached[run_id][0] if run_id in self._cached else own
+        return own.union(self._cached.get(run_id, ((), 0))[0])
 
     def _size_of(self, state: RunState) -> int:
         run = self.registry.progress(state.id)
         # A run that was freed, attached and dropped again is counted without the values that it lost.
         values = sum(row.bytes for row in state.history if not self.is_freed(state.id, row.attempt))
-        if state.id in self._cached and state.id not in self._freed:
-            values += self._cached[state.id][1]
+        if state.id not in self._freed:
+            values += self._cached.get(state.id, ((), 0))[1]
         return values + (0 if run is None else _calls_size(run.flow))
 
     def _record_taken_values(self, run_id: RunId) -> None:
@@ -314,7 +318,7 @@ class Retention:
             self._free(run_id)
             self._backend.calls.objects.delete(("payload", self.registry[run_id].key))
             self._freed.pop(run_id, None)
-            self._cached.pop(run_id, None)
+            self.forget(run_id)
             del self.registry[run_id]
         again, self._unforgotten = self._unforgotten, []
         for run_id in runs + again:

@@ -8,6 +8,7 @@ import functools
 import secrets
 import threading
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
+from itertools import islice
 from typing import Any, Final, cast
 
 import msgspec
@@ -444,10 +445,16 @@ class RunManager:
         self._commands.send(CLIENT, ForgetRun(run))
         self.registry.pop(run, None)
         objects = backend.calls.objects
+        if self.retention is not None:
+            self.retention.forget(run)
+        # Another program may have submitted the run with a cache.
+        has_receipts = self.cache is not None or any(
+            ("receipt", each) in objects for each in islice(attempts, 8)
+        )
         for attempt in attempts:
             objects.delete(("value", attempt))
             objects.delete(("error", attempt))
-            if self._answers is not None:
+            if has_receipts:
                 objects.delete(("receipt", attempt))
             objects.delete(("payload", growth_of(attempt)))
         if state is not None:

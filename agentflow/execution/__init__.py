@@ -35,7 +35,7 @@ Running:
 - `current_task`, `once_per_process` and `shell` are for use in tasks. `tracing` and `spans` support
   OpenTelemetry.
 
-Reusing results with `reuse=`:
+Reusing results. The package `cache` keeps them on disk, and has its own guide. For `reuse=`:
 
 - `unchanged` finds the tasks that are the same as in an earlier run, and `files` checks the files that they
   read or wrote.

@@ -169,7 +169,7 @@ class CallRunner:
         private copy instead. `wrap` wraps the user's call once its arguments are resolved.
         """
         kind, table = order.kind, self.table(order)
-        if table.cache is not None and (hit := Serving(self.objects, order, table).find()) is not None:
+        if table.cache is not None and (hit := self._find(order, table)) is not None:
             return hit
         if kind is not CALL and kind not in CALLS:
             with reading_inputs(table.classes):
@@ -209,7 +209,7 @@ class CallRunner:
             began = self.clock()
             if not later.isdisjoint(attempt for _, attempt in order.inputs):
                 completions.append(self.complete(order, CallOutcome(None, OrderReturned(), began, began)))
-            elif (hit := Serving(self.objects, order, table).find()) is not None:
+            elif (hit := self._find(order, table)) is not None:
                 completions.append(self.complete(order, CallOutcome(hit, None, began, self.clock())))
                 continue
             else:
@@ -218,6 +218,12 @@ class CallRunner:
         if rest and rest[0] is not orders[0]:
             rest = [msgspec.structs.replace(each, batch=rest[0].attempt) for each in rest]
         return completions, rest
+
+    def _find(self, order: Order, table: CallTable) -> CachedValue | None:
+        try:
+            return Serving(self.objects, order, table).find()
+        except AgentflowError:  # the store failed; the attempt reports it when it reads its inputs
+            return None
 
     def call_of(self, order: Order, *, pickled: bool = False) -> Callable[[], Any]:
         """Return the user's call with all arguments resolved, to be run by an executor.

@@ -83,6 +83,18 @@ def test_another_client_finds_the_runs_and_their_results(machines):
 
 
 @pytest.mark.real_time
+def test_a_connected_client_finds_results_in_its_cache(machines, tmp_path):
+    flow = af.Workflow("cached")
+    flow.add(sum, flow.map(abs, flow.add(list, range(-2, 2))))
+    for expected in (False, True):
+        with machines.connect(cache=tmp_path) as cluster:
+            run = cluster.submit(flow)
+            assert run.result(timeout=SOON) == 4
+            assert set(run.wait(SOON).frames.tasks().cached) == {expected}
+            run.release()
+
+
+@pytest.mark.real_time
 def test_a_cell_that_connects_can_be_run_again_while_a_run_is_open(machines):
     """A name makes a cluster the same one, as a cell does."""
     with machines.connect(name="cell") as cluster:

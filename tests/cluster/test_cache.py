@@ -392,6 +392,14 @@ def test_nothing_of_a_cached_run_stays_in_memory_once_it_is_freed(tmp_path):
         until(lambda: store.stats().count == 2)  # their small calls
 
 
+def test_a_released_run_leaves_nothing_in_the_store(book, cluster):
+    store = cluster._backend.calls.objects
+    before = store.stats().count
+    for edit in ("RATE = 2", "RATE = 3"):
+        cluster.submit(book.restart(CHAIN, RATE=edit)["flow"]).wait(SOON).release()
+    assert store.stats().count <= before
+
+
 def test_mistakes_are_refused(cluster, tmp_path):
     with pytest.raises(af.InvalidConfig, match="takes a Workflow"):
         cluster.outdated(abs)
@@ -472,7 +480,8 @@ def test_the_cache_agrees_with_computing_again_under_random_edits(book, cluster,
         assert {task: run.result(task, SOON) for task in expected} == expected
         tasks = run.wait(SOON).frames.tasks()
         computed = {task.partition("[")[0] for task in tasks.task[~tasks.cached & tasks.function.notna()]}
-        assert computed <= {task.partition("[")[0] for task in forecast.task}
+        named = forecast.task.map(lambda task: task.partition("[")[0])
+        assert set(named[forecast.certain]) <= computed <= set(named)
 
 
 @pytest.mark.parametrize(

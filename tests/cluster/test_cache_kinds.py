@@ -6,6 +6,8 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 import pytest
 from cached import Notebook, cached_tasks, reasons
 
+import agentflow as af
+
 pytestmark = pytest.mark.real_time
 
 SOURCE = """
@@ -86,3 +88,17 @@ def test_only_what_an_edit_changes_is_computed_again(cluster, tmp_path):
     assert run.result("load", timeout=120).rows == [1, -2, 3, 3]
     assert computed(book.calls()) == ["load"]
     assert hasattr(cluster, "home") or cluster.check()  # a home's events are not all recorded
+    if hasattr(cluster, "home"):
+        check_another_program(cluster, book)
+
+
+def check_another_program(cluster, book):
+    """A client without a cache reads a cached run, and reuses a run as soon as it has attached it."""
+    cached = [cluster.submit(bytes, 100_000).wait().id for _ in range(2)][-1]
+    with af.Cluster(masters=1, workers=1, home=cluster.home.folder) as other:
+        assert other.submit(len, other.attach(cached)).result(timeout=120) == 100_000
+        source = "def task(): called(0)\nflow = af.Workflow()\nflow.add(task)"
+        first = other.submit(book.restart(source)["flow"]).wait(120).id
+    with af.Cluster(masters=1, workers=1, home=cluster.home.folder) as other:
+        other.submit(book.restart(source)["flow"], reuse=other.attach(first)).wait(120)
+    assert book.calls() == ["0"]

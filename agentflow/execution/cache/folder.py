@@ -83,6 +83,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
         The path and digest of each `File` in the value.
     makeup : bytes
         The encoded `Makeup` of the key.
+    call : bytes
+        The `digest` of its `CallKey`.
     """
 
     key: bytes
@@ -99,6 +101,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     classes: tuple[bytes, ...] = ()
     files: tuple[tuple[bytes, bytes], ...] = ()
     makeup: bytes = b""
+    call: bytes = b""
 
 
 class Found(NamedTuple):

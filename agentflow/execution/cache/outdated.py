@@ -74,8 +74,10 @@ class _Forecast:
         elif (digests := self._items_in(source.id)) is not None:
             items = [(f"{task}[{at}]", digest) for at, digest in enumerate(digests)]
         else:
-            own = self._own_changes(task, f"{task}[0]", call, inputs)
-            yield Outdated(task, own or f"it runs for new items of {source.id!r}", certain=bool(own))
+            if call.digest in self._calls:
+                yield Outdated(task, f"it runs for new items of {source.id!r}", certain=False)
+            else:
+                yield Outdated(task, self._changes(task, f"{task}[0]", call, inputs) or _ABSENT)
             return
         found = []
         for name, item in items:
@@ -102,23 +104,22 @@ class _Forecast:
     ) -> Outdated:
         if key and (found := self._keys.folder.find(key, is_used=False)) is not None:
             return Outdated(name, self._keys.flaw(found.entry) or "its entry in the cache is damaged")
-        if own := self._own_changes(task, name, call, inputs):
-            return Outdated(name, own)
         unknown = [at for at, digest in enumerate(inputs) if not digest]
-        if not unknown:
-            return Outdated(name, _ABSENT if name == task else f"{_ABSENT} for its item")
+        if not unknown or call.digest not in self._calls:
+            absent = _ABSENT if name == task else f"{_ABSENT} for its item"
+            return Outdated(name, self._changes(task, name, call, inputs) or absent)
         if unknown[-1] >= len(call.takes):
             return Outdated(
                 name, f"it runs whenever {call.after[unknown[-1] - len(call.takes)]!r} does", False
             )
         return Outdated(name, f"it runs if the result of {call.takes[unknown[0]]!r} changes", certain=False)
 
-    def _own_changes(self, task: TaskId, name: TaskId, call: CallKey, inputs: Sequence[bytes]) -> str:
+    def _changes(self, task: TaskId, name: TaskId, call: CallKey, inputs: Sequence[bytes]) -> str:
         """Name what differs from the result that a task used last, apart from inputs that are not known yet."""
         latest = self._latest
         entry = latest.get((name, self._keys.workflow, None)) or latest.get((name, None, call.function))
         if entry is None:
-            return _ABSENT
+            return ""
         old, new = msgspec.msgpack.decode(entry.makeup, type=Makeup), call.makeup(inputs)
         changes = [f"{part} changed" for part in changed_parts(old.parts, new.parts)]
         fn = self._flow.calls[task].fn
@@ -140,14 +141,22 @@ class _Forecast:
         return ", ".join(changes[:NAMED]) + more
 
     @cached_property
+    def _entries(self) -> list[Entry]:
+        """The entries of calls, least recently used first."""
+        found = [(each.used, each.entry) for each in self._keys.folder.results() if each.entry.call]
+        return [entry for _, entry in sorted(found, key=lambda each: each[0])]
+
+    @cached_property
+    def _calls(self) -> set[bytes]:
+        """The calls that have a result for some inputs."""
+        return {entry.call for entry in self._entries}
+
+    @cached_property
     def _latest(self) -> dict[tuple[TaskId, str | None, str | None], Entry]:
         """The most recently used entry of each task id, within each workflow and for each function."""
         latest: dict[tuple[TaskId, str | None, str | None], Entry] = {}
-        for found in sorted(
-            (each._replace(packed=None) for each in self._keys.folder.results()), key=lambda each: each.used
-        ):
-            if (entry := found.entry).makeup:
-                latest[entry.task, entry.workflow, None] = latest[entry.task, None, entry.function] = entry
+        for entry in self._entries:
+            latest[entry.task, entry.workflow, None] = latest[entry.task, None, entry.function] = entry
         return latest
 
 

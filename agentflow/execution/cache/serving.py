@@ -133,7 +133,10 @@ class Serving:
             return Receipt(digest, note=why)
         makeup = msgspec.msgpack.encode(call.makeup(inputs))
         return self._write(
-            Entry(key, digest, function=call.function, secs=secs, files=files, makeup=makeup), value
+            Entry(
+                key, digest, function=call.function, secs=secs, files=files, makeup=makeup, call=call.digest
+            ),
+            value,
         )
 
     def withdraw(self) -> None:
