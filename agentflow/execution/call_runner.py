@@ -21,6 +21,7 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import Order, growth_of, sendable
 from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.map_items import is_stored, items_of
+from agentflow.core.scheduling.tasks import YIELDING_OPTIONS
 from agentflow.errors import (
     AgentflowError,
     NotYet,
@@ -190,6 +191,12 @@ class CallRunner:
         except ValueError as error:
             if "read-only" in str(error):
                 error.args = (f"{error}. {READ_ONLY}",)
+            raise
+        except TypeError as error:
+            for word in sorted(YIELDING_OPTIONS & kwargs.keys()) if "keyword" in str(error) else ():
+                error.add_note(
+                    f"{word}= went to the function; for the task's option, write {word}=af.Option(...)"
+                )
             raise
 
     def serve(self, orders: Sequence[Order]) -> tuple[list[Completion], Sequence[Order]]:

@@ -73,3 +73,9 @@ def test_the_option_survives_conversions_and_a_graph_keeps_its_own_attribute():
     graph = nx.DiGraph()
     graph.add_node("a", cache="redis")
     assert af.Workflow.from_networkx(graph).tasks["a"].metadata == {"cache": "redis"}
+
+
+def test_a_function_that_rejects_the_keyword_after_all_is_pointed_to_the_option():
+    with pytest.raises(af.TaskFailed) as raised:
+        af.Simulation(masters=1, workers=1).submit(lambda **kwargs: plain(1, **kwargs), cache=False).result()
+    assert any("cache=af.Option(...)" in note for note in raised.value.__cause__.__notes__)
