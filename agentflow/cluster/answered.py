@@ -193,7 +193,7 @@ def _submit_now(run: Run) -> None:
     answer: _Answer | None = vars(run).get("_answer")
     if answer is not None:
         with answer.lock:
-            if type(run) is AnsweredRun:
+            if "_answer" in vars(run):
                 answer.submit(run)
                 run.__class__ = Run
                 del vars(run)["_answer"]

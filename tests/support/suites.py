@@ -55,6 +55,7 @@ EXTENDED = {
     "cluster/test_again.py",
     "cluster/test_as_executor.py",
     "cluster/test_as_joblib_sklearn.py",
+    "cluster/test_cache_kinds.py",
     "cluster/test_changing_masters.py",
     "cluster/test_data.py",
     "cluster/test_edge_cases.py",
