@@ -194,7 +194,8 @@ class RunManager:
                 )
         marks = marks_of(flow, is_thorough=reuse is not None)
         taken = None if reuse is None else self._reusable(flow, marks, reuse)
-        cached = {} if plan is None else _numbered(plan.hits)
+        hits = {} if plan is None else plan.hits
+        cached = _numbered(hits) if hits else {}
         taken = {**(taken or {}), **cached} if cached else taken
         command, table = compile_flow(flow, key=key, payload=key, keep=keep, taken=taken, settings=settings)
         if plan is not None:
@@ -215,11 +216,7 @@ class RunManager:
             except StorageFailed as error:
                 error.add_note(f"{flow.name!r} was not submitted")
                 raise
-        size = (
-            0
-            if plan is None
-            else sum(objects.put(("value", at), plan.hits[task]) for task, at in cached.items())
-        )
+        size = sum(objects.put(("value", at), hits[task]) for task, at in cached.items())
         updates = UpdateBuffer()
         try:
             run_id = self._commands.send(CLIENT, command, timeout, updates=updates)
@@ -237,7 +234,8 @@ class RunManager:
         with self._registering:
             known = self.registry.get(run_id)
             if known is not None:
-                self._delete_values(cached.values())
+                if not is_first:  # otherwise this is our run, which another thread has attached meanwhile
+                    self._delete_values(cached.values())
                 self._check_same_work(known, table)
                 return known
             run = Run(run_id, flow, command.ids, key, self, tuple(table.ends))

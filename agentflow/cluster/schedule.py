@@ -31,7 +31,7 @@ from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.submit import flow_of
 from agentflow.core.control.commands import Tick
 from agentflow.core.control.ticks import key_of, open_run_of
-from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow
+from agentflow.core.scheduling import MapHandle, Option, TaskHandle, Workflow
 from agentflow.core.scheduling.cron import Cron
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import Closed, InvalidConfig, NoQuorum, NotLeader, Refused, Unknown
@@ -230,7 +230,7 @@ class Schedule:
         if before is not None and before.key != key and not is_known_done:
             reason = f"{before.id} is still under way"
         else:
-            flow, tick = flow_of(self._work, (), {}), Tick(self.name, due, self._digest)
+            flow, tick = _flow_to_repeat(self._work), Tick(self.name, due, self._digest)
             try:
                 self.last = self._runs.submit(flow, key, settings=self._settings, tick=tick)
             except Refused as error:
@@ -391,3 +391,8 @@ def _contents(value: Any, containers: tuple[type, ...]) -> list[Any] | None:
         calls = value.calls.items()
         return [value.name, *((task, call.fn, call.args, *call.kwargs.items()) for task, call in calls)]
     return None
+
+
+def _flow_to_repeat(work: Work) -> Workflow:
+    """Return the workflow to submit. A scheduled function is never cached, or it would be called only once."""
+    return flow_of(work, (), {} if isinstance(work, Workflow) else {"cache": Option(False)})

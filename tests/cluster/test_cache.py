@@ -207,6 +207,14 @@ def test_cache_false_holds_for_a_function_that_receives_it_and_for_reuse(book, c
     assert cluster.cache.entries().empty
 
 
+def test_a_scheduled_function_and_uncached_chunks_leave_no_entry(tmp_path):
+    with Notebook(tmp_path).cluster() as cluster:
+        schedule = cluster.schedule(lambda: "report", every=0.05)
+        until(lambda: schedule.last is not None and schedule.last.done)
+        assert cluster.map(lambda x: x, range(3), chunksize=2, cache=False).result() == [0, 1, 2]
+        assert cluster.cache.entries().empty
+
+
 def test_failures_skips_and_what_ran_despite_them_are_not_cached(run_all):
     source = """
         def fail(): called("fail"); raise ValueError
