@@ -9,7 +9,7 @@ or the start of a process. It learns of the call when the attempt ends, or from 
 running after its *reach*, the time that a call is given to reach its service.
 
 Assignments are recomputed when the log is replayed. Changing a constant or a rule here therefore requires a new
-protocol version and a new disk format.
+protocol version and a new disk format. The reach is exempt, since it acts only through `CallsMade`, which is in the log.
 """
 
 from __future__ import annotations
@@ -32,6 +32,13 @@ MAX_REACH_SECS: Final = 1.0
 FIRST_REACH_SECS: Final = 0.5
 """The minimum reach of a function's first calls, which also import modules and open connections."""
 
+QUICK_SHARE: Final = 0.1
+PATIENT_SHARE: Final = 0.5
+"""After a call that took less than `QUICK_SHARE` of the period, the next ones get `PATIENT_SHARE` of it as their reach.
+
+Quick calls lose nothing by that, since they end sooner. One that is still running has probably been delayed on its way.
+"""
+
 STALE_SECS: Final = 2.0
 """A worker starts a rate-limited attempt only within this time of a heartbeat that the leader answered with it.
 
@@ -50,6 +57,8 @@ class Meter(msgspec.Struct, array_like=True):
         When each of the others stops counting, in order.
     assigned : int
         The number of attempts since the meter was last idle.
+    patient : int
+        The number of further attempts that get the longer reach which follows a quick call.
     """
 
     function: str
@@ -57,6 +66,7 @@ class Meter(msgspec.Struct, array_like=True):
     pending: dict[AttemptId, float] = {}
     expiries: list[float] = []
     assigned: int = 0
+    patient: int = 0
 
     @property
     def used(self) -> int:
@@ -98,7 +108,8 @@ class Rates:
         if meter is None:
             meter = self.meters[rate.function, rate.period] = Meter(rate.function, rate.period)
         meter.assigned += 1
-        reach = min(REACH_SHARE * rate.period, MAX_REACH_SECS)
+        reach = min((PATIENT_SHARE if meter.patient else REACH_SHARE) * rate.period, MAX_REACH_SECS)
+        meter.patient = max(0, meter.patient - 1)
         meter.pending[attempt] = max(reach, FIRST_REACH_SECS) if meter.assigned <= rate.count else reach
 
     def confirm(self, rate: Rate | None, attempt: AttemptId, called_by: float | None) -> None:
@@ -106,6 +117,11 @@ class Rates:
         meter = None if rate is None else self.meter(rate)
         if meter is not None and meter.pending.pop(attempt, None) is not None and called_by is not None:
             insort(meter.expiries, called_by + meter.period)
+
+    def note_duration(self, rate: Rate, secs: float) -> None:
+        """Record how long a call took."""
+        if secs < QUICK_SHARE * rate.period and (meter := self.meter(rate)) is not None:
+            meter.patient = rate.count
 
     def expire(self, at: float) -> None:
         """Drop the meters that were idle, and then the attempts that have stopped counting."""

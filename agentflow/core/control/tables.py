@@ -218,6 +218,7 @@ class Tables:
             option = options[option_of[task]]
             if option.resources or option.locks or option.rate or option.share:
                 self.release(attempt, option, worker, None if completion.is_cached else at)
+                self.note_call(option, completion)
                 if self.gate.held_up:
                     self.gate.clear_delay(option.locks)
             started, finished, size = completion.started, completion.finished, completion.bytes
@@ -337,6 +338,11 @@ class Tables:
             self.rates.confirm(option.rate, attempt, called_by)
         if option.share is not None:
             worker.leave_slot(attempt)
+
+    def note_call(self, option: TaskOptions, completion: Completion) -> None:
+        """Tell a task's rate limit, if it has one, how long its call took."""
+        if option.rate is not None and not completion.is_cached:
+            self.rates.note_duration(option.rate, completion.finished - completion.started)
 
     # --- clock steps ----------------------------------------------------------------------------------------
 

@@ -47,6 +47,8 @@ def end_attempt(
         live = _detach(tables, attempt, tables.at + STALE_SECS)
     else:
         live = _detach(tables, attempt, None if completion.is_cached else tables.at)
+        if tables.rates.meters:
+            tables.note_call(live.run.option(live.task), completion)
     run, task, number, worker, assigned = live.run, live.task, live.number, live.worker, live.assigned
     if tables.gate.held_up:
         tables.gate.clear_delay(run.option(task).locks)

@@ -8,8 +8,10 @@ from agentflow.core.control.commands import (
     Batch,
     CallsMade,
     CancelRun,
+    Completion,
     Rate,
     RegisterWorker,
+    Report,
     Settlement,
     TaskOptions,
     WorkerLost,
@@ -20,6 +22,13 @@ from agentflow.core.control.rates import FIRST_REACH_SECS, STALE_SECS
 def submit(bench, names, count=2, function="f", period=10.0, **more):
     options = TaskOptions(rate=Rate(function, count, period), **more)
     return bench.submit({name: [] for name in names}, dict.fromkeys(names, options))
+
+
+def end(bench, start, secs, settlement=Settlement.COMPLETED):
+    """Report a call that took this long, and wait until it has stopped counting."""
+    epoch = bench.plane.workers[start.worker].epoch
+    bench.apply(Report(start.worker, epoch, (Completion(start.attempt, settlement, 0.0, secs),)))
+    bench.apply(at=bench.plane.deadline)
 
 
 def test_a_call_counts_until_one_period_after_it_is_known_to_be_made(bench):
@@ -102,10 +111,21 @@ def test_only_the_first_calls_get_the_long_reach_and_an_idle_meter_is_dropped(be
     for reach in (FIRST_REACH_SECS, 0.05):
         (start,) = bench.take()
         assert bench.plane.reach(start.attempt) == reach
-        bench.report(start)
-        bench.apply(at=bench.plane.deadline)
+        end(bench, start, 0.3)
     bench.apply()
     assert (bench.plane.rates.meters, bench.plane.deadline) == ({}, math.inf)
+
+
+@pytest.mark.parametrize("settlement", [Settlement.COMPLETED, Settlement.FAILED])
+def test_the_calls_after_a_quick_one_get_more_time_to_reach_their_service(bench, settlement):
+    bench.workers()
+    submit(bench, "abcd", count=1, period=0.5)
+    reaches = []
+    for secs in (0.3, 0.01, 0.3, 0.3):
+        (start,) = bench.take()
+        reaches.append(bench.plane.reach(start.attempt))
+        end(bench, start, secs, settlement)
+    assert reaches == [FIRST_REACH_SECS, 0.025, 0.25, 0.025]
 
 
 def test_limited_tasks_are_not_batched_and_do_not_shorten_the_batches_of_others(bench):
