@@ -363,7 +363,8 @@ def split_workflow(flow: Workflow) -> tuple[Parts, CallTable]:
 def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
     """Return the number of each call's function, counting from 0, or an empty tuple if all calls have the same.
 
-    All closures and partials of one function get the same number.
+    All closures and partials of one function get the same number, unless their names differ, as those of the
+    functions that one decorator has wrapped do.
     """
     functions = [None if call is None else call.fn for call in calls]
     numbers: dict[object, int] = {}
@@ -372,7 +373,7 @@ def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
         while type(fn) is functools.partial:
             fn = fn.func
         code = getattr(getattr(fn, "__func__", fn), "__code__", None)
-        by_id[key] = numbers.setdefault((type(fn), id(code) if code else name_of(fn)), len(numbers))
+        by_id[key] = numbers.setdefault((type(fn), id(code), name_of(fn)), len(numbers))
     return tuple(map(by_id.__getitem__, map(id, functions))) if len(numbers) > 1 else ()
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import functools
 import json
 import logging
 import os
@@ -308,3 +309,12 @@ def test_time_is_summed_by_function_also_for_maps_and_returned_workflows(sim):
     assert table.loc["sleep", ["total_s", "max_s"]].tolist() == pytest.approx([8, 5])
     assert (table.index[0], table.share.sum()) == ("sleep", pytest.approx(1))
     assert run.frames.tasks().set_index("task").function["naps"] is pd.NA
+
+
+def test_functions_with_the_same_decorator_keep_their_own_names(sim):
+    def logged(fn):
+        return functools.wraps(fn)(lambda *args: fn(*args))
+
+    flow = af.Workflow("decorated")
+    flow.add(logged(abs), flow.add(logged(round), -1.2))
+    assert sim.submit(flow).wait().frames.tasks().function.tolist() == ["round", "abs"]
