@@ -104,9 +104,10 @@ def apply_flow(fn: Callable[..., Any], rows: Any, chunksize: int | None, options
     positional, named = _arguments(fn, frame, {*words, *sure}, options.keys() & OPTIONS.keys())
     if not (about := inspect_function(fn)).takes_any:
         about.check(fn, len(positional), words, OPTIONS, [*sure, *named, *(about.names & options.keys())])
-    for option in options.keys() & named.keys() & YIELDING_OPTIONS:
-        if not isinstance(options[option], Option):
-            options[option] = Option(options[option])  # the function gets the column
+    for option in options.keys() & YIELDING_OPTIONS:
+        # `**kwargs` stands for the columns here, so only a parameter that no column fills takes the keyword.
+        if (option in named or option not in about.names) and not isinstance(options[option], Option):
+            options[option] = Option(options[option])
     columns = [*positional, *named.values()]
     items = list(zip(*columns, strict=True)) if columns else [()] * len(frame)
     call, flow = WithColumns(fn, tuple(named)), Workflow(f"apply {name_of(fn)}")

@@ -90,7 +90,7 @@ class EveryItem(InBatches):
                 _call_each(call, rest, found)
             except NotYet:
                 raise
-            except Exception as error:
+            except (Exception, SystemExit) as error:
                 report = f"{type(error).__qualname__}: {shorten(message_of(error))}"
                 errors[len(found)] = report.removesuffix(": ")
                 if first is None:
@@ -103,7 +103,7 @@ class EveryItem(InBatches):
         raise first
 
 
-def _failure_of_chunk(error: Exception) -> BaseException:
+def _failure_of_chunk(error: BaseException) -> BaseException:
     if isinstance(error, TaskSkipped):
         return InvalidConfig(
             "a call raised TaskSkipped, which can skip a task but not one call in a chunk; leave out chunksize=",

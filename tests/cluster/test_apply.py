@@ -4,6 +4,7 @@ import dataclasses
 import functools
 import gc
 import itertools
+import sys
 import threading
 import weakref
 
@@ -62,6 +63,14 @@ def test_a_column_may_have_the_name_of_an_option(sim, chunksize):
     run = sim.apply(call, rows, timeout=30, cache=False, id="own", keep=True, chunksize=chunksize)
     assert run.result() == [(1, "x", 2, "mine", 3, "none")]
     assert (run.flow.tasks["own[0]"].timeout_secs, run.flow.tasks["own[0]"].cache) == (30, False)
+
+
+@pytest.mark.parametrize("chunksize", [None, 2])
+def test_a_rate_limit_holds_for_a_function_that_takes_the_whole_row(sim, chunksize):
+    began = sim.now
+    run = sim.apply(lambda **row: row, af.grid(n=[1, 2]), rate_limit="1/min", chunksize=chunksize)
+    assert run.result() == [{"n": 1}, {"n": 2}]
+    assert sim.now - began > 60
 
 
 def test_an_option_never_takes_an_argument_away_from_the_function(sim):
@@ -219,6 +228,11 @@ def test_a_failed_row_of_a_chunk_loses_no_other_in_a_worker_process():
     with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as cluster:
         table = table_of(cluster, lambda n: 6 // n, af.grid(n=[2, 0, 3]), chunksize=3)
     assert (cells(table.result), table.error.notna().tolist()) == ([3, None, 2], [False, True, False])
+
+
+def test_a_row_that_exits_loses_no_other_of_its_chunk(sim):
+    table = sim.apply(lambda n: n or sys.exit(2), af.grid(n=[0, 5]), chunksize=2).wait().table()
+    assert (table.error[0], table.result[1]) == ("SystemExit: 2", 5)
 
 
 def test_chunks_that_raise_the_same_exception_object_keep_their_own_results(sim):
