@@ -219,6 +219,13 @@ def test_recovery_changes_nothing_until_it_is_confirmed_and_keeps_the_old_disks(
         assert (kept / f"{master}.db").read_bytes() == before[home.disk_of(master)]
 
 
+def test_recovery_deletes_the_live_output_since_its_attempt_ids_are_used_again(home):
+    (home.output_folder / "worker-1").mkdir(parents=True)
+    (home.output_folder / "worker-1" / "123-abc").write_bytes(b"of a lost attempt")
+    assert run_recover(home.folder, is_confirmed=True) == 0
+    assert not home.output_folder.exists()
+
+
 def test_disks_of_an_earlier_incarnation_count_for_nothing_however_long_their_logs(home, tmp_path):
     run_recover(home.folder, is_confirmed=True)
     (kept,) = home.folder.glob("disks/before-recovery-*")
