@@ -90,7 +90,7 @@ class _RowReader:
         gathered, error = self._outcome(task)
         if error is not None and not tasks:
             return self.of_tasks([task])
-        outcomes = (
+        outcomes: list[Outcome] = (
             list(map(self._outcome, tasks)) if gathered is None else [(each, None) for each in gathered]
         )
         items, call = self._outcome(task + ITEMS_SUFFIX)[0], self._run.flow.calls.get(task)

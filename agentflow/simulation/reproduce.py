@@ -46,7 +46,7 @@ MANUAL_FAULTS = frozenset(
 """The actions that `shrink` tries to remove. A callback scheduled with `at` may inject a fault too."""
 
 
-DEFAULT_CHECK: Final = CheckCall()
+DEFAULT_CHECK: Final[CheckCall] = CheckCall()
 
 
 def reproduction(
