@@ -22,7 +22,7 @@ from agentflow.cluster.keyvalue import KeyValueClient
 from agentflow.cluster.membership import Membership
 from agentflow.cluster.run import Cancelled, Run, draw, progress_of
 from agentflow.cluster.run_manager import RunManager
-from agentflow.cluster.stream import Stream
+from agentflow.cluster.stream import Stream, start_stream
 from agentflow.cluster.submit import check_unambiguous, flow_of, map_flow, yield_to_function
 from agentflow.cluster.suggestions import OF_CLUSTER
 from agentflow.core.agents.messages import AgentMessage
@@ -343,7 +343,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         """
         self._backend.check_open()
         size = yield_to_function(fn, options, buffersize=buffersize)["buffersize"]
-        return Stream(self._runs, fn, iterables, size, options)
+        return start_stream(self._runs, fn, iterables, size, options)
 
     def as_joblib(self, *, n_jobs: int | None = -1, **options: Any) -> AbstractContextManager[Any]:
         """Make this cluster joblib's backend in the calling thread, and thus scikit-learn's.

@@ -35,7 +35,7 @@ from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, Refused, U
 from agentflow.execution.batches import as_yielded
 from agentflow.execution.slot_lending import lending
 
-__all__ = ["Stream"]
+__all__ = ["Stream", "start_stream"]
 
 _log = logging.getLogger("agentflow")
 
@@ -48,6 +48,7 @@ It doubles, up to `MAX_SIZE`, while it is emptied in less than `AHEAD_SECS` or `
 """
 
 MAX_ROUND_TRIP_SECS: Final = 0.25
+"""A submission counts as at most this long. Pickling large items takes time too, and must not enlarge the buffer much."""
 
 LINGER_SECS: Final = 0.001
 """Half a buffer is submitted at once, and so are the last items. Fewer wait for this time, or a submission's if that is
@@ -67,28 +68,33 @@ RETRY_SECS: Final = 0.25
 """A batch after the first is submitted again at this interval, for up to `OUTAGE_SECS`, while there is no leader."""
 
 
+def start_stream(
+    runs: RunManager,
+    fn: Callable[..., Any],
+    iterables: Sequence[Iterable[Any]],
+    size: int | None,
+    options: dict[str, Any],
+) -> Stream:
+    """Check the arguments of `imap`, submit the first items, and return the iterator."""
+    if size is not None:
+        if not hasattr(size, "__index__"):
+            raise TypeError(f"buffersize must be an integer or None, not {short_repr(size)}")
+        size = validate.integer("buffersize", size, minimum=1)
+    check_iterables(iterables)
+    map_flow(fn, [()] * max(1, len(iterables)), None, options)  # raises if the calls would be invalid
+    runs.backend.check_can_wait()
+    buffer = _Buffer(runs, fn, iterables, size, options)
+    buffer.start()
+    return Stream(name_of(fn), buffer)
+
+
 class Stream(Iterator[Any]):
     """The iterator that `Cluster.imap` returns. Closing or dropping it cancels the calls that have not finished."""
 
-    def __init__(
-        self,
-        runs: RunManager,
-        fn: Callable[..., Any],
-        iterables: Sequence[Iterable[Any]],
-        buffersize: int | None,
-        options: dict[str, Any],
-    ) -> None:
-        if buffersize is not None:
-            if not hasattr(buffersize, "__index__"):
-                raise TypeError(f"buffersize must be an integer or None, not {short_repr(buffersize)}")
-            buffersize = validate.integer("buffersize", buffersize, minimum=1)
-        check_iterables(iterables)
-        map_flow(fn, [()] * max(1, len(iterables)), None, options)  # raises if the calls would be invalid
-        runs.backend.check_can_wait()
-        self._name = name_of(fn)
-        self._buffer = _Buffer(runs, fn, iterables, buffersize, options)
-        weakref.finalize(self, self._buffer.abandon, collection_watcher())
-        self._buffer.start()
+    def __init__(self, name: str, buffer: _Buffer) -> None:
+        self._name = name
+        self._buffer = buffer
+        weakref.finalize(self, buffer.abandon, collection_watcher())
 
     @ends_at_caller
     def __next__(self) -> Any:
@@ -340,7 +346,7 @@ class _Buffer:
         began = self._backend.clock()
         self._submit(items)
         self._submitted_at = self._backend.clock()
-        # A moving average. Pickling large items counts too, so the cap keeps them from enlarging the buffer.
+        # A moving average over about four submissions.
         self._round_trip_secs += (
             min(self._submitted_at - began, MAX_ROUND_TRIP_SECS) - self._round_trip_secs
         ) / 4

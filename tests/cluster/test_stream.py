@@ -242,7 +242,8 @@ def test_a_stream_survives_the_loss_of_the_leader_and_of_a_worker(sim):
     assert take(results, 20) == list(range(5, 25))
 
 
-def test_a_stream_that_can_never_continue_says_so_in_a_simulation(sim):
+def test_a_stream_that_can_never_continue_says_so_in_a_simulation():
+    sim = af.Simulation(masters=1, workers=1)
     with pytest.raises(af.TimedOut, match="item 0 of imap"):
         next(sim.imap(abs, [1], group="gpu"))
     assert not sim.runs
