@@ -168,6 +168,7 @@ CLAIMS = {
         "af.Cluster(masters=3": r"^flights: .* 3 of 3 masters up.* 0 runs",
         "def analysis": r"12 done, 1 failed, 4 skipped.*2013-07",
         "weather.visib": r"weather +`is_bad` changed +True.*joined .* False",
+        "def bootstrap": r"2 done.*1 lost with a worker",
         "def chart": r"5:00 5%, 12:00 15%, 21:00 31%.*\|scheduled hour of departure\|",
     },
     "07_your_own_algorithm": {
@@ -225,7 +226,8 @@ def check_answers_on_flights(notebook):
     parts = flights.groupby(["part", "origin", "bad"], observed=True)[[15, 30, 60]].mean()
     ratios = (parts.loc["evening"] / parts.loc["morning"]).to_numpy()
     assert (hourly.idxmin(), hourly.idxmax(), ratios.size) == (5, 21, 18)
-    assert 1.5 < (bad / good).min() < 2.5 > (bad / good).loc[[6, 19]].max()
+    assert (bad > good).all()
+    assert (bad >= 2 * good).loc[:22].all()
     assert bad[6] < good[19]
     printed = "".join(each.get("text", "") for each in refreshing.outputs(notebook.cells))
     text = "".join(cell.source for cell in notebook.cells if cell.cell_type == "markdown")
@@ -234,8 +236,8 @@ def check_answers_on_flights(notebook):
         f"{len(flights):,} flights, of which {flights.arr_delay.isna().sum():,} were cancelled",
         f"{flights.bad.isna().sum():,} have no weather report",
         f"5:00 {hourly[5]:.0f}%, 12:00 {hourly[12]:.0f}%, 21:00 {hourly[21]:.0f}%",
-        str({hour: {"good": round(good[hour]), "bad": round(bad[hour])} for hour in (6, 19)}),
-        f"18 rows, 0 errors, ratios from {low} to {high}",
+        *(f"{at}:00 {good[at]:.0f}% in good weather, {bad[at]:.0f}% in bad" for at in (6, 19)),
+        f"18 ratios, from {low} to {high}",
     ):
         assert words in printed
     # The interval of the bootstrap, against the normal approximation for a ratio of sums over days.
