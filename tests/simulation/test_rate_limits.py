@@ -77,6 +77,14 @@ def test_throughput_is_close_to_the_limit_however_long_the_calls_take(sim, durat
     assert 200 / (times[-1] - times[0]) > 9
 
 
+def test_a_slow_call_among_quick_ones_counts_until_it_has_ended(sim):
+    flow = af.Workflow("a connection is tried again after a second")
+    for secs in [1.05] + [0.01] * 7:
+        flow.add(call, 0, rate_limit="2/s", duration=secs)
+    tries = sim.submit(flow).wait().frames.attempts()
+    assert busiest(tries.finished_s.tolist(), 1.0) == 2
+
+
 def test_chunks_late_maps_and_returned_workflows_count_call_by_call(sim):
     def grow():
         inner = af.Workflow("inner")

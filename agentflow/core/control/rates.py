@@ -33,10 +33,11 @@ FIRST_REACH_SECS: Final = 0.5
 """The minimum reach of a function's first calls, which also import modules and open connections."""
 
 QUICK_SHARE: Final = 0.1
-PATIENT_SHARE: Final = 0.5
-"""After a call that took less than `QUICK_SHARE` of the period, the next ones get `PATIENT_SHARE` of it as their reach.
+PATIENT_SECS: Final = 1.5
+"""While some calls take less than `QUICK_SHARE` of the period, the reach is `PATIENT_SECS`, or that many periods if less.
 
-Quick calls lose nothing by that, since they end sooner. One that is still running has probably been delayed on its way.
+Quick calls lose nothing by that, since they end sooner. One that is still running has probably been delayed on its way:
+if a burst overflows a server's backlog of connections, TCP tries again after one second.
 """
 
 STALE_SECS: Final = 2.0
@@ -58,7 +59,7 @@ class Meter(msgspec.Struct, array_like=True):
     assigned : int
         The number of attempts since the meter was last idle.
     patient : int
-        The number of further attempts that get the longer reach which follows a quick call.
+        The number of further attempts after which the latest quick call is forgotten; see `PATIENT_SECS`.
     """
 
     function: str
@@ -100,7 +101,9 @@ class Rates:
     def reach(self, rate: Rate | None, attempt: AttemptId) -> float:
         """Return the reach of an attempt whose call is not known to be made, and 0 for any other attempt."""
         meter = None if rate is None else self.meter(rate)
-        return 0.0 if meter is None else meter.pending.get(attempt, 0.0)
+        if meter is None or attempt not in meter.pending:
+            return 0.0
+        return max(meter.pending[attempt], PATIENT_SECS * min(meter.period, 1.0) if meter.patient else 0.0)
 
     def enter(self, rate: Rate, attempt: AttemptId) -> None:
         """Count an attempt that has been assigned."""
@@ -108,7 +111,7 @@ class Rates:
         if meter is None:
             meter = self.meters[rate.function, rate.period] = Meter(rate.function, rate.period)
         meter.assigned += 1
-        reach = min((PATIENT_SHARE if meter.patient else REACH_SHARE) * rate.period, MAX_REACH_SECS)
+        reach = min(REACH_SHARE * rate.period, MAX_REACH_SECS)
         meter.patient = max(0, meter.patient - 1)
         meter.pending[attempt] = max(reach, FIRST_REACH_SECS) if meter.assigned <= rate.count else reach
 
@@ -121,7 +124,7 @@ class Rates:
     def note_duration(self, rate: Rate, secs: float) -> None:
         """Record how long a call took."""
         if secs < QUICK_SHARE * rate.period and (meter := self.meter(rate)) is not None:
-            meter.patient = rate.count
+            meter.patient = 2 * rate.count
 
     def expire(self, at: float) -> None:
         """Drop the meters that were idle, and then the attempts that have stopped counting."""

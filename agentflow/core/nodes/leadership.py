@@ -211,7 +211,12 @@ class Leadership:
         effects.append(Send(source, Orders(self.term, message.epoch)))
         if message.sent is not None:
             self._pulses[source] = {message.epoch: message.sent}
-        if made := tuple(each for each in message.made if each in worker.running and plane.reach(each)):
+        # A reach may have grown since the attempt was sent. The worker repeats its report until the attempt ends.
+        if made := tuple(
+            each
+            for each in message.made
+            if each in worker.running and 0 < plane.reach(each) <= now - self._sent.get(each, -math.inf)
+        ):
             ops.append(CallsMade(made))
         self._reconcile(plane, message, source, now=now, sent_before=sent_before)
         if (worker.lent or message.waits) and lent_levels(plane.tables, worker, message.waits) != worker.lent:

@@ -125,7 +125,7 @@ def test_the_calls_after_a_quick_one_get_more_time_to_reach_their_service(bench,
         (start,) = bench.take()
         reaches.append(bench.plane.reach(start.attempt))
         end(bench, start, secs, settlement)
-    assert reaches == [FIRST_REACH_SECS, 0.025, 0.25, 0.025]
+    assert reaches == [FIRST_REACH_SECS, 0.025, 0.75, 0.025]
 
 
 def test_limited_tasks_are_not_batched_and_do_not_shorten_the_batches_of_others(bench):
