@@ -292,10 +292,10 @@ def test_the_table_of_a_run_in_progress_has_the_finished_rows(fresh, gate):
 
 
 def test_the_table_does_not_advance_a_simulation_and_survives_closing(sim):
-    run, now = sim.apply(abs, af.grid(x=[-1]), group="nobody"), sim.now
+    run, now = sim.apply(lambda x: x, af.grid(x=[-1]), group="nobody"), sim.now
     assert (list(run.table()), sim.now) == (["x", "result", "error"], now)
     with af.Cluster(masters=1, workers=0) as cluster:
-        run = cluster.apply(abs, af.grid(x=[-1]))
+        run = cluster.apply(lambda x: x, af.grid(x=[-1]))
     assert run.table().error[0].startswith("Closed: ")
 
 
@@ -337,7 +337,7 @@ def test_later_changes_to_the_rows_or_to_a_table_do_not_matter(sim, chunksize):
 @CHUNKS
 def test_no_rows_give_an_empty_table_with_the_same_dtypes(sim, chunksize):
     rows = pd.DataFrame({"x": [1]}, pd.to_datetime(["2024-01-01"]))[:0]
-    run = sim.apply(abs, rows, chunksize=chunksize)
+    run = sim.apply(lambda x: x, rows, chunksize=chunksize)
     assert run.result() == []
     assert list(run.table()) == ["x", "result", "error"]
     assert_frame_equal(run.table()[["x"]], rows)
@@ -345,8 +345,8 @@ def test_no_rows_give_an_empty_table_with_the_same_dtypes(sim, chunksize):
 
 def test_the_rows_of_a_dropped_run_are_freed():
     with af.Cluster(masters=1, workers=1, keep_bytes=0) as cluster:
-        run = cluster.apply(abs, {"x": [1], "text": ["long" * 10_000]}).wait(SOON)
-        kept = weakref.ref(run.flow.rows["abs"])
+        run = cluster.apply(lambda x: x, {"x": [1], "text": ["long" * 10_000]}).wait(SOON)
+        kept = weakref.ref(run.flow.rows["lambda"])
         del run
         cluster.submit(int).wait(SOON)  # workers cache the calls of the latest run
         until(lambda: (gc.collect(), kept() is None)[1])
