@@ -285,14 +285,14 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         >>> import tempfile, agentflow as af
         >>> def flow(number):
         ...     made = af.Workflow("sums")
-        ...     made.add(str, made.add(abs, number))
+        ...     made.add(str, made.add(round, number))
         ...     return made
         >>> with tempfile.TemporaryDirectory() as folder, af.Cluster(masters=1, workers=1, cache=folder) as cluster:
         ...     _ = cluster.submit(flow(1)).wait()
-        ...     cluster.outdated(flow(-1))
-          task                                   reason  certain
-        0  abs                 the argument `x` changed     True
-        1  str  it runs if the result of 'abs' changes    False
+        ...     cluster.outdated(flow(1.2))
+            task                                    reason  certain
+        0  round             the argument `number` changed     True
+        1    str  it runs if the result of 'round' changes    False
         """
         if not isinstance(flow, Workflow):
             raise InvalidConfig(f"outdated takes a Workflow, not {short_repr(flow, 80)}", field="flow")

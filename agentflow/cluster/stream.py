@@ -3,7 +3,8 @@
 Invariant: at most `size` items have been read from the source whose results have not been delivered.
 
 Each batch is a run, which is released as soon as its last result has been delivered. So the masters, the object store
-and the list of runs hold no more than the buffer, and this process's trace only the latest items. Everything but reading the source happens on the consumer's thread.
+and the list of runs hold no more than the buffer, and this process's trace only the latest items.
+Everything but reading the source happens on the consumer's thread.
 """
 
 from __future__ import annotations
