@@ -34,6 +34,7 @@ from agentflow.core.scheduling.task_options import OPTIONS, GivenOptions, name_o
 from agentflow.deploy.backend import Backend
 from agentflow.errors import Closed, InvalidConfig, NoQuorum, TaskFailed, Unknown, Unpicklable
 from agentflow.execution.batches import InBatches, as_yielded
+from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.slot_lending import level_here
 from agentflow.execution.tracing import spans_here
@@ -212,6 +213,7 @@ class ClusterExecutor(Executor):
         self._settings = common_settings(options)
         self._runs, self._backend = runs, runs.backend
         self._is_autoscaled = is_autoscaled
+        self._repeats = Repeats()
         self._fork_guard = ForkGuard("an executor", "call as_executor() of a cluster that was opened there")
         self._condition = free_in_children(threading.Condition())
         self._waiting: deque[_Call] = deque()
@@ -451,7 +453,7 @@ class ClusterExecutor(Executor):
             began = time.monotonic()
             try:
                 self._backend.check_open()
-                run = self._runs.submit(flow, key, settings=settings)
+                run = self._runs.submit(flow, key, settings=settings, repeats=self._repeats)
             except (NoQuorum, Unknown) as error:
                 if not self._window.was_answered:
                     raise

@@ -14,7 +14,7 @@ import logging
 import math
 import threading
 import warnings
-from collections import ChainMap, deque
+from collections import deque
 from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
@@ -162,7 +162,7 @@ class ParallelCall:
         self._source = source
         self._plan = plan
         self._caller = CallerSettings.capture()
-        self._repeats: Repeats = {}
+        self._repeats = Repeats()
         self._condition = threading.Condition()
         self._waiting: deque[_Piece] = deque()
         self._submitted: list[_Submitted] = []
@@ -350,18 +350,14 @@ class ParallelCall:
         """Submit a workflow. Work that is under way is not given up for lack of a leader."""
         key = None
         while not self._is_stopped:
-            repeats = ChainMap({}, self._repeats)  # only the submission that succeeds counts
             try:
                 self._backend.check_open()
-                run = self._runs.submit(flow, key, settings=self._caller, repeats=repeats)
+                return self._runs.submit(flow, key, settings=self._caller, repeats=self._repeats)
             except (NoQuorum, Unknown) as error:
                 if self._backend.moves_time or not (self._running or self._completed):
                     raise
                 key = getattr(error, "key", key)
                 self._backend.wait(self._condition, lambda: self._is_stopped, RESUBMIT_SECS)
-            else:
-                self._repeats.update(repeats.maps[0])
-                return run
         return None
 
     # --- Delivering -----------------------------------------------------------------------------------------

@@ -136,6 +136,8 @@ class RunManager:
                 return answered
         submit = functools.partial(self._submit, flow, key, timeout, keep, reuse, settings, tick, plan)
         run: Run = submit() if spans is None else spans.submit(flow.name, submit, progress_of)
+        if repeats is not None:
+            repeats.commit()
         return run
 
     def submit_map(
@@ -144,9 +146,10 @@ class RunManager:
         columns: Sequence[Sequence[Any]],
         options: dict[str, Any],
         key: str | None,
+        repeats: Repeats,
     ) -> Run:
         """Submit a batch of a stream: one task for each row of `columns`."""
-        return self.submit(map_flow(fn, columns, None, options), key)
+        return self.submit(map_flow(fn, columns, None, options), key, repeats=repeats)
 
     def answer(self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run | None:
         """Return the run of a call if the cache answers it at once; see `Answers.of_call`."""

@@ -34,6 +34,7 @@ from agentflow.core.scheduling.task_options import GivenOptions, name_of
 from agentflow.deploy.backend import Backend
 from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, Refused, Unknown, Unpicklable
 from agentflow.execution.batches import as_yielded
+from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.slot_lending import lending
 
 __all__ = ["Stream", "start_stream"]
@@ -63,6 +64,9 @@ EVENTS_PER_ITEM: Final = 16
 
 One event can list thousands of tasks, so the limit on events alone would let a stream fill gigabytes.
 """
+
+COUNTED_ITEMS: Final = 100_000
+"""A cache finds this many items by their value alone, and later ones only at the same position."""
 
 OUTAGE_SECS: Final = 60.0
 RETRY_SECS: Final = 0.25
@@ -160,6 +164,7 @@ class _Buffer:
         self._backend = backend = runs.backend
         self._fn = fn
         self._options = options
+        self._repeats = Repeats(COUNTED_ITEMS)
         concurrency = GivenOptions(options, fn).given.get("concurrency")
         self._concurrency = 1 if concurrency is None else checked_concurrency(concurrency)
         self._is_adaptive = buffersize is None
@@ -364,11 +369,11 @@ class _Buffer:
                 self._submit(items[len(items) // 2 :])
 
     def _submit_run(self, items: list[tuple[Any, ...]]) -> Run:
-        backend, key = self._backend, None
+        backend, key, columns = self._backend, None, list(zip(*items, strict=True))
         deadline = backend.clock() + OUTAGE_SECS
         while True:
             try:
-                return self._runs.submit_map(self._fn, list(zip(*items, strict=True)), self._options, key)
+                return self._runs.submit_map(self._fn, columns, self._options, key, self._repeats)
             except (NoQuorum, Unknown) as error:
                 if self._submitted_at is None or backend.clock() > deadline:
                     raise

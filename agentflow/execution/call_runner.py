@@ -499,6 +499,7 @@ class CallRunner:
                 table.cache = KeyMaker(parent.cache.path, parent.cache.max_bytes).of_flow(
                     value, parent.settings
                 )
+                table.cache.run = parent.cache.run
             size = self.objects.put(("payload", growth_of(order.attempt)), table) if keep else 0
         elif keep:
             serving = self._record(order, value, outcome) if self._has_seen_cache else None

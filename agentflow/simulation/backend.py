@@ -26,6 +26,7 @@ from agentflow.deploy.backend import Backend, Callback
 from agentflow.deploy.custom_nodes import NodeFactory
 from agentflow.deploy.deployment import Deployment
 from agentflow.errors import InvalidConfig, NoSuchTask
+from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.call_runner import CallRunner
 from agentflow.ids import CLIENT, NodeId, RunId, TaskId
 from agentflow.observe.explaining import arrivals
@@ -249,10 +250,11 @@ class VirtualRunManager(RunManager):
         columns: Sequence[Sequence[Any]],
         options: dict[str, Any],
         key: str | None,
+        repeats: Repeats,
     ) -> Run:
         given = options if key is None else {**options, "idempotency_key": key}
         with self.backend.recording(lambda: call_of("map", fn, *columns, **given)):
-            return super().submit_map(fn, columns, options, key)
+            return super().submit_map(fn, columns, options, key, repeats)
 
     def cancel(self, run: RunId) -> Cancelled:  # noqa: D102
         with self.backend.recording(lambda: call_of("cancel", run)):

@@ -144,6 +144,40 @@ def test_equal_calls_of_one_workflow_stay_separate_results(book, cluster):
     assert len({first[0], first[1], *first[2]}) == 4
 
 
+def _in_a_stream(cluster):
+    return list(cluster.imap(os.urandom, [8] * 6, buffersize=2))
+
+
+def _in_an_executor(cluster):
+    with cluster.as_executor() as executor:
+        return [executor.submit(os.urandom, 8).result(SOON) for _ in range(6)]
+
+
+def _after_equal_calls(cluster):
+    flow = af.Workflow()
+    flow.add(list, [flow.add(os.urandom, flow.add(abs, 8)) for _ in range(6)])
+    return cluster.submit(flow).result(timeout=SOON)
+
+
+@pytest.mark.parametrize("draw", [_in_a_stream, _in_an_executor, _after_equal_calls])
+def test_equal_calls_of_one_job_stay_separate_results(cluster, draw):
+    first = draw(cluster)
+    assert len(set(first)) == 6
+    assert draw(cluster) == first
+
+
+def test_a_returned_workflow_does_not_take_the_results_of_its_own_run(book, cluster):
+    source = """
+        def poll(left):
+            flow = af.Workflow()
+            asked = flow.add(called, "ask")
+            if left: flow.add(poll, left - 1, after=asked)
+            return flow
+    """
+    cluster.submit(book.restart(source)["poll"], 2).wait(SOON)
+    assert book.calls() == ["ask"] * 3
+
+
 def test_the_tasks_of_a_returned_workflow_are_cached(run_all):
     source = """
         def part(x): called("part"); return x

@@ -4,7 +4,7 @@ Invariant: two results have the same key only if their calls have the same finge
 that they take have the same digests, and the tasks that they only wait for have not run in between. The ids and
 options of tasks do not count.
 
-Calls of one workflow that are alike in all this are numbered, so that a hundred repetitions of a simulation stay a
+Equal calls of one job that depend on equal calls are numbered, so that a hundred repetitions of a simulation stay a
 hundred results.
 """
 
@@ -13,11 +13,12 @@ from __future__ import annotations
 import functools
 import hashlib
 import itertools
+import math
 import os
 import platform
 import zlib
-from collections.abc import Callable, Iterable, MutableMapping, Sequence
-from typing import Any, Final, TypeAlias
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
 
 import msgspec
 
@@ -55,8 +56,44 @@ _SALT: Final = f"{FORMAT} {__version__}".encode()
 _INPUTS: Final = Workflow("inputs")
 """The workflow of the numbered handles that replace those of a call."""
 
-Repeats: TypeAlias = MutableMapping[tuple[Any, ...], int]
-"""The number of alike calls so far. Workflows that are parts of one job share it, and so continue the numbering."""
+
+class Repeats:
+    """Numbers the equal calls of a job, which may be submitted as several workflows.
+
+    Parameters
+    ----------
+    limit : float
+        Calls after this many get their position in the job instead, which needs no memory.
+
+    Examples
+    --------
+    >>> repeats = Repeats(limit=3)
+    >>> [repeats.number(call) for call in (b"a", b"b", b"a", b"b", b"c")]
+    [1, 1, 2, 4, 5]
+    """
+
+    def __init__(self, limit: float = math.inf) -> None:
+        self._limit = limit
+        self._counts: dict[bytes, int] = {}
+        self._new: dict[bytes, int] = {}
+        self._committed = self._position = 0
+
+    def begin(self) -> None:
+        """Begin a workflow. The calls since the last `commit` were not submitted, and do not count."""
+        self._new, self._position = {}, self._committed
+
+    def number(self, call: bytes) -> int:
+        """Return a number that no equal call of the job has."""
+        self._position += 1
+        if self._position > self._limit:
+            return self._position
+        count = self._new[call] = (self._new.get(call) or self._counts.get(call, 0)) + 1
+        return count
+
+    def commit(self) -> None:
+        """Count the calls since `begin`, because their workflow was submitted."""
+        self._counts.update(self._new)
+        self._committed = self._position
 
 
 def digest_of(*parts: Any) -> bytes:
@@ -246,7 +283,9 @@ class KeyMaker:
         ids, dependencies, nodes = flow.parts()
         doubts = {node.id: "it has cache=False" for _, node in nodes if not node.cache}
         calls: dict[TaskId, CallKey] = {}
-        repeats = {} if repeats is None else repeats
+        lineages: dict[TaskId | None, bytes] = {}
+        repeats = repeats or Repeats()
+        repeats.begin()
         for task, before in zip(ids, dependencies, strict=True):
             if (call := flow.calls.get(task)) is None:
                 continue
@@ -262,9 +301,9 @@ class KeyMaker:
                 calls[task] = CallKey(doubt=fingerprint.doubt)
                 continue
             after = tuple(itertools.filterfalse({*takes, source}.__contains__, before)) if before else ()
-            alike = (fingerprint, takes, after, source)
-            count = repeats[alike] = repeats.get(alike, 0) + 1
-            digest = digest_of(salt, fingerprint.data, fingerprint.code, count)
+            earlier = [lineages.get(each, each) for each in (*takes, *after, source)] if before else ()
+            lineages[task] = digest_of(fingerprint.data, fingerprint.code, earlier)
+            digest = digest_of(salt, fingerprint.data, fingerprint.code, repeats.number(lineages[task]))
             calls[task] = _call_key(call, digest, digests, (common, *reaches), takes, after)
             if len(ids) == 1:
                 self._remember(code, fingerprint.code, reaches)
