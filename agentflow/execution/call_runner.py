@@ -31,6 +31,7 @@ from agentflow.errors import (
     TaskSkipped,
     Unpicklable,
 )
+from agentflow.execution.cache.ambient import Ambient, Doubted, call_checked
 from agentflow.execution.cache.keys import KeyMaker
 from agentflow.execution.cache.serving import Serving
 from agentflow.execution.cache.values import CachedValue, Loader, is_evicted, loaded
@@ -232,23 +233,29 @@ class CallRunner:
         except AgentflowError:  # the store failed; the attempt reports it when it reads its inputs
             return None
 
-    def call_of(self, order: Order, *, pickled: bool = False) -> Callable[[], Any]:
+    def call_of(self, order: Order, *, pickled: bool = False, is_stored: bool = True) -> Callable[[], Any]:
         """Return the user's call with all arguments resolved, to be run by an executor.
 
         If it will be `pickled`, inputs that are stored in files are replaced by references, which the
-        receiver resolves.
+        receiver resolves. If its result `is_stored` by `complete`, that may be `Doubted`.
         """
         table = self.table(order)
         # The receiver may be on a machine that does not see the cache.
         refer = getattr(self.objects, "reference", None) if pickled and table.cache is None else None
         fn, args, kwargs = self._resolve(order, table, refer, lends=not pickled)
         assert fn is not None, "only the user's functions are sent to executors"
-        return functools.partial(fn, *args, **kwargs)
+        call = functools.partial(fn, *args, **kwargs)
+        ambient = self.ambient(order, table) if is_stored else ()
+        return functools.partial(call_checked, ambient, call) if ambient else call
+
+    def ambient(self, order: Order, table: CallTable) -> list[Ambient]:
+        """Return what another process must check for the cache when it makes an order's call."""
+        return [] if table.cache is None else Serving(self.objects, order, table).ambient
 
     def local_call(self, order: Order) -> Callable[[], Any]:
         """Return a function that executes an order and returns a result that the caller may modify."""
         if self.is_user_call(order):
-            return functools.partial(self.table(order).settings.call, self.call_of(order))
+            return functools.partial(self.table(order).settings.call, self.call_of(order, is_stored=False))
 
         def perform() -> Any:
             made = self.perform(order)
@@ -485,7 +492,10 @@ class CallRunner:
     def _store(self, order: Order, outcome: CallOutcome, stdout: str, keep: bool) -> Completion:
         """Store an attempt's return value. If that is a workflow, compile it and store its calls."""
         value, outcome.value = outcome.value, None
-        kind, grown, size = type(value), None, 0
+        kind, grown, size, doubt = type(value), None, 0, ""
+        if kind is Doubted:
+            value, doubt = value
+            kind = type(value)
         items = -1
         if order.kind is EXPAND:
             items = len(value.receipt.items if kind is CachedValue else value.value)
@@ -502,7 +512,7 @@ class CallRunner:
                 table.cache.run = parent.cache.run
             size = self.objects.put(("payload", growth_of(order.attempt)), table) if keep else 0
         elif keep:
-            serving = self._record(order, value, outcome) if self._has_seen_cache else None
+            serving = self._record(order, value, outcome, doubt) if self._has_seen_cache else None
             if kind not in _STORED_AS_IT_IS:
                 value = Result(value, functools.partial(self._count_readers, order))
             try:
@@ -538,14 +548,14 @@ class CallRunner:
             kind is CachedValue,
         )
 
-    def _record(self, order: Order, value: Any, outcome: CallOutcome) -> Serving | None:
+    def _record(self, order: Order, value: Any, outcome: CallOutcome, doubt: str) -> Serving | None:
         """Store a result in its run's cache, if there is one, and leave its receipt in the object store."""
         table = self.table(order)
         if table.cache is None:
             return None
         serving = Serving(self.objects, order, table)
         self.objects.put(
-            ("receipt", order.attempt), serving.record(value, outcome.finished - outcome.started)
+            ("receipt", order.attempt), serving.record(value, outcome.finished - outcome.started, doubt)
         )
         return serving
 

@@ -229,7 +229,7 @@ class CodeHash(ValueHash):
         if lookups := analysis.names & _LOOKUP_NAMES:
             raise _may_read_anything(min(lookups))
         self._plain.append(analysis.strings)
-        self.add(unloaded_edit(fn.__globals__))
+        self.add_unloaded_edit(fn.__globals__)
         if any(name in analysis.names or name in analysis.strings for name in ("query", "eval")):
             self.scopes.append(Scope(fn.__globals__, _QUERY_VARIABLE, fn.__name__))
         was_unconditional, done = self._is_unconditional, set[object]()
@@ -257,17 +257,17 @@ class CodeHash(ValueHash):
         `done` holds the variables already hashed.
         """
         if _reads_one_variable(use, value):
-            self.add_variable(f"os.environ[{use.literal!r}]", os.environ.get(use.literal or ""))
+            self.add_environment_variable(use.literal or "")
             return
-        path = use.path
+        path, module = use.path, None
         while path and type(value) is types.ModuleType and is_local(value.__name__):
             space = vars(value)
             if path[0] not in space:
                 if use.scope == "import" and "__path__" in space:
                     raise _not_imported(f"{value.__name__}.{path[0]}")
                 break
-            self.add(unloaded_edit(space))
-            value, path = space[path[0]], path[1:]
+            self.add_unloaded_edit(space)
+            module, value, path = value.__name__, space[path[0]], path[1:]
         if _evaluates_words(value, path or ()):
             self.scopes.append(Scope(fn.__globals__, _WORD, fn.__name__))
         if path != () and _is_library(value):
@@ -276,7 +276,7 @@ class CodeHash(ValueHash):
         elif type(value) is _NotImported:
             self.write(b"installed", version_of(value.name).encode())
         elif path is None:
-            self.add(unloaded_edit(vars(value)))
+            self.add_unloaded_edit(vars(value))
         elif value is _ABSENT:
             self.write(b"absent")
         elif type(value) in _RECORDS and (use.is_store or (path and len(path) == 1 and path[0] in _WRITERS)):
@@ -284,11 +284,19 @@ class CodeHash(ValueHash):
             self.write(b"written", type(value).__name__.encode())
         elif (variable := (use.scope, use.name, (use.path or ())[: -len(path) or None])) not in done:
             done.add(variable)
-            self.add_variable(variable[2][-1] if variable[2] else use.name, value)
+            self.add_variable(variable[2][-1] if variable[2] else use.name, value, module)
 
-    def add_variable(self, name: str, value: Any) -> None:
-        """Add the value of a variable that a function reads."""
+    def add_variable(self, name: str, value: Any, module: str | None = None) -> None:
+        """Add the value of a variable that a function reads, perhaps as an attribute of one of the user's modules."""
         self.add(value)
+
+    def add_environment_variable(self, name: str) -> None:
+        """Add the value of an environment variable that a function reads."""
+        self.add_variable(f"os.environ[{name!r}]", os.environ.get(name))
+
+    def add_unloaded_edit(self, namespace: dict[str, Any]) -> None:
+        """Add the stamp of a module's file if that was edited but not reloaded."""
+        self.add(unloaded_edit(namespace))
 
     # --- classes and modules ------------------------------------------------------------------------------------
 
@@ -319,7 +327,8 @@ class CodeHash(ValueHash):
                 for key, each in space.items()
                 if key not in _MODULE_BOOKKEEPING
             }
-            self.add(("module", type(module), unloaded_edit(space), inside))
+            self.add_unloaded_edit(space)
+            self.add(("module", type(module), inside))
 
     def _add_library_state(self, module: Any, path: tuple[str, ...], *, is_imported: bool) -> None:
         """Hash the state of an installed module's attribute that the package's version does not determine.

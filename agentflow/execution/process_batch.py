@@ -28,6 +28,7 @@ from agentflow.core.scheduling import Call, Workflow
 from agentflow.errors import AgentflowError, Unpicklable
 from agentflow.execution.arguments import store_unpickled_calls
 from agentflow.execution.batch_run import BatchRun
+from agentflow.execution.cache.ambient import Ambient, Doubted, doubt_here
 from agentflow.execution.call_runner import BatchLost, CallRunner, HeldInputs, OrderReturned, Unstored
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable
@@ -130,6 +131,7 @@ class ProcessBatch:
             calls.max_result_bytes,
             table.settings,
             self._pool,
+            None if table.cache is None else {each.attempt: calls.ambient(each, table) for each in orders},
         )
 
     def receive(self, ends: list[End]) -> None:
@@ -166,6 +168,7 @@ class ProcessBatch:
         cpu_s: float,
         stdout: str,
         peak_bytes: int = 0,
+        doubt: str = "",
     ) -> Completion:
         order, rest = self._left.pop(attempt), (started, finished, cpu_s, stdout, "", peak_bytes)
         if kind == VALUE and type(payload) is Pickled:
@@ -180,6 +183,8 @@ class ProcessBatch:
             outcome = CallOutcome(None, OrderReturned(), *rest)
         else:
             outcome = unpack_outcome(b"", payload, rest)
+        if doubt:
+            outcome.value = Doubted(outcome.value, doubt)
         if self._refused and kind != RETURNED and any(each in self._refused for _, each in order.inputs):
             outcome = CallOutcome(None, BatchLost("an input from its batch could not be stored"), *rest)
         completion = self._calls.complete(order, outcome, keep=self._is_wanted)
@@ -200,9 +205,9 @@ class ProcessBatch:
 
 VALUE, UNSTORED, RAISED, RETURNED = range(4)
 
-End: TypeAlias = tuple[AttemptId, int, Any, float, float, float, str, int]
+End: TypeAlias = tuple[AttemptId, int, Any, float, float, float, str, int, str]
 """The report of an attempt: its id, its kind, a payload (the shipped value, its size or the exception),
-times, output and peak memory.
+times, output, peak memory, and the reason if its result must not be cached.
 """
 
 CACHED_BYTES: Final = 1 << 28
@@ -241,6 +246,8 @@ class ShippedBatch(msgspec.Struct, frozen=True):
         The run's library settings.
     pool : BufferPool or None
         Where the attempts publish their output.
+    ambient : dict or None
+        If the run has a cache, what each attempt reads from this process.
     """
 
     orders: bytes
@@ -252,6 +259,7 @@ class ShippedBatch(msgspec.Struct, frozen=True):
     max_bytes: int | None
     settings: CallerSettings
     pool: BufferPool | None = None
+    ambient: dict[AttemptId, list[Ambient]] | None = None
 
     def __call__(self) -> list[End]:
         """Run the orders."""
@@ -291,6 +299,8 @@ class _Tasks:
             self._function = call.fn
             self._in_main.close()
             self._in_main.enter_context(globals_in_main(call.fn))
+        if self._batch.ambient:
+            doubt_here(self._batch.ambient[order.attempt])
         task = functools.partial(self._call, order, given)
         self._meter.reset()
         outcome = perform(task, self._clock, self._capture, "", time.process_time)
@@ -321,7 +331,19 @@ class _Tasks:
                 (RETURNED, None) if type(error) is OrderReturned else (RAISED, pack_exception(error))
             )
         started, finished, stdout = outcome.started, outcome.finished, outcome.stdout
-        end = order.attempt, kind, payload, started, finished, outcome.cpu_s, stdout, outcome.peak_bytes
+        ambient = self._batch.ambient
+        doubt = doubt_here(ambient[order.attempt]) if ambient and kind == VALUE else ""
+        end = (
+            order.attempt,
+            kind,
+            payload,
+            started,
+            finished,
+            outcome.cpu_s,
+            stdout,
+            outcome.peak_bytes,
+            doubt,
+        )
         return end, has_value
 
     def _path(self, order: Order) -> str:

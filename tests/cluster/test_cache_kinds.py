@@ -1,6 +1,8 @@
 """The cache on every kind of cluster."""
 
+import importlib
 import multiprocessing
+import sys
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 
 import pytest
@@ -34,8 +36,17 @@ SOURCE = """
 """
 
 
+@pytest.fixture
+def helpers(tmp_path, monkeypatch):
+    (tmp_path / "cached_helpers.py").write_text("RATE = 1\ndef scale(x): return RATE * x\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("CACHED_RATE", "1")
+    yield importlib.import_module("cached_helpers")
+    del sys.modules["cached_helpers"]
+
+
 @pytest.fixture(params=["threads", "processes", "thread pool", "process pool", "files", "home"])
-def cluster(request, tmp_path):
+def cluster(request, tmp_path, helpers):
     pools = {
         "thread pool": lambda: ThreadPoolExecutor(2),
         "process pool": lambda: ProcessPoolExecutor(1, multiprocessing.get_context("spawn")),
@@ -53,7 +64,7 @@ def cluster(request, tmp_path):
         pool.shutdown()
 
 
-def test_only_what_an_edit_changes_is_computed_again(cluster, tmp_path):
+def test_only_what_an_edit_changes_is_computed_again(cluster, tmp_path, helpers, monkeypatch):
     book = Notebook(tmp_path)
 
     def run_all(expected, **edits):
@@ -87,9 +98,27 @@ def test_only_what_an_edit_changes_is_computed_again(cluster, tmp_path):
     cluster.cache.clear()
     assert run.result("load", timeout=120).rows == [1, -2, 3, 3]
     assert computed(book.calls()) == ["load"]
+    check_state_that_is_not_sent(cluster, book, helpers, monkeypatch)
     assert hasattr(cluster, "home") or cluster.check()  # a home's events are not all recorded
     if hasattr(cluster, "home"):
         check_another_program(cluster, book)
+
+
+def check_state_that_is_not_sent(cluster, book, helpers, monkeypatch):
+    """A result is stored exactly if the task saw the environment and the modules of this process."""
+    names = book.restart("""
+        import os, cached_helpers
+        def attribute(x): return cached_helpers.RATE * x
+        async def variable(x): return int(os.environ["CACHED_RATE"]) * x
+    """)
+    for rate in (1, 5):
+        helpers.RATE = rate
+        monkeypatch.setenv("CACHED_RATE", str(rate))
+        for task in (helpers.scale, names["attribute"], names["variable"]):
+            run = cluster.submit(task, 2)
+            is_right = run.result(timeout=120) == 2 * rate
+            assert is_right or rate == 5
+            assert ("stored" in run.explain(task.__name__).causes) == is_right
 
 
 def check_another_program(cluster, book):

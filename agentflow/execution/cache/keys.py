@@ -25,6 +25,7 @@ import msgspec
 from agentflow import __version__
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.task_options import name_of
+from agentflow.execution.cache.ambient import Ambient
 from agentflow.execution.cache.folder import FORMAT, CacheFolder, Entry, folder_at
 from agentflow.execution.cache.survey import Reach, Survey, file_digest
 from agentflow.execution.cache.values import CachedValue, Receipt
@@ -133,6 +134,11 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
     function: str = ""
     arguments: dict[int | str, int] = {}
     reaches: tuple[Reach, ...] = ()
+
+    @property
+    def ambient(self) -> list[Ambient]:
+        """What it reads from the process that runs it."""
+        return [each for reach in self.reaches for each in reach.ambient]
 
     def inputs(self, receipt: Callable[[TaskId], Receipt | None]) -> list[bytes]:
         """Return what each task of `takes` and `after` adds to the key; empty bytes where that is unknown."""

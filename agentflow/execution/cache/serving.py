@@ -19,6 +19,7 @@ from agentflow._util.text import a_kind, shorten
 from agentflow.core.control.commands import CALLS, TaskKind
 from agentflow.core.nodes.messages import Order, sendable
 from agentflow.errors import InvalidConfig, ObjectLost
+from agentflow.execution.cache.ambient import Ambient, doubt_here
 from agentflow.execution.cache.folder import Entry
 from agentflow.execution.cache.keys import CallKey, RunKeys, Surveyor, combined, digest_of, gathered
 from agentflow.execution.cache.values import CachedValue, Receipt, pack, receipt_of
@@ -63,6 +64,12 @@ class Serving:
 
     # --- Before the call ------------------------------------------------------------------------------------
 
+    @property
+    def ambient(self) -> list[Ambient]:
+        """What the task reads from the process that runs it."""
+        call = self._keys.calls.get(self._task)
+        return [] if call is None else call.ambient
+
     def find(self) -> CachedValue | None:
         """Return the result if the cache has it. Only the first attempt at a task looks: a retry is meant to run."""
         order, keys = self._order, self._keys
@@ -75,6 +82,7 @@ class Serving:
             return None
         if order.kind is TaskKind.EXPAND:
             return self._find_items(call)
+        doubt_here(call.ambient)
         return keys.find(call.key(call.inputs(self._receipt), self._item())) if order.kind in CALLS else None
 
     def _find_gathered(self) -> CachedValue | None:
@@ -107,8 +115,8 @@ class Serving:
 
     # --- After the call -------------------------------------------------------------------------------------
 
-    def record(self, value: Any, secs: float) -> Receipt:
-        """Store a result in the cache if it may be, and return its receipt."""
+    def record(self, value: Any, secs: float, doubt: str) -> Receipt:
+        """Store a result in the cache if it may be, and return its receipt. `doubt` is as in `Doubted`."""
         order = self._order
         if type(value) is CachedValue:
             return value.receipt
@@ -129,7 +137,7 @@ class Serving:
             return Receipt(digest, note="it returned a workflow, whose tasks are cached instead")
         inputs = call.inputs(self._receipt)
         key = call.key(inputs, self._item())
-        if why := self._why_not(call, inputs, key, secs) or self._why_not_value(value):
+        if why := doubt or self._why_not(call, inputs, key, secs) or self._why_not_value(value):
             return Receipt(digest, note=why)
         makeup = msgspec.msgpack.encode(call.makeup(inputs))
         return self._write(
@@ -179,7 +187,7 @@ class Serving:
         for reach in call.reaches:
             if part := self._keys.changed_file(reach.files) or (reach.watch and reach.watch.change(secs)):
                 return f"{part} changed after the task was submitted"
-        return ""
+        return doubt_here(call.ambient)
 
     def _why_not_value(self, value: Any) -> str:
         # Code that was written for joblib does not say `cache=False`.

@@ -22,8 +22,10 @@ from typing import Any, Final
 import msgspec
 
 from agentflow.errors import InvalidConfig
+from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of
 from agentflow.execution.cache.folder import CacheFolder, Entry
 from agentflow.execution.code_hash import CodeHash, bindings_of
+from agentflow.execution.code_origin import is_local
 from agentflow.execution.files import File, path_now
 from agentflow.execution.value_hash import Budget
 from agentflow.execution.value_parts import Incomparable
@@ -67,6 +69,8 @@ class Survey(CodeHash):
         self.folder = folder
         self._checksum = 0
         self._has_objects = False
+        self._reads: dict[tuple[str, str], None] = {}
+        """The arguments of `ambient_of`, in order."""
 
     @property
     def is_frozen(self) -> bool:
@@ -93,12 +97,16 @@ class Survey(CodeHash):
             self.parts[str(value)] = zlib.crc32(digest)
             super().write(b"file", os.fsencode(value) + digest)
         elif value is os.environ:
+            self._reads[ENVIRONMENT, EVERYTHING] = None
             self._add_part("the environment", super().add_other, value)
         else:
+            if type(value) is types.ModuleType:
+                self._note_read(value.__name__, EVERYTHING)
             super().add_other(value)
 
     def add_function(self, fn: types.FunctionType) -> None:  # noqa: D102
         self.functions.append(fn)
+        self._note_read(fn.__module__, fn.__qualname__.partition(".")[0])
         if fn.__name__ == "<lambda>":  # it counts for the variable that holds it
             super().add_function(fn)
         else:
@@ -106,10 +114,20 @@ class Survey(CodeHash):
 
     def add_class(self, cls: type) -> None:  # noqa: D102
         self.classes.append(cls)
+        self._note_read(cls.__module__, cls.__qualname__.partition(".")[0])
         self._add_part(f"`{cls.__name__}`", super().add_class, cls)
 
-    def add_variable(self, name: str, value: Any) -> None:  # noqa: D102
+    def add_variable(self, name: str, value: Any, module: str | None = None) -> None:  # noqa: D102
+        self._note_read(module, name)
         self._add_part(f"`{name}`", self.add, value)
+
+    def add_environment_variable(self, name: str) -> None:  # noqa: D102
+        self._reads[ENVIRONMENT, name] = None
+        super().add_environment_variable(name)
+
+    def _note_read(self, module: str | None, name: str) -> None:
+        if module and is_local(module):
+            self._reads[module, name] = None
 
     def add_generator_state(self, module: str, state: Any) -> None:  # noqa: D102
         raise Incomparable(
@@ -128,15 +146,17 @@ class Survey(CodeHash):
         """Return the findings that a run keeps, given the code that was surveyed and its digest."""
         rest = {UNNAMED: self._checksum} if self._checksum else {}
         watch = Watch(code, self, digest) if digest and type(code) is not File else None
-        return Reach(self.parts | rest, tuple(self.files.items()), watch)
+        ambient = ambient_of(self._reads) if digest else ()
+        return Reach(self.parts | rest, tuple(self.files.items()), watch, ambient)
 
 
 class Reach(msgspec.Struct):
-    """The `parts` and `files` of a `Survey`, and a `Watch` of its code where that is necessary."""
+    """The `parts` and `files` of a `Survey`, a `Watch` of its code if that needs one, and what it reads from its process."""
 
     parts: dict[str, int]
     files: tuple[tuple[bytes, bytes], ...] = ()
     watch: Watch | None = None
+    ambient: tuple[Ambient, ...] = ()
 
 
 def changed_parts(old: dict[str, int], new: dict[str, int]) -> list[str]:

@@ -1,0 +1,136 @@
+"""Checks what a call reads from the process that runs it: environment variables and the user's importable modules.
+
+These are not pickled with the call. A key describes them as the submitting process has them, but another process has
+its own environment, and imports the modules from their files.
+
+Invariant: a result is stored only if the process that computed it agrees with the submitting one about them.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import sys
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from importlib.machinery import SourceFileLoader
+from types import CoroutineType
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from agentflow.execution.code_hash import CodeHash
+from agentflow.execution.value_hash import Budget
+from agentflow.execution.value_parts import Incomparable
+from agentflow.executors.log_records import process_id
+from agentflow.executors.own_modules import module_attribute
+
+__all__ = ["ENVIRONMENT", "EVERYTHING", "Ambient", "Doubted", "ambient_of", "call_checked", "doubt_here"]
+
+ENVIRONMENT: Final = ""
+"""Takes the place of a module's name, for the environment."""
+
+EVERYTHING: Final = ""
+"""Takes the place of a variable's name, for code that may read any."""
+
+_REMEMBERED: Final = 1024
+
+_agrees: dict[bytes, bool] = {}
+"""This process's verdicts, by `Ambient.token`."""
+
+
+class Ambient(msgspec.Struct, frozen=True, array_like=True):
+    """The digest of some variables of a module or of the environment, and the process that took it.
+
+    `token` is random, so that each submission is checked anew.
+    """
+
+    module: str
+    names: tuple[str, ...]
+    digest: bytes
+    process: object
+    token: bytes
+
+
+class Doubted(NamedTuple):
+    """A result that must not be cached, and the reason."""
+
+    value: Any
+    doubt: str
+
+
+class _Hash(CodeHash):
+    """Leaves out what differs between processes that run the same code."""
+
+    def add_generator_state(self, module: str, state: Any) -> None:
+        """Add nothing: code that does not seed the generator first has no key."""
+
+    def add_unloaded_edit(self, namespace: dict[str, Any]) -> None:
+        """Add nothing: an edit matters only if it changes the code."""
+
+
+def ambient_of(reads: Iterable[tuple[str, str]]) -> tuple[Ambient, ...]:
+    """Record the current state of some variables, each given as the names of its module and of itself."""
+    by_module: dict[str, list[str]] = {}
+    for module, name in reads:
+        if module == ENVIRONMENT or _is_plain_import(module):
+            by_module.setdefault(module, []).append(name)
+    return tuple(
+        Ambient(module, tuple(names), _digest(module, names), process_id(), os.urandom(12))
+        for module, names in by_module.items()
+    )
+
+
+def doubt_here(ambient: Iterable[Ambient]) -> str:
+    """Return how this process differs, or "". It imports nothing, and compares each module only once.
+
+    Call it before a task, which may fill the variables of a module, and afterwards, for the modules that it imported.
+    """
+    for each in ambient:
+        if each.process == process_id() or not (each.module == ENVIRONMENT or each.module in sys.modules):
+            continue
+        if (agrees := _agrees.get(each.token)) is None:
+            if len(_agrees) >= _REMEMBERED:
+                _agrees.clear()
+            agrees = _agrees[each.token] = _digest(each.module, each.names) == each.digest
+        if agrees:
+            continue
+        if each.module != ENVIRONMENT:
+            return (
+                f"the module {each.module} is different in the process that ran it; reload it after an edit, and pass "
+                "values as arguments instead of assigning to its variables"
+            )
+        which = "" if EVERYTHING in each.names else f" ({', '.join(each.names)})"
+        return f"the environment{which} is different in the process that ran it; pass the values as arguments"
+    return ""
+
+
+def call_checked(ambient: Sequence[Ambient], call: Callable[[], Any]) -> Any:
+    """Make a call, and return its result, as `Doubted` if this process differs."""
+    doubt_here(ambient)
+    value = call()
+    return _await_checked(ambient, value) if type(value) is CoroutineType else _marked(ambient, value)
+
+
+async def _await_checked(ambient: Sequence[Ambient], coroutine: Coroutine[Any, Any, Any]) -> Any:
+    return _marked(ambient, await coroutine)
+
+
+def _marked(ambient: Sequence[Ambient], value: Any) -> Any:
+    return Doubted(value, doubt) if (doubt := doubt_here(ambient)) else value
+
+
+def _is_plain_import(module: str) -> bool:
+    """Return whether another process gets the same bytecode from a module's file. Hooks such as pytest's rewrite it."""
+    loader = module_attribute(sys.modules.get(module), "__loader__")
+    return module not in ("__main__", "__mp_main__") and type(loader) is SourceFileLoader
+
+
+def _digest(module: str, names: Sequence[str]) -> bytes:
+    whole: Any = os.environ if module == ENVIRONMENT else sys.modules[module]
+    variables = whole if module == ENVIRONMENT else vars(whole)
+    try:
+        return _Hash(Budget(math.inf)).digest_of(
+            whole if EVERYTHING in names else [*map(variables.get, names)]
+        )
+    except Incomparable:
+        return os.urandom(16)  # it equals no other
