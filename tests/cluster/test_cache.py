@@ -312,6 +312,16 @@ def test_a_result_is_not_stored_if_its_code_changed_before_it_ran(book, cluster,
     assert cluster.cache.entries().empty
 
 
+def test_a_change_inside_a_large_global_removes_the_results_since_the_last_check(book, cluster):
+    names = book.restart("BIG = [1, bytes(10_000_000)]\ndef task(at, _): return BIG[0]")
+    flow = af.Workflow()
+    first = flow.add(names["task"], 0, None)
+    edit = flow.add(lambda _: names["BIG"].__setitem__(0, 2), first, cache=False)
+    flow.add(list, [flow.add(names["task"], at, edit) for at in (1, 2)], cache=False)
+    assert cluster.submit(flow).result(timeout=SOON) == [2, 2]
+    assert cluster.cache.entries().task.tolist() == [first.id]
+
+
 # --- files ----------------------------------------------------------------------------------------------------
 
 FILES = """

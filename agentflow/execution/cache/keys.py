@@ -27,7 +27,7 @@ from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, sub
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.cache.ambient import Ambient
 from agentflow.execution.cache.folder import FORMAT, CacheFolder, Entry, folder_at
-from agentflow.execution.cache.survey import Reach, Survey, file_digest
+from agentflow.execution.cache.survey import Reach, Survey, Watch, file_digest
 from agentflow.execution.cache.values import CachedValue, Receipt
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.code_origin import version_of
@@ -140,6 +140,11 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
         """What it reads from the process that runs it."""
         return [each for reach in self.reaches for each in reach.ambient]
 
+    @property
+    def watches(self) -> list[Watch]:
+        """The watches of its code."""
+        return [reach.watch for reach in self.reaches if reach.watch]
+
     def inputs(self, receipt: Callable[[TaskId], Receipt | None]) -> list[bytes]:
         """Return what each task of `takes` and `after` adds to the key; empty bytes where that is unknown."""
         return [
@@ -195,6 +200,23 @@ class RunKeys(msgspec.Struct, dict=True):
     def class_digests(self) -> dict[int, bytes]:
         """The digest of each of `classes`, by its `id`."""
         return {id(cls): digest for digest, cls in self.classes.items()}
+
+    def note_completed(self, task: TaskId) -> None:
+        """Finish the watches that no other task of the run still needs."""
+        for watch in self.calls[task].watches if task in self.calls else ():
+            waiting = self._watched.get(watch, set())
+            waiting.discard(task)
+            if not waiting:
+                watch.finish()
+
+    @functools.cached_property
+    def _watched(self) -> dict[Watch, set[TaskId]]:
+        """The tasks of each watch that have not completed."""
+        found: dict[Watch, set[TaskId]] = {}
+        for task, call in self.calls.items():
+            for watch in () if task in self.served else call.watches:
+                found.setdefault(watch, set()).add(task)
+        return found
 
     def find(self, key: bytes, *, is_used: bool = True) -> CachedValue | None:
         """Return a reference to the result with this key, if the cache has one that is still valid."""

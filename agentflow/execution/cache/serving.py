@@ -117,6 +117,16 @@ class Serving:
 
     def record(self, value: Any, secs: float, doubt: str) -> Receipt:
         """Store a result in the cache if it may be, and return its receipt. `doubt` is as in `Doubted`."""
+        ended, kind = time.monotonic(), self._order.kind
+        receipt = self._record(value, secs, doubt)
+        if self._written:
+            for watch in self._keys.calls[self._task].watches:
+                watch.guard(self._written, ended)
+        if kind is TaskKind.CALL or kind in _GATHERS:
+            self._keys.note_completed(self._task)
+        return receipt
+
+    def _record(self, value: Any, secs: float, doubt: str) -> Receipt:
         order = self._order
         if type(value) is CachedValue:
             return value.receipt

@@ -12,15 +12,18 @@ import math
 import operator
 import os
 import stat
+import threading
 import time
 import types
 import zlib
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.forks import free_in_children
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of
 from agentflow.execution.cache.folder import CacheFolder, Entry
@@ -201,6 +204,10 @@ class Watch:
         self._bound = self._bindings()
         self._change = ""
         self._cost = self._next_check = 0.0
+        self._checked_at = -math.inf
+        self._unconfirmed: deque[tuple[bytes, float]] = deque()
+        """The arguments of `guard` for the tasks that ended after the last check began."""
+        self._lock = free_in_children(threading.Lock())
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(None), ()
@@ -213,7 +220,7 @@ class Watch:
         """Return the name of a part that has changed, or "", after a task that took this long.
 
         Hashing large globals may take much longer than a task. It then gets a tenth of the time, and in between only
-        assignments to variables are noticed.
+        assignments to variables are noticed; see `guard`.
         """
         began = time.monotonic()
         is_due = not self.is_frozen and (self._cost < max(CHEAP_SECS, task_secs) or began >= self._next_check)
@@ -224,8 +231,28 @@ class Watch:
             if digest != self._digest:
                 self._change = next(iter(changed_parts(self._parts, survey.parts)), UNNAMED)
             self._functions, self._bound, self._cost = survey.functions, bound, time.monotonic() - began
-            self._next_check = began + 10 * self._cost
+            self._checked_at, self._next_check = max(began, self._checked_at), began + 10 * self._cost
+            self._resolve()
         return self._change
+
+    def guard(self, key: bytes, ended: float) -> None:
+        """Remove an entry again if the first check after its task `ended`, on the monotonic clock, finds a change."""
+        if not self.is_frozen:
+            self._unconfirmed.append((key, ended))
+            self._resolve()
+
+    def finish(self) -> None:
+        """Check the entries that `guard` still holds, because no further task will."""
+        if self._unconfirmed:
+            self.change(math.inf)
+
+    def _resolve(self) -> None:
+        """Remove the unconfirmed entries if the code has changed, and otherwise confirm those that were checked."""
+        with self._lock:
+            while self._unconfirmed and (self._change or self._unconfirmed[0][1] < self._checked_at):
+                key, _ = self._unconfirmed.popleft()
+                if self._change:
+                    self._folder.remove(key)
 
     def _is_bound_alike(self) -> bool:
         bound = self._bindings()
