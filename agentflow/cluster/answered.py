@@ -1,8 +1,9 @@
 """Answers a call or map from the cache, without the masters.
 
 A round trip to the masters costs ten times as much as reading a small result. A run whose results are all in the cache
-is therefore submitted only when something asks for more than its result, such as its id or its tables. It then becomes
-an ordinary `Run`.
+is therefore submitted only when something asks for more than its result, such as its id or the cluster's tables, or
+before the next run that needs the masters. It then becomes an ordinary `Run`. Of those that the program has dropped, only
+the latest are submitted.
 """
 
 from __future__ import annotations
@@ -10,8 +11,9 @@ from __future__ import annotations
 import contextlib
 import threading
 import weakref
+from collections import deque
 from collections.abc import Callable
-from typing import Any, Self
+from typing import Any, Final, Self
 
 import msgspec
 
@@ -33,8 +35,17 @@ from agentflow.execution.cache.plan import Plan, plan_call, plan_flow
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.ids import TaskId
 from agentflow.objects.copying import CopyContext
+from agentflow.objects.sizes import size_bytes
 
 __all__ = ["AnsweredRun", "Answers"]
+
+KEPT_RUNS: Final = 100
+SMALL_BYTES: Final = 1 << 20
+CALL_BYTES: Final = 1 << 10
+"""The latest `KEPT_RUNS` of up to `SMALL_BYTES` are kept for the tables, and the latest larger one.
+
+A call counts as `CALL_BYTES` and its arguments.
+"""
 
 
 class Answers:
@@ -58,6 +69,8 @@ class Answers:
         self._lock = free_in_children(threading.Lock())
         self._maker = KeyMaker(str(cache.folder), cache.max_bytes)
         self._unsubmitted: weakref.WeakValueDictionary[str, Run] = weakref.WeakValueDictionary()
+        self._small: deque[Run] = deque(maxlen=KEPT_RUNS)
+        self._large: deque[Run] = deque(maxlen=1)
 
     def plan(self, flow: Workflow, settings: CallerSettings | None, repeats: Repeats | None) -> Plan:
         """Look a workflow up. `settings` are its library settings; by default those of this thread."""
@@ -70,7 +83,11 @@ class Answers:
         if len(plan.hits) < max(1, len(flow)):
             return None
         (end,) = flow.ends()
-        return self._run(flow.calls, end if isinstance(end, str) else [each.id for each in end], plan, flow)
+        run = self._run(flow.calls, end if isinstance(end, str) else [each.id for each in end], plan, flow)
+        sizes = (CALL_BYTES + size_bytes((call.args, call.kwargs)) for call in flow.calls.values())
+        is_large = CALL_BYTES * len(flow) > SMALL_BYTES or sum(sizes) > SMALL_BYTES
+        (self._large if is_large else self._small).append(run)
+        return run
 
     def of_call(self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run | None:
         """Return a run for `submit(fn, ...)` if it is a hit that is cheap to find. This builds no workflow."""
@@ -83,15 +100,18 @@ class Answers:
         if (plan := plan_call(self._maker, call)) is None:
             return None
         (task,) = plan.hits
-        return self._run({task: call}, task, plan, None)
+        self._small.append(run := self._run({task: call}, task, plan, None))
+        return run
 
     def submit_all(self) -> None:
-        """Submit the answered runs that the program still holds, as far as the masters reply."""
+        """Submit the answered runs that are still held, as far as the masters reply."""
         if self._unsubmitted and not self._backend.must_await:
             with contextlib.suppress(Refused, Unknown, Closed):  # each run raises it when it is asked
                 for key, run in list(self._unsubmitted.items()):
                     _submit_now(run)
                     self._unsubmitted.pop(key, None)
+                self._small.clear()
+                self._large.clear()
 
     def _run(
         self, calls: dict[TaskId, Call], end: TaskId | list[TaskId], plan: Plan, flow: Workflow | None

@@ -134,6 +134,8 @@ class RunManager:
             is_plain = key is None and timeout is None and keep is None and reuse is None
             if is_private and is_plain and (answered := self._answers.of_flow(flow, plan)) is not None:
                 return answered
+            if timeout is None:
+                self.catch_up()  # so that runs are numbered in the order of their submission
         submit = functools.partial(self._submit, flow, key, timeout, keep, reuse, settings, tick, plan)
         run: Run = submit() if spans is None else spans.submit(flow.name, submit, progress_of)
         if repeats is not None:

@@ -425,6 +425,14 @@ def test_every_reader_of_a_cached_result_gets_its_own_copy(cluster):
     assert run.result() == ["a", "b"]
 
 
+def test_answered_runs_that_were_dropped_are_in_the_tables_in_their_order(tmp_path):
+    with Notebook(tmp_path).cluster() as cluster:
+        for number in (1, 1, 2, 2):
+            cluster.submit(abs, number).result(timeout=SOON)
+        cluster.map(abs, [1, 2]).result(timeout=SOON)
+        assert cluster.frames.tasks().cached.tolist() == [False, True, False, True, True, True]
+
+
 def test_a_held_run_can_be_inspected_after_its_cluster_is_closed(tmp_path):
     with Notebook(tmp_path).cluster() as cluster:
         cluster.submit(abs, -1).wait(SOON)
