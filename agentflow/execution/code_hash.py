@@ -57,6 +57,13 @@ _EXPRESSION_READERS: Final = frozenset({"duckdb", "formulaic", "numexpr", "patsy
 _GENERATORS: Final = {"random": "getstate", "numpy.random": "get_state"}
 """The modules with a global random generator, and their functions that return its state."""
 
+_ENVIRONMENT_READERS: Final = {
+    id(each): each
+    for each in (os.path.expandvars, *map(vars(os).get, ("environb", "getenv", "getenvb")))
+    if each is not None
+}
+"""The objects besides `os.environ` through which code can read any environment variable, by `id`."""
+
 _WORD: Final = re.compile(r"[^\W\d]\w*")
 _QUERY_VARIABLE: Final = re.compile(r"@\s*([^\W\d]\w*)")
 
@@ -183,7 +190,7 @@ class CodeHash(ValueHash):
         if name:
             _refuse_lookup(value.__module__, value.__qualname__)
             self.write(b"installed", name.encode())
-            if value is os.getenv:
+            if id(value) in _ENVIRONMENT_READERS:
                 self.add(os.environ)
         return bool(name)
 
@@ -346,7 +353,7 @@ class CodeHash(ValueHash):
         if type(value) is types.ModuleType:
             if value.__name__ in _GENERATORS:
                 self._add_generator(value.random)
-        elif value is os.environ or value is os.getenv:
+        elif value is os.environ or id(value) in _ENVIRONMENT_READERS:
             self.add(os.environ)
         elif type(value) in _DATA:
             if owner is module and not is_imported:
