@@ -80,7 +80,14 @@ def test_a_guess_is_told_what_it_means():
 )
 def test_what_is_advised_in_place_of_an_argument_is_one_and_what_it_replaces_is_not(kind, names):
     known = inspect.signature(kind).parameters
-    assert {advice.partition("=")[0] for advice in names.values()} <= known.keys()
+    for advice in names.values():
+        other_class, _, argument = advice.partition("=")[0].rpartition("(")
+        accepted = (
+            inspect.signature(getattr(af, other_class.removeprefix("af."))).parameters
+            if other_class
+            else known
+        )
+        assert argument in accepted
     assert not names.keys() & known.keys()
 
 
