@@ -8,6 +8,7 @@ from __future__ import annotations
 import copy
 import math
 import random
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from agentflow._util import numeric
@@ -55,13 +56,37 @@ class Context:
     {'b': ('hello, world',)}
     """
 
-    def __init__(self, node_id: NodeId, peers: tuple[NodeId, ...], rng: random.Random, now: float) -> None:
-        self._state = ContextState(now, rng)
+    def __init__(
+        self,
+        node_id: NodeId,
+        peers: tuple[NodeId, ...],
+        rng: random.Random,
+        now: float,
+        weights: Mapping[NodeId, Any] | None = None,
+    ) -> None:
+        self._state = ContextState(now, rng, weights or {})
         self.id = node_id
         self.peers = peers
         self.random = rng
         self.now = now
         self.request: int | None = None
+
+    @property
+    def weights(self) -> Mapping[NodeId, Any]:
+        """The weight of the edge to each peer, read-only: its `weight` attribute in the topology, or 1.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> class Nearest:
+        ...     def on_start(self, ctx):
+        ...         ctx.decide(min(ctx.peers, key=ctx.weights.get))
+        >>> roads = {"a": {"b": 7, "c": 2}, "b": {"a": 7}, "c": {"a": 2}}
+        >>> Simulation(nodes=Nearest, topology=roads).run_for(1).state.decided["a"]
+        ('c',)
+        """
+        given = self._state.weights
+        return _Weights({peer: given.get(peer, 1) for peer in self.peers})
 
     def send(self, to: NodeId, msg: Any) -> None:
         """Send a copy of `msg` to a node, which may be this one. The network may lose it.
@@ -137,6 +162,25 @@ class Context:
         self._state.effects.append(Note("decide", CopyMemo().of(value)))
 
 
+class _Weights(Mapping[NodeId, Any]):
+    """A read-only mapping. Unlike a `MappingProxyType`, it can be copied with a node that keeps it."""
+
+    def __init__(self, weights: dict[NodeId, Any]) -> None:
+        self._weights = weights
+
+    def __getitem__(self, peer: NodeId) -> Any:
+        return self._weights[peer]
+
+    def __iter__(self) -> Iterator[NodeId]:
+        return iter(self._weights)
+
+    def __len__(self) -> int:
+        return len(self._weights)
+
+    def __repr__(self) -> str:
+        return repr(self._weights)
+
+
 class ContextState:
     """The side of a `Context` that faces the runtime; user code does not see it.
 
@@ -146,6 +190,8 @@ class ContextState:
         The node's clock. The model checker watches reads of `ctx.now`, but not of this.
     random : random.Random
         The seeded generator that the context was created with.
+    weights : mapping
+        The weights of the node's edges; those that are missing are 1.
     source : str or None
         The sender of the message that is being handled.
     timers : dict
@@ -154,10 +200,11 @@ class ContextState:
         The effects that callbacks have requested and the machine has not collected yet.
     """
 
-    __slots__ = ("effects", "now", "random", "source", "timers")
+    __slots__ = ("effects", "now", "random", "source", "timers", "weights")
 
-    def __init__(self, now: float, rng: random.Random) -> None:
+    def __init__(self, now: float, rng: random.Random, weights: Mapping[NodeId, Any]) -> None:
         self.now = now
+        self.weights = weights
         self.random = rng
         self.source: NodeId | None = None
         self.timers: dict[str, float] = {}

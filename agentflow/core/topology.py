@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["SHAPES", "Topology", "checked_topology", "named_nodes", "neighbours", "places"]
+__all__ = ["SHAPES", "Topology", "checked_topology", "named_nodes", "neighbours", "places", "weights_of"]
 
-Topology: TypeAlias = str | Mapping[NodeId, tuple[NodeId, ...]]
-"""The name of a shape, or the nodes to which each node can send."""
+Topology: TypeAlias = str | Mapping[NodeId, Collection[NodeId]]
+"""The name of a shape, or the nodes to which each node can send: a tuple, or a dict with the weights of the edges."""
 
 Point: TypeAlias = tuple[float, float]
 
@@ -42,6 +42,8 @@ def checked_topology(given: Any) -> Topology:
     >>> import networkx
     >>> checked_topology(networkx.path_graph(3))
     {'0': ('1',), '1': ('0', '2'), '2': ('1',)}
+    >>> checked_topology(networkx.Graph([("a", "b", {"weight": 7})]))
+    {'a': {'b': 7}, 'b': {'a': 7}}
     """
     if isinstance(given, str) and given in SHAPES:
         return given
@@ -51,17 +53,46 @@ def checked_topology(given: Any) -> Topology:
             f"topology must be one of {', '.join(SHAPES)}, or a graph of networkx, not {given!r}",
             field="topology",
         )
-    found: dict[NodeId, dict[NodeId, None]] = {}
+    is_multigraph = hasattr(given, "is_multigraph") and given.is_multigraph()
+    found: dict[NodeId, dict[NodeId, Any]] = {}
     for node, others in adjacency.items():
         if isinstance(others, str) or not isinstance(others, Iterable):
             raise InvalidConfig(
                 f"topology must map each node to its neighbours, as in {{'a': ['b', 'c']}}, not {node!r}: {others!r}",
                 field="topology",
             )
-        found.setdefault(_name(node), {}).update(dict.fromkeys(map(_name, others)))
+        edges = found.setdefault(_name(node), {})
+        for other in others:
+            edge = others[other] if isinstance(others, Mapping) else None
+            edges[_name(other)] = (
+                min(map(_weight, edge.values())) if edge and is_multigraph else _weight(edge)
+            )
+        edges.pop(_name(node), None)
     for other in [other for others in found.values() for other in others]:
         found.setdefault(other, {})
-    return {node: tuple(other for other in others if other != node) for node, others in found.items()}
+    if any(weight != 1 for edges in found.values() for weight in edges.values()):
+        return found
+    return {node: tuple(edges) for node, edges in found.items()}
+
+
+def _weight(edge: Any) -> Any:
+    """Return the weight of an edge that is given as its attributes, or as the weight itself."""
+    weight = edge.get("weight") if isinstance(edge, Mapping) else edge
+    if weight is None:
+        return 1
+    return weight.item() if getattr(weight, "shape", None) == () else weight  # a number of NumPy
+
+
+def weights_of(topology: Topology, name: NodeId) -> Mapping[NodeId, Any]:
+    """Return the weights of a node's edges by neighbour; empty if all edges of the topology weigh 1.
+
+    Examples
+    --------
+    >>> weights_of({"a": {"b": 7}, "b": {}}, "a"), weights_of("ring", "a")
+    ({'b': 7}, {})
+    """
+    edges = () if isinstance(topology, str) else topology[name]
+    return edges if isinstance(edges, Mapping) else {}
 
 
 def _name(node: Any) -> NodeId:

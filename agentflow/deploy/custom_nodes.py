@@ -19,7 +19,7 @@ from agentflow.core.callbacks import CallbackMachine, callbacks
 from agentflow.core.context import Context
 from agentflow.core.fixed_draws import FixedDraws
 from agentflow.core.machine import Machine
-from agentflow.core.topology import Topology, named_nodes, neighbours
+from agentflow.core.topology import Topology, named_nodes, neighbours, weights_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.runtime.callback_guard import CallbackGuard
@@ -117,7 +117,8 @@ class CustomNodes:
 
     def _context(self, node_id: NodeId, peers: tuple[NodeId, ...], rng: random.Random, now: float) -> Context:
         queue = self._draws.get(node_id)
-        return Context(node_id, peers, rng if queue is None else FixedDraws(queue, rng), now)
+        draws = rng if queue is None else FixedDraws(queue, rng)
+        return Context(node_id, peers, draws, now, weights_of(self.topology, node_id))
 
     def _make(self, node_id: NodeId, stored: Any, incarnation: int, now: float) -> Machine:
         factory = callbacks(

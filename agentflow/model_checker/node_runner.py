@@ -14,7 +14,7 @@ from agentflow.core.callbacks import CallbackMachine, callbacks
 from agentflow.core.context import Context, state_of
 from agentflow.core.machine import Answer, Event, Note, Persist, Persisted, Send, Woken
 from agentflow.core.stable import Stable
-from agentflow.core.topology import neighbours
+from agentflow.core.topology import neighbours, weights_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.model_checker.draws import BranchingRandom, SymbolicDraw
@@ -107,9 +107,15 @@ class _Context(Context):
     random: BranchingRandom
 
     def __init__(
-        self, node_id: NodeId, peers: tuple[NodeId, ...], rng: Random, now: float, draws: BranchingRandom
+        self,
+        node_id: NodeId,
+        peers: tuple[NodeId, ...],
+        rng: Random,
+        now: float,
+        weights: Mapping[NodeId, Any],
+        draws: BranchingRandom,
     ) -> None:
-        super().__init__(node_id, peers, rng, now)
+        super().__init__(node_id, peers, rng, now, weights)
         self.random = draws
         self._fresh: dict[str, tuple[float, float]] = {}
 
@@ -166,8 +172,9 @@ class NodeRunner:
         self._observer, self._random, self._seed = observer, BranchingRandom(observer), problem.seed
         links = neighbours(problem.topology, self.names)
         self._peers = [tuple(each for each in links[name] if each != name) for name in self.names]
+        self._weights = {name: weights_of(problem.topology, name) for name in self.names}
         self._factories = [
-            callbacks(make, links[name], problem.seed, guard, self._first_context)
+            callbacks(make, links[name], problem.seed, guard, self._context)
             for name, make in problem.nodes.items()
         ]
         self._disks: dict[Frozen, Stable] = {(dict,): Stable({})}
@@ -217,13 +224,11 @@ class NodeRunner:
         """Return a new node object in the given state, for properties to read."""
         return self._machine(node_state, now).node
 
-    def _first_context(self, name: NodeId, peers: tuple[NodeId, ...], rng: Random, now: float) -> Context:
-        return _Context(name, peers, rng, now, self._random)
+    def _context(self, name: NodeId, peers: tuple[NodeId, ...], rng: Random, now: float) -> Context:
+        return _Context(name, peers, rng, now, self._weights[name], self._random)
 
     def _machine(self, node_state: NodeState, now: float) -> CallbackMachine:
-        ctx = _Context(
-            self.names[node_state.node], self._peers[node_state.node], self._random, now, self._random
-        )
+        ctx = self._context(self.names[node_state.node], self._peers[node_state.node], self._random, now)
         node, *extra = self.freezer.thaw(node_state.value, (ctx, self._random), self.set_type)
         vars(ctx).update(extra)
         disk = copy.deepcopy(self._disks[node_state.disk]) if node_state.disk != (dict,) else Stable({})

@@ -153,7 +153,9 @@ class StudentProcess:
         """Start or restart a node; return its checkpoint and the result of its callback."""
         self._last += 1
         state = state_of(ctx)  # explore would count ctx.now and ctx.random as uses by the node
-        event = dumps_in_grader((ctx.id, ctx.peers, incarnation, state.now, state.random.getstate(), stable))
+        event = dumps_in_grader(
+            (ctx.id, ctx.peers, dict(state.weights), incarnation, state.now, state.random.getstate(), stable)
+        )
         return _Checkpoint(self._last, self._forgotten, None, event), self._request(
             "advance", self._last, [event]
         )

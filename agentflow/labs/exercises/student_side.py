@@ -6,6 +6,7 @@ and the time.
 
 from __future__ import annotations
 
+import functools
 import os
 import random
 import sys
@@ -15,7 +16,7 @@ from typing import Any, BinaryIO
 
 from agentflow.check.shared_state import SharedState
 from agentflow.core.callbacks import CallbackMachine, callbacks
-from agentflow.core.context import state_of
+from agentflow.core.context import Context, state_of
 from agentflow.core.machine import Answer, Local, Note, Received, Send
 from agentflow.core.stable import Stable, written
 from agentflow.labs.exercises.pickling import dumps_in_student, loads_in_student
@@ -84,6 +85,7 @@ class Nodes:
         number: int,
         name: str,
         peers: tuple[str, ...],
+        weights: dict[str, Any],
         incarnation: int,
         now: float,
         rng_state: Any,
@@ -95,8 +97,11 @@ class Nodes:
         stored: dict[Any, Any] = {}
         if stable:
             written(stored, Stable({}).changes(stable))
+        context = functools.partial(Context, weights=weights)
         with limited(self.seconds):
-            machine = callbacks(self.make, (name, *peers), rng)(name, stored, incarnation, now)
+            machine = callbacks(self.make, (name, *peers), rng, context=context)(
+                name, stored, incarnation, now
+            )
         self.machines[number] = machine
         return self._done(number)
 
