@@ -93,6 +93,7 @@ from .model_checker.explore import explore as explore
 from .monitoring.logs import configure_logging as configure_logging
 from .notebook.live.dashboard import dashboard as dashboard
 from .observe.explaining import Explanation as Explanation
+from .observe.histories import check_history as check_history
 from .runtime.loops import allow_nested_loops as allow_nested_loops
 from .runtime.loops import run_sync as run_sync
 from .runtime.nemesis import Fault as Fault

@@ -25,6 +25,8 @@ from agentflow.check.verdict import Outcome, Verdict, kept, violated
 from agentflow.errors import InvalidConfig
 
 PROMISE = "linearizable"
+STEPS = 2_000_000
+MEMORY_MB = 400
 MODELS: dict[str, type[Model]] = {"register": Register, "kv": KeyValue, "key-value": KeyValue}
 
 
@@ -32,8 +34,8 @@ def check_linearizable(
     history: History | Iterable[Operation],
     model: Model | type[Model] | str = "kv",
     *,
-    steps: int = 2_000_000,
-    memory_mb: float = 400,
+    steps: int = STEPS,
+    memory_mb: float = MEMORY_MB,
     enough: Callable[[], bool] | None = None,
     explain: bool = True,
 ) -> Verdict:
@@ -113,6 +115,17 @@ def check_linearizable(
         searches.run()
         if searches.bad is not None:
             _refuse_unclear([each for each in interpreted.unclear.values() if each.key == searches.bad[0]])
+    return _verdict(searches, model, explain=explain)
+
+
+def check_operations(operations: Iterable[Operation], model: Model) -> Verdict:
+    """Check operations whose results are already in the model's terms, so that none is taken for an error."""
+    searches = _RoundRobin(by_key(operations), model, STEPS, MEMORY_MB * 1e6, None)
+    searches.run()
+    return _verdict(searches, model, explain=True)
+
+
+def _verdict(searches: _RoundRobin, model: Model, *, explain: bool) -> Verdict:
     if searches.bad is not None:
         key, part = searches.bad
         if explain:

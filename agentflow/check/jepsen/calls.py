@@ -1,0 +1,186 @@
+"""Validates Jepsen's events and pairs each invocation with its completion.
+
+Law: the checkers compare only positions in the order of events. Times are used for latencies alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from typing import Any, Final, NoReturn
+
+import msgspec
+
+from agentflow._util import numeric
+from agentflow.check.history import FOREVER, brief
+from agentflow.errors import InvalidConfig
+
+DEPTH_MAX: Final = 50
+"""How deeply a value may be nested."""
+
+_TYPES: Final = ("invoke", "ok", "fail", "info")
+
+
+class Call(msgspec.Struct, gc=False):
+    """One operation of a client.
+
+    `index` is the `index` of its last event, or else that event's position in the input. `invoked` and
+    `completed` are positions in the order of events; `completed` is infinite while the outcome is `info`, because
+    the operation may take effect at any later time.
+    """
+
+    index: Any
+    process: Any
+    f: str
+    argument: Any
+    invoked: int
+    invoked_ns: float | None
+    is_final: bool
+    outcome: str = "info"
+    result: Any = None
+    completed: float = FOREVER
+    completed_ns: float | None = None
+
+    def __str__(self) -> str:
+        return f"{self.f} #{self.index} by process {self.process}"
+
+    def refuse(self, expected: str) -> NoReturn:
+        """Raise an error that says which shape the value of this operation must have."""
+        returned = f" and returned {brief(self.result)}" if self.outcome == "ok" else ""
+        raise InvalidConfig(
+            f"{self} has the value {brief(self.argument)}{returned}; {expected}. Correct the history, or choose "
+            "another model",
+            field="value",
+        )
+
+
+def calls_of(
+    events: Iterable[Any], functions: Sequence[str], *, needs_invocations: bool = True
+) -> list[Call]:
+    """Return the clients' operations in order of invocation.
+
+    Parameters
+    ----------
+    events : iterable of mapping
+        Ordered by `index` if all have one, else by `time`, else as given. The nemesis's are ignored.
+    functions : sequence of str
+        The model's values of `f`. If it has only one, `f` may be left out.
+    needs_invocations : bool
+        If false, a history may consist of completions alone.
+
+    Examples
+    --------
+    >>> add = {"process": 0, "type": "invoke", "f": "add", "value": 3}
+    >>> [(call.outcome, call.argument) for call in calls_of([add, {**add, "type": "ok"}, add], ["add"])]
+    [('ok', 3), ('info', 3)]
+    """
+    ordered = _in_order(events)
+    is_paired = needs_invocations or any(event["type"] == "invoke" for _, event in ordered)
+    default = functions[0] if len(functions) == 1 else None
+    calls: list[Call] = []
+    waiting: dict[Any, Call] = {}
+    for position, (index, event) in enumerate(ordered):
+        kind, process, f, value = event["type"], event.get("process"), event.get("f"), event.get("value")
+        f = default if f is None else f
+        if not isinstance(f, str) or f not in functions:
+            _refuse(index, "f", f, f"this model has only {', '.join(functions)}. Choose another model")
+        if not isinstance(process, int | str) and (is_paired or process is not None):
+            _refuse(index, "process", process, "name the client with an integer or a string")
+        call = waiting.pop(process, None)
+        if is_paired and ((call is None) != (kind == "invoke") or (call is not None and call.f != f)):
+            state = "no operation" if call is None else f"{call.f} #{call.index}"
+            raise InvalidConfig(
+                f"event {index} is the {kind!r} of a {f}, but process {process!r} has {state} in progress; give "
+                "all events, in the order in which they happened",
+                field="process",
+            )
+        time, is_final = event.get("time"), bool(event.get("final") or event.get("final?"))
+        if call is None:
+            call = Call(index, process, f, value, position, time, is_final)
+            calls.append(call)
+        if kind == "invoke":
+            waiting[process] = call
+            continue
+        call.index, call.outcome, call.completed_ns = index, kind, time
+        call.is_final |= is_final
+        if kind != "info":
+            call.completed = position
+        if kind == "ok":
+            call.result = value
+    return calls
+
+
+def _in_order(events: Iterable[Any]) -> list[tuple[Any, Mapping[str, Any]]]:
+    kept = []
+    for position, event in enumerate(events):
+        if type(event) is not dict and not isinstance(event, Mapping):
+            raise InvalidConfig(
+                f"event {position} is {brief(event)}; an event is a dict with 'type', 'process', 'f' and 'value'",
+                field="history",
+            )
+        if event.get("process") in ("nemesis", ":nemesis"):
+            continue
+        for name in ("index", "time"):
+            number = event.get(name)
+            if number is not None and not (isinstance(number, int | float) and abs(number) < 1e30):
+                _refuse(position, name, number, "give a finite number, or leave it out")
+        index = position if event.get("index") is None else event["index"]
+        if event.get("type") not in _TYPES:
+            _refuse(index, "type", event.get("type"), "an event is 'invoke', 'ok', 'fail' or 'info'")
+        kept.append((index, event))
+    for name in ("index", "time"):
+        if all(event.get(name) is not None for _, event in kept):
+            return sorted(kept, key=lambda each: each[1][name])
+    return kept
+
+
+def _refuse(index: Any, name: str, value: Any, advice: str) -> NoReturn:
+    raise InvalidConfig(f"event {index} has {name}={brief(value)}; {advice}", field=name)
+
+
+class _Object(frozenset[tuple[Hashable, Hashable]]):
+    """A JSON object that can be hashed."""
+
+    def __repr__(self) -> str:
+        return repr(dict(sorted(self, key=repr)))
+
+
+def frozen(value: Any, depth: int = 0) -> Hashable:
+    """Return a JSON value in a hashable form.
+
+    Examples
+    --------
+    >>> frozen([1, {"a": [2]}])
+    (1, {'a': (2,)})
+    """
+    if value is None or isinstance(value, int | str | float):
+        return value
+    if depth < DEPTH_MAX and isinstance(value, list | tuple):
+        return tuple(frozen(each, depth + 1) for each in value)
+    if depth < DEPTH_MAX and isinstance(value, Mapping):
+        return _Object((key, frozen(each, depth + 1)) for key, each in value.items())
+    if (number := numeric.number(value)) is not None:
+        return number
+    raise InvalidConfig(
+        f"the history has the value {brief(value)}; use JSON values, nested at most {DEPTH_MAX} deep",
+        field="value",
+    )
+
+
+def frozen_items(values: Iterable[Any]) -> tuple[Hashable, ...]:
+    """Return the elements of a list in a hashable form, quickly if they have one already."""
+    items = tuple(values)
+    try:
+        hash(items)
+    except TypeError:
+        return tuple(map(frozen, items))
+    return items
+
+
+def is_list(value: Any, length: int | None = None) -> bool:
+    """Return whether a value is a JSON array, optionally of a given length."""
+    return isinstance(value, list | tuple) and length in (None, len(value))
+
+
+def successful(calls: Iterable[Call], f: str) -> list[Call]:
+    """Return the calls of a function that completed with `ok`."""
+    return [call for call in calls if call.f == f and call.outcome == "ok"]

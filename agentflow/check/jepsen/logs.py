@@ -1,0 +1,175 @@
+"""Checks append-only logs in the style of Kafka, whose offsets may be sparse.
+
+A poll may lag behind the sends for any length of time, but must not leave a gap between the offset that it asks for and
+the last one that it returns. Keys are compared as strings, because those of a JSON object always are.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from itertools import accumulate, pairwise
+from typing import Any, NamedTuple
+
+from agentflow.check.history import brief
+from agentflow.check.jepsen.anomalies import Anomaly, Findings
+from agentflow.check.jepsen.calls import Call, frozen, is_list
+
+_Entry = tuple[int, Hashable]
+"""An offset and its message."""
+
+
+class _Log(NamedTuple):
+    """The operations on one key, in order of invocation."""
+
+    sends: dict[Hashable, list[Call]]
+    acknowledged: list[tuple[Call, _Entry]]
+    polls: list[tuple[Call, int, list[_Entry]]]
+    commits: list[tuple[Call, int]]
+    listings: list[tuple[Call, int | None]]
+
+
+def check_kafka(calls: Sequence[Call], consistency: str) -> Findings:
+    """Check the offsets of sends, polls and commits, key by key."""
+    logs: dict[str, _Log] = defaultdict(lambda: _Log(defaultdict(list), [], [], [], []))
+    for call in calls:
+        _file(call, logs)
+    found = [
+        Anomaly(name, f"key {brief(key)}: {text}", shown, key)
+        for check in (_check_entries, _check_polls, _check_sends, _check_commits)
+        for key, log in logs.items()
+        for name, text, shown in check(log)
+    ]
+    unobserved = sum(len({entry[0] for _, entry in log.acknowledged} - _polled(log)) for log in logs.values())
+    return Findings(found, {"unobserved": unobserved}, ["stale-commit"] if consistency == "eventual" else [])
+
+
+def _file(call: Call, logs: dict[str, _Log]) -> None:
+    """Validate a call and add it to the logs of its keys."""
+    is_ok = call.outcome == "ok"
+    if call.f == "send":
+        if not is_list(call.argument, 2) or (
+            is_ok and not (is_list(call.result, 3) and type(call.result[2]) is int)
+        ):
+            call.refuse("a send has [key, message] and returns [key, message, offset]")
+        log, message = logs[str(frozen(call.argument[0]))], frozen(call.argument[1])
+        log.sends[message].append(call)
+        if is_ok:
+            log.acknowledged.append((call, (call.result[2], message)))
+    elif call.f == "commit_offsets" and call.outcome != "fail":
+        for key, offset in _offsets(call, call.argument).items():
+            logs[key].commits.append((call, offset))
+    elif call.f == "list_committed_offsets" and is_ok:
+        if not is_list(call.argument):
+            call.refuse("list_committed_offsets has a list of keys")
+        listed = _offsets(call, call.result)
+        for key in dict.fromkeys([*(str(frozen(each)) for each in call.argument), *listed]):
+            logs[key].listings.append((call, listed.get(key)))
+    elif call.f == "poll" and is_ok:
+        starts = _offsets(call, call.argument)
+        if not isinstance(call.result, Mapping) or not all(map(_are_entries, call.result.values())):
+            call.refuse("a poll returns {key: [[offset, message], ...]}")
+        for name, pairs in call.result.items():
+            if entries := [(offset, frozen(message)) for offset, message in pairs]:
+                logs[str(name)].polls.append((call, starts.get(str(name), entries[0][0]), entries))
+
+
+def _offsets(call: Call, value: Any) -> dict[str, int]:
+    if not isinstance(value, Mapping) or not all(type(offset) is int for offset in value.values()):
+        call.refuse("offsets are given as {key: integer}")
+    return {str(key): offset for key, offset in value.items()}
+
+
+def _are_entries(value: Any) -> bool:
+    return is_list(value) and all(is_list(pair, 2) and type(pair[0]) is int for pair in value)
+
+
+def _polled(log: _Log) -> set[int]:
+    return {offset for _, _, entries in log.polls for offset, _ in entries}
+
+
+_Found = Iterator[tuple[str, str, tuple[Call, ...]]]
+"""The name of each anomaly, its explanation and its calls."""
+
+
+def _check_entries(log: _Log) -> _Found:
+    """Each offset has one message, and a message has at most one offset for each time that it was sent."""
+    witnesses: dict[_Entry, Call] = {}
+    for send, entry in log.acknowledged:
+        if (other := witnesses.setdefault(entry, send)) is not send:
+            yield (
+                "inconsistent-offsets",
+                f"{other} and {send} were both given offset {entry[0]}",
+                (other, send),
+            )
+    for poll, _, entries in sorted(log.polls, key=lambda each: each[0].completed):
+        for entry in entries:
+            witnesses.setdefault(entry, poll)
+    messages: dict[int, Hashable] = {}
+    offsets: dict[Hashable, list[int]] = defaultdict(list)
+    for (offset, message), call in witnesses.items():
+        seen = f"{call} has {brief(message)} at offset {offset}"
+        if (first := messages.setdefault(offset, message)) != message:
+            other = witnesses[offset, first]
+            yield "inconsistent-offsets", f"{seen}, where {other} has {brief(first)}", (other, call)
+        sends = log.sends.get(message, [])
+        possible = sum(send.outcome != "fail" for send in sends)
+        offsets[message].append(offset)
+        if not sends or sends[0].invoked > call.completed:
+            yield "garbage-read", f"{seen}, but nobody had sent it", (call,)
+        elif not possible:
+            yield "aborted-read", f"{seen}, but {sends[0]} failed", (sends[0], call)
+        elif len(offsets[message]) > possible:
+            other = witnesses[offsets[message][0], message]
+            yield "duplicate", f"{seen}, and {other} has it at offset {offsets[message][0]}", (other, call)
+
+
+def _check_polls(log: _Log) -> _Found:
+    """A poll returns increasing offsets without gaps. Only the first gap of each poll is reported."""
+    polled = _polled(log)
+    witnesses = {offset: poll for poll, _, entries in log.polls for offset, _ in entries}
+    witnesses |= {offset: send for send, (offset, _) in log.acknowledged}
+    known = sorted(witnesses)
+    for poll, start, entries in log.polls:
+        offsets = [offset for offset, _ in entries]
+        seen = f"{poll} asked from offset {start} and got the offsets {brief(offsets)}"
+        if any(later <= earlier for earlier, later in pairwise([start - 1, *offsets])):
+            yield "nonmonotonic-poll", seen, (poll,)
+            continue
+        at = bisect_left(known, start)
+        expected = zip(known[at : at + len(offsets)], offsets, strict=True)
+        if (gap := next((due for due, got in expected if due != got), None)) is not None:
+            text = f"{seen}, but {witnesses[gap]} has a message at offset {gap}"
+            yield "poll-skip" if gap in polled else "lost-write", text, (witnesses[gap], poll)
+
+
+def _check_sends(log: _Log) -> _Found:
+    """The sends of one process get increasing offsets."""
+    last: dict[Any, tuple[Call, int]] = {}
+    for send, (offset, _) in log.acknowledged:
+        earlier, before = last.get(send.process, (send, offset))
+        if offset < before:
+            text = f"{earlier} got offset {before}, and then {send} got offset {offset}"
+            yield "nonmonotonic-send", text, (earlier, send)
+        last[send.process] = send, offset
+
+
+def _check_commits(log: _Log) -> _Found:
+    """A listed offset is at most one past the highest commit, or a consumer that starts there misses messages."""
+    starts = [commit.invoked for commit, _ in log.commits]
+    highest = [-1, *accumulate((offset for _, offset in log.commits), max)]
+    done = sorted(
+        (each for each in log.commits if each[0].outcome == "ok"), key=lambda each: each[0].completed
+    )
+    ends = [commit.completed for commit, _ in done]
+    floors = list(accumulate(done, lambda best, each: each if each[1] > best[1] else best))
+    for listing, offset in log.listings:
+        seen = f"{listing} returned {'no offset' if offset is None else f'offset {offset}'}"
+        begun, finished = bisect_left(starts, listing.completed), bisect_left(ends, listing.invoked)
+        if offset is not None and offset > highest[begun] + 1:
+            limit = f"the highest commit was {highest[begun]}" if begun else "nothing was committed"
+            yield "uncommitted-offset", f"{seen}, but {limit}", (listing,)
+        elif finished and (offset is None or offset < floors[finished - 1][1]):
+            commit, floor = floors[finished - 1]
+            yield "stale-commit", f"{seen} after {commit} had committed {floor}", (commit, listing)

@@ -1,0 +1,60 @@
+"""The table of models: their functions, their consistency models and their checkers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from agentflow.check.history import brief
+from agentflow.check.jepsen.anomalies import Findings, HistoryVerdict
+from agentflow.check.jepsen.calls import Call, calls_of
+from agentflow.check.jepsen.counters import check_counter
+from agentflow.check.jepsen.logs import check_kafka
+from agentflow.check.jepsen.registers import check_kv, check_mutex, check_register
+from agentflow.check.jepsen.sets import check_set, check_set_full, check_unique_ids
+from agentflow.errors import InvalidConfig
+
+
+class _Model(NamedTuple):
+    check: Callable[[Sequence[Call], str], Findings]
+    functions: tuple[str, ...]
+    consistencies: tuple[str, ...]
+    """The first is the default."""
+
+
+MODELS: Final = {
+    "set": _Model(check_set, ("add", "read"), ("eventual",)),
+    "set-full": _Model(check_set_full, ("add", "read"), ("eventual", "linearizable")),
+    "counter": _Model(check_counter, ("add", "read"), ("bounded", "eventual")),
+    "unique-ids": _Model(check_unique_ids, ("generate",), ("unique",)),
+    "kafka": _Model(
+        check_kafka,
+        ("send", "poll", "commit_offsets", "list_committed_offsets"),
+        ("eventual", "fresh-commits"),
+    ),
+    "cas-register": _Model(check_register, ("read", "write", "cas"), ("linearizable",)),
+    "kv": _Model(check_kv, ("read", "write", "cas"), ("linearizable",)),
+    "mutex": _Model(check_mutex, ("acquire", "release"), ("linearizable",)),
+}
+
+
+def check_events(events: Iterable[Any], model: str, consistency: str | None = None) -> HistoryVerdict:
+    """Check Jepsen's events against a model; see `agentflow.check_history`."""
+    if not isinstance(model, str) or model not in MODELS:
+        raise InvalidConfig(
+            f"there is no model {brief(model)}; choose one of {', '.join(MODELS)}", field="model"
+        )
+    check, functions, consistencies = MODELS[model]
+    consistency = consistencies[0] if consistency is None else consistency
+    if consistency not in consistencies:
+        raise InvalidConfig(
+            f"the model {model!r} has no consistency {brief(consistency)}; choose one of {', '.join(consistencies)}",
+            field="consistency",
+        )
+    calls = calls_of(events, functions)
+    findings = check(calls, consistency)
+    if not any(call.outcome == "ok" for call in calls):
+        findings = replace(findings, doubt="no operation succeeded, so there is nothing to check")
+    return findings.verdict(f"{model} ({consistency})" if len(consistencies) > 1 else model)

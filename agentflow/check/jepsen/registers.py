@@ -1,0 +1,60 @@
+"""Checks registers, key-value stores and mutexes with the linearizability checker."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from agentflow.check.history import Operation
+from agentflow.check.jepsen.anomalies import Anomaly, Findings
+from agentflow.check.jepsen.calls import Call, frozen, is_list
+from agentflow.check.linearizable import check_operations
+from agentflow.check.models import Model, Register
+
+
+def check_register(calls: Sequence[Call], consistency: str) -> Findings:
+    """Check one register, which is initially None."""
+    return _findings(calls, [_access(call, None, call.argument, call.result) for call in calls], Register())
+
+
+def check_kv(calls: Sequence[Call], consistency: str) -> Findings:
+    """Check one register per key; each value is `[key, value]`."""
+    operations = []
+    for call in calls:
+        is_read = call.f == "read" and call.outcome == "ok"
+        if not is_list(call.argument, 2) or (is_read and not is_list(call.result, 2)):
+            call.refuse("every value of a key-value store is [key, value]")
+        key, argument = call.argument
+        operations.append(_access(call, frozen(key), argument, call.result[1] if is_read else None))
+    return _findings(calls, operations, Register())
+
+
+def check_mutex(calls: Sequence[Call], consistency: str) -> Findings:
+    """Check a lock that is initially free. As in Knossos, any process may release it."""
+    states = {"acquire": ("free", "held"), "release": ("held", "free")}
+    operations = [
+        Operation(call.process, "cas", states[call.f], True, call.invoked, call.completed) for call in calls
+    ]
+    return _findings(calls, operations, Register("free"))
+
+
+def _access(call: Call, key: Any, argument: Any, result: Any) -> Operation:
+    if call.f == "cas" and not is_list(argument, 2):
+        call.refuse("a cas has [expected, new]")
+    argument, result = (
+        (None, frozen(result)) if call.f == "read" else (frozen(argument), call.f == "cas" or None)
+    )
+    return Operation(call.process, call.f, argument, result, call.invoked, call.completed, key)
+
+
+def _findings(calls: Sequence[Call], operations: Sequence[Operation], model: Model) -> Findings:
+    possible = [each for each, call in zip(operations, calls, strict=True) if call.outcome != "fail"]
+    verdict = check_operations(possible, model)
+    if not verdict.is_violated:
+        return Findings((), verdict.facts, doubt=verdict.explanation)
+    by_start: dict[float, Call] = {call.invoked: call for call in calls}
+    evidence = sorted(verdict.evidence, key=lambda each: each.invoked == verdict.first_bad.invoked)
+    shown = tuple(by_start[each.invoked] for each in evidence)
+    return Findings(
+        [Anomaly("nonlinearizable", verdict.explanation, shown, verdict.facts["key"])], verdict.facts
+    )

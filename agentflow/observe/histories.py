@@ -1,0 +1,110 @@
+"""Reads a history in Jepsen's form from a file, a table or a list, and checks it."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from agentflow._util import numeric
+from agentflow._util.short_tracebacks import ends_at_caller
+from agentflow._util.text import a_kind
+from agentflow.check.jepsen.anomalies import HistoryVerdict
+from agentflow.check.jepsen.models import check_events
+from agentflow.errors import InvalidConfig
+from agentflow.user_files.text import read_text, syntax_advice
+
+_TOKEN: Final = re.compile(r"\S")
+
+
+@ends_at_caller
+def check_history(history: Any, model: str, *, consistency: str | None = None) -> HistoryVerdict:
+    """Check a history of client operations in Jepsen's form for anomalies.
+
+    Parameters
+    ----------
+    history : list of dict, DataFrame, or path
+        Events with `type` (`invoke`, `ok`, `fail` or `info`), `process`, `f` and `value`, and optionally `index` and
+        `time` in nanoseconds. A file holds a JSON array, or one object per line. An operation that ends with `info`, or
+        does not end, may or may not have taken effect. Events of the process `nemesis` are ignored.
+    model : str
+        `list-append`, `rw-register`, `set`, `set-full`, `counter`, `unique-ids`, `kafka`, `cas-register`, `kv` or
+        `mutex`. The page "Histories" of the manual gives their operations.
+    consistency : str, optional
+        For transactions `read-uncommitted`, `read-committed`, `snapshot-isolation`, `serializable` (the default) or
+        `strict-serializable`. For `set-full`, `linearizable` forbids stale reads. For `counter`, `eventual` checks only
+        the final reads. For `kafka`, `fresh-commits` forbids stale committed offsets.
+
+    Returns
+    -------
+    HistoryVerdict
+        A `Verdict` whose `anomalies` is a DataFrame. It is `unknown` if the history shows too little to judge.
+
+    Raises
+    ------
+    InvalidConfig
+        If there is no such model or consistency, or the history cannot be read for this model.
+
+    Examples
+    --------
+    >>> skew = [
+    ...     {"type": "ok", "value": [["r", "x", []], ["append", "y", 1]]},
+    ...     {"type": "ok", "value": [["r", "y", []], ["append", "x", 1]]},
+    ... ]
+    >>> check_history(skew, "list-append").facts["anomalies"]
+    {'G2': 1}
+    >>> check_history(skew, "list-append", consistency="snapshot-isolation")
+    <Verdict ok: list-append (snapshot-isolation)>
+    """
+    return check_events(_events(history), model, consistency)
+
+
+def _events(history: Any) -> Iterator[Any]:
+    """Yield the events. As a generator, it opens no file before the model has been validated."""
+    if isinstance(history, str | os.PathLike):
+        yield from _read(Path(history))
+    elif hasattr(history, "columns") and hasattr(history, "to_dict"):
+        yield from map(_restored, history.to_dict("records"))
+    elif isinstance(history, Iterable) and not isinstance(history, Mapping | bytes):
+        yield from history
+    else:
+        raise InvalidConfig(
+            f"the history is {a_kind(history)}; give a list of events, a DataFrame or the path of a JSON file",
+            field="history",
+        )
+
+
+def _restored(row: Mapping[str, Any]) -> dict[str, Any]:
+    """Undo what pandas does to a column with gaps: None becomes NaN, and integers become floats."""
+    return {
+        name: int(cell) if isinstance(cell, float) and cell.is_integer() else numeric.to_builtin(cell)
+        for name, cell in row.items()
+        if isinstance(cell, str) or not numeric.is_blank(cell)
+    }
+
+
+def _read(path: Path) -> list[Any]:
+    try:
+        text = read_text(path, field="history")
+    except OSError as error:
+        raise InvalidConfig(
+            f"cannot read the history: {error}; give the path of a JSON file", field="history"
+        ) from error
+    decoder = json.JSONDecoder()
+    events: list[Any] = []
+    at = 0
+    try:
+        while start := _TOKEN.search(text, at):
+            value, at = decoder.raw_decode(text, start.start())
+            events += value if isinstance(value, list) else [value]
+    except (ValueError, RecursionError) as error:
+        is_edn = re.search(r"\{\s*:\w", text[:10_000])
+        advice = "; it looks like EDN, so convert it to JSON" if is_edn else syntax_advice(text, error)
+        raise InvalidConfig(
+            f"{path} is not valid JSON: {error}{advice or '; give an array of events, or one object per line'}",
+            field="history",
+        ) from error
+    return events
