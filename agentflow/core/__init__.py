@@ -24,6 +24,7 @@ The modules beside them:
 
 - `callbacks` turns a user's class with `on_message` and `on_timer` into a machine; `context` is the `ctx`
   that it receives.
+- `callback_tasks` runs the callbacks that are `async def`, and `callback_waits` is what they await.
 - `callback_errors` reports an exception in such a callback, and `callback_guard` lets a driver interrupt one.
 - `stable` computes the changes to a node's `self.stable`, with the copies that `value_copies` makes.
 - `topology` says which custom nodes are neighbours, and `fixed_draws` replays their random draws.

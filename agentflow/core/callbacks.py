@@ -18,6 +18,9 @@ All callbacks are optional, but every event that arrives needs a handler. Callba
 effects are collected and performed after they return. An exception in a callback is recorded with its
 traceback and crashes only that node.
 
+Every callback with a `ctx` may be `async def`, and await `ctx.call`, `ctx.sleep` and `ctx.gather`. The code
+between two waits runs like one plain callback. A crash discards the callbacks that are waiting.
+
 After a crash the node is a new object without timers, and `self.stable` holds the persisted values.
 Assignments in `on_start` then only initialize missing keys: `self.stable = {"promised": 0}` keeps a
 persisted promise. A key that `on_start` has read can be overwritten, so `self.stable["starts"] += 1` works.
@@ -28,15 +31,17 @@ from __future__ import annotations
 import contextlib
 import copy
 import difflib
+import functools
 import math
 import random
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Mapping, Sequence
 from enum import Enum
-from typing import Any
+from typing import Any, Final, TypeAlias
 
 from agentflow._util.text import short_repr
 from agentflow.core.callback_errors import ErrorReport, report_error
 from agentflow.core.callback_guard import CallbackStopped, Guard
+from agentflow.core.callback_tasks import Invocation, Tasks
 from agentflow.core.context import ATOMS, Context, plain_copy, state_of
 from agentflow.core.machine import (
     Answer,
@@ -57,7 +62,7 @@ from agentflow.core.stable import Stable, remembering, restored
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["ARGUMENTS", "CallbackMachine", "Context", "callbacks", "signature"]
+__all__ = ["ARGUMENTS", "Build", "CallbackMachine", "Context", "callbacks", "signature"]
 
 ARGUMENTS = {
     "on_start": ("ctx",),
@@ -68,6 +73,12 @@ ARGUMENTS = {
     "on_crash": (),
 }
 """The callbacks, and their parameters after `self`."""
+
+Build: TypeAlias = Callable[[Any, Context, Stable, Guard], "CallbackMachine"]
+"""Creates a machine from the arguments of `CallbackMachine`."""
+
+CALLS_PER_START: Final = 10**12
+"""Each incarnation numbers its calls in a range of this size, so that it ignores replies to earlier ones."""
 
 _RESERVED = frozenset(name.removeprefix("on_") for name in ARGUMENTS)
 _NOTHING: dict[Any, Any] = {}
@@ -100,12 +111,14 @@ class CallbackMachine:
     >>> machine = CallbackMachine.start(Echo(), "a", ["a", "b"])
     >>> machine.handle(Received("b", {"type": "PING", "n": 1}), now=0.5)
     >>> machine.ready()
-    [Send(to='b', message={'type': 'PONG', 'n': 1}, after=None)]
+    [Send(to='b', message={'type': 'PONG', 'n': 1}, after=None, call=0)]
     """
 
     def __init__(self, node: Any, ctx: Context, disk: Stable, guard: Guard = _NO_GUARD) -> None:
         self.node = node
         self.ctx = ctx
+        self.name = ctx.id
+        """The node's name on the network."""
         self.disk = disk
         self.broken = False
         self.deadline = math.inf
@@ -120,6 +133,8 @@ class CallbackMachine:
         self._durable = 0
         self._held_answers: list[tuple[int, Answer]] = []
         self._answers: list[Effect] = []
+        self._tasks: Tasks | None = None
+        """Created by the first `async def` callback."""
 
     @classmethod
     def start(
@@ -134,6 +149,8 @@ class CallbackMachine:
         now: float = 0.0,
         guard: Guard = _NO_GUARD,
         context: Callable[..., Context] = Context,
+        calls: int | None = None,
+        build: Build | None = None,
     ) -> CallbackMachine:
         """Boot a node: restore `stable` and call `on_start` or `on_recover`.
 
@@ -157,6 +174,10 @@ class CallbackMachine:
             Calls the callbacks, and may interrupt one that does not return.
         context : callable
             Creates `ctx` from the arguments of `Context`.
+        calls : int, optional
+            A number that no call of an earlier incarnation exceeds. By default it follows from `incarnation`.
+        build : callable, optional
+            Creates the machine instead of this class.
         """
         others = tuple(peer for peer in peers if peer != node_id)
         rng = seed if isinstance(seed, random.Random) else random.Random(f"{seed}/{node_id}/{incarnation}")
@@ -165,7 +186,8 @@ class CallbackMachine:
         elif "stable" not in vars(node):
             # A class attribute is the initial value of every node, so each gets a copy.
             node.stable = copy.deepcopy(getattr(node, "stable", {}))
-        machine = cls(node, context(node_id, others, rng, now), Stable(stored or {}), guard)
+        machine = (build or cls)(node, context(node_id, others, rng, now), Stable(stored or {}), guard)
+        machine._state.calls = (incarnation - 1) * CALLS_PER_START if calls is None else calls
         recover = getattr(node, "on_recover", None) if incarnation > 1 else None
         if recover is not None:
             machine._call("on_recover", recover)
@@ -184,13 +206,18 @@ class CallbackMachine:
         """A description of the pending timers."""
         return ", ".join(f"timer {name!r}" for name in self._state.timers)
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether an `async def` callback is suspended. Such a machine cannot be copied."""
+        return self._tasks is not None and self._tasks.is_waiting
+
     def handle(self, event: Event, now: float) -> None:
         """Dispatch one event to its callback."""
         ctx, state = self.ctx, self._state
         ctx.now = state.now = now
         if self.broken:
             return
-        if type(event) is Received:
+        if type(event) is Received and not event.call:
             source = state.source = event.source
             message = event.message
             if type(message) in ATOMS:
@@ -204,10 +231,12 @@ class CallbackMachine:
             self._ran = True
             try:
                 result = self._guard.call(handler, (message, source, ctx))
-                if result is not None:
-                    _reject_async_result(handler, result)
+                if result is not None or state.unawaited:
+                    self._finish("on_message", handler, (message, source), result)
             except (Exception, SystemExit) as error:
                 self._handle_error("on_message", handler, (message, source), error)
+        elif type(event) is Received:
+            self._receive_call_or_reply(event.source, plain_copy(event.message), event.call)
         elif isinstance(event, Woken):
             self._fire_due_timers(now)
         elif isinstance(event, Local):
@@ -247,7 +276,7 @@ class CallbackMachine:
             return out + effects
         for effect in effects:
             if isinstance(effect, Send):
-                out.append(Send(effect.to, effect.message, self._written))
+                out.append(Send(effect.to, effect.message, self._written, effect.call))
             elif isinstance(effect, Answer):
                 self._held_answers.append((self._written, effect))
             else:
@@ -275,10 +304,19 @@ class CallbackMachine:
         return [Persist(self._written, write)]
 
     def on_crash(self) -> None:
-        """Call the node's `on_crash`, if it has one."""
+        """Call the node's `on_crash`, if it has one, and discard its suspended callbacks."""
         hook = getattr(self.node, "on_crash", None)
-        if hook is not None:
-            self._guard.call(hook, ())
+        try:
+            if hook is not None:
+                self._guard.call(hook, ())
+        finally:
+            self.drop_waiting()
+
+    def drop_waiting(self) -> None:
+        """Discard the suspended callbacks of a machine that will handle no more events."""
+        tasks, self._tasks = self._tasks, None
+        if tasks is not None:
+            tasks.drop()
 
     # --- dispatch ---------------------------------------------------------------------------------
 
@@ -298,9 +336,50 @@ class CallbackMachine:
                 self.fire(name, now)
 
     def fire(self, name: str, now: float) -> None:
-        """Call `on_timer` for one timer, which the caller has already removed from `timers`."""
+        """Handle one timer, which the caller has already removed from `timers`."""
         self.ctx.now = self._state.now = now
-        self._call("on_timer", self._named_handler("on_timer", f"timer {name!r}"), name)
+        if self._tasks is not None and name in self._tasks.timers:
+            self._resume(self._tasks, self._tasks.fire, name)
+        else:
+            self._call("on_timer", self._named_handler("on_timer", f"timer {name!r}"), name)
+
+    def _receive_call_or_reply(self, source: NodeId, message: Any, call: int) -> None:
+        if call > 0:
+            self._state.source, self.ctx.request = source, (source, call)
+            self._call("on_message", self._handler(message), message, source)
+            self.ctx.request = None
+        elif self._tasks is not None:
+            self._resume(self._tasks, self._tasks.receive, -call, message)
+        elif hasattr(type(self.node), "_relay_reply"):
+            # The node is a proxy, and the callback that waits is in another process.
+            self._call("on_message", functools.partial(self.node._relay_reply, call), message, source)
+
+    def _resume(self, tasks: Tasks, run: Callable[..., None], *args: Any) -> None:
+        """Call a method of `tasks` that runs coroutines, and report an error for the callback that raised it."""
+        self._ran = True
+        try:
+            run(*args)
+            self._check_awaited()
+        except (Exception, SystemExit) as error:
+            self._handle_error(*tasks.invocation[:3], error)
+
+    def _finish(self, name: str, handler: Callable[..., Any], args: tuple[Any, ...], result: Any) -> None:
+        """Run the coroutine that a callback has returned, if it has."""
+        if isinstance(result, Coroutine):
+            invocation = Invocation(name, handler, args, self._state.source, self.ctx.request)
+            tasks = self._tasks = self._tasks or Tasks(self.ctx, self._guard, invocation)
+            self._resume(tasks, tasks.start, result, invocation)
+        elif isinstance(result, Generator | AsyncGenerator):
+            raise TypeError(
+                f"{handler.__name__} did not run: a callback cannot yield; to wait, make it async def and await "
+                "ctx.call or ctx.sleep"
+            )
+        else:
+            self._check_awaited()
+
+    def _check_awaited(self) -> None:
+        for wait, line in self._state.unawaited.items():
+            raise TypeError(wait.advice).with_traceback(line)
 
     def _handler(self, message: Any) -> Callable[..., Any]:
         """Return the handler for the message's type, or else `on_message`."""
@@ -330,7 +409,9 @@ class CallbackMachine:
         """Call a handler of the node; `name` is the kind of callback, for error reports."""
         self._ran = True
         try:
-            _reject_async_result(handler, self._guard.call(handler, (*args, self.ctx)))
+            result = self._guard.call(handler, (*args, self.ctx))
+            if result is not None or self._state.unawaited:
+                self._finish(name, handler, args, result)
         except (Exception, SystemExit) as error:
             self._handle_error(name, handler, args, error)
 
@@ -338,6 +419,7 @@ class CallbackMachine:
         self, name: str, handler: Callable[..., Any], args: tuple[Any, ...], error: BaseException
     ) -> None:
         form = signature(name, getattr(handler, "__name__", name))
+        self._state.unawaited.clear()
         if isinstance(error, CallbackStopped):
             # How far the callback got depends on the speed of the computer. Discard all that it did, so that
             # the run stays deterministic.
@@ -360,17 +442,6 @@ def signature(callback: str, name: str = "") -> str:
     ('on_timer(self, name, ctx)', 'on_PING(self, msg, source, ctx)')
     """
     return f"{name or callback}({', '.join(['self', *ARGUMENTS[callback]])})"
-
-
-def _reject_async_result(handler: Callable[..., Any], result: Any) -> None:
-    """Raise if a callback returned a coroutine or a generator, which means that its body has not run."""
-    if isinstance(result, Coroutine | Generator | AsyncGenerator):
-        if isinstance(result, Coroutine):
-            result.close()
-        raise TypeError(
-            f"{handler.__name__} did not run: a callback cannot wait, so make it a plain function "
-            "without async and yield, and continue in the callback of a timer or a reply"
-        )
 
 
 def _type_of(message: Any) -> str:
@@ -412,7 +483,8 @@ def callbacks(
     seed: int | str | random.Random = 0,
     guard: Guard = _NO_GUARD,
     context: Callable[..., Context] = Context,
-) -> Callable[[NodeId, Any, int, float], CallbackMachine]:
+    build: Build = CallbackMachine,
+) -> Callable[..., CallbackMachine]:
     """Return a machine factory for the host, which creates a new node object at every start and restart.
 
     Parameters
@@ -427,6 +499,8 @@ def callbacks(
         Calls `make` and the callbacks, and may interrupt one that does not return.
     context : callable
         Creates `ctx` from the arguments of `Context`.
+    build : callable
+        Creates the machine from the arguments of `CallbackMachine`.
 
     Examples
     --------
@@ -438,7 +512,11 @@ def callbacks(
     """
 
     def factory(
-        node_id: NodeId, stored: Mapping[Any, Any] | None, incarnation: int, now: float
+        node_id: NodeId,
+        stored: Mapping[Any, Any] | None,
+        incarnation: int,
+        now: float,
+        calls: int | None = None,
     ) -> CallbackMachine:
         report = None
         try:
@@ -466,6 +544,8 @@ def callbacks(
             now=now,
             guard=guard,
             context=context,
+            calls=calls,
+            build=build,
         )
         if report is not None:
             machine._fail(report)

@@ -1,6 +1,7 @@
 """The `ctx` argument of callbacks: a node's only interface to the rest of the system.
 
-Nothing takes effect while a callback runs. Its effects are collected here and performed after it returns.
+Nothing takes effect while a callback runs. Its effects are collected here and performed after it returns
+or awaits.
 """
 
 from __future__ import annotations
@@ -8,20 +9,27 @@ from __future__ import annotations
 import copy
 import math
 import random
-from collections.abc import Iterator, Mapping
-from typing import Any, Final
+import sys
+from collections.abc import Awaitable, Coroutine, Iterator, Mapping
+from types import TracebackType
+from typing import Any, Final, TypeAlias
 
 from agentflow._util import numeric
+from agentflow._util.text import short_repr
+from agentflow.core.callback_waits import Call, Gather, Sleep, Wait
 from agentflow.core.machine import Answer, Effect, Note, Send
 from agentflow.core.stable import Remembered
 from agentflow.core.value_copies import CopyMemo
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["ATOMS", "Context", "ContextState", "plain_copy", "state_of"]
+__all__ = ["ATOMS", "Context", "ContextState", "Request", "plain_copy", "state_of"]
 
 ATOMS: Final[frozenset[type]] = frozenset({str, int, float, bool, bytes, type(None)})
 """Immutable types, which need no copy."""
+
+Request: TypeAlias = int | tuple[NodeId, int]
+"""What a reply answers: the token of a user's request, or the caller and the number of a call."""
 
 
 class Context:
@@ -37,8 +45,9 @@ class Context:
         The node's local clock, in seconds. It may be skewed.
     random : random.Random
         A random generator, seeded by the run.
-    request : int or None
-        In `on_local`, the token of the request, for a later `reply(..., to=request)`. Otherwise None.
+    request : int, tuple or None
+        In `on_local` and in the handler of a `call`, the token of the request, for a later
+        `reply(..., to=request)`. Otherwise None.
 
     Examples
     --------
@@ -69,7 +78,7 @@ class Context:
         self.peers = peers
         self.random = rng
         self.now = now
-        self.request: int | None = None
+        self.request: Request | None = None
 
     @property
     def weights(self) -> Mapping[NodeId, Any]:
@@ -94,8 +103,8 @@ class Context:
         The copy keeps its types, including tuples and custom classes. Later changes by the sender or the
         receiver do not affect the other.
         """
-        if type(to) is not str and not isinstance(to, str):
-            raise InvalidConfig(f"a message is addressed by the name of a node, not by {to!r}", field="to")
+        if type(to) is not str:
+            _check_address(to)
         self._state.effects.append(Send(to, msg if type(msg) in ATOMS else plain_copy(msg)))
 
     def broadcast(self, msg: Any) -> None:
@@ -103,15 +112,17 @@ class Context:
         for peer in self.peers:
             self.send(peer, msg)
 
-    def reply(self, msg: Any, to: int | None = None) -> None:
+    def reply(self, msg: Any, to: Request | None = None) -> None:
         """Reply to the sender of the current message, or to the node's user.
+
+        After an `await`, it still replies to the message or request with which the callback began.
 
         Parameters
         ----------
         msg : Any
             The reply.
-        to : int, optional
-            The `ctx.request` of an earlier `on_local`, to answer that request.
+        to : int or tuple, optional
+            The `ctx.request` of an earlier `on_local` or of an earlier call, to answer that request.
         """
         if to is None and self.request is None and self._state.source is not None:
             self._state.effects.append(
@@ -120,16 +131,132 @@ class Context:
             return
         if isinstance(to, str):
             raise InvalidConfig(
-                f"reply(to=...) takes the ctx.request of an on_local, not {to!r}; send({to!r}, ...) sends to a node",
+                f"reply(to=...) takes the ctx.request of an on_local or a call, not {to!r}; send({to!r}, ...) sends to a node",
                 field="to",
             )
         token = self.request if to is None else to
-        if token is not None:
+        if isinstance(token, tuple):
+            if len(token) != 2 or not isinstance(token[0], str) or type(token[1]) is not int or token[1] < 1:
+                raise InvalidConfig(f"reply(to=...) takes a ctx.request, not {short_repr(token)}", field="to")
+            self._state.effects.append(Send(token[0], plain_copy(msg), None, -token[1]))
+        elif token is not None:
             self._state.effects.append(Answer(token, plain_copy(msg)))
         else:
             raise InvalidConfig(
                 "there is no request to reply to here; save ctx.request in on_local and call reply(..., to=request)"
             )
+
+    def call(self, node: NodeId, msg: Any, *, timeout: float | None = None) -> Awaitable[Any]:
+        """Send a copy of `msg` to a node, and wait for its `ctx.reply`. Await it in an `async def` callback.
+
+        The node handles other events meanwhile. The message is sent once; the network may lose or duplicate it.
+
+        Parameters
+        ----------
+        node : str
+            The node to call, which may be this one.
+        msg : Any
+            The message. It arrives like one from `send`.
+        timeout : float, optional
+            Seconds to wait, on this node's clock. By default there is no limit.
+
+        Returns
+        -------
+        awaitable
+            Its result is the first reply. Further replies, and those after the timeout, are ignored.
+
+        Raises
+        ------
+        TimeoutError
+            If no reply has arrived in time. The other node may still have handled the message.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> class Doubler:
+        ...     async def on_local(self, n, ctx):
+        ...         ctx.reply(await ctx.call("b", n, timeout=1))
+        ...     def on_message(self, n, source, ctx):
+        ...         ctx.reply(2 * n)
+        >>> Simulation(seed=1, nodes={"a": Doubler, "b": Doubler}).ask("a", 21)
+        42
+        """
+        _check_address(node)
+        if timeout is not None:
+            self._check_duration("timeout", timeout)
+        return self._awaitable(Call(node, plain_copy(msg), timeout))
+
+    def sleep(self, seconds: float) -> Awaitable[None]:
+        """Wait for `seconds` on this node's clock, while it handles other events. Await it in an `async def` callback.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> class Late:
+        ...     async def on_local(self, msg, ctx):
+        ...         await ctx.sleep(2)
+        ...         ctx.reply(ctx.now)
+        >>> Simulation(seed=1, nodes={"a": Late}).ask("a", "when?")
+        2.0
+        """
+        self._check_duration("seconds", seconds)
+        return self._awaitable(Sleep(seconds))
+
+    def gather(self, *awaitables: Awaitable[Any], return_exceptions: bool = False) -> Awaitable[list[Any]]:
+        """Wait for several calls, sleeps or coroutines at once. Await it in an `async def` callback.
+
+        Parameters
+        ----------
+        *awaitables
+            Results of `call`, `sleep` and `gather`, and coroutines that await them.
+        return_exceptions : bool
+            Whether an exception takes the place of a result. Otherwise the first one is raised at once and the
+            other awaitables continue; an exception in one of them, except `TimeoutError`, crashes the node.
+
+        Returns
+        -------
+        awaitable
+            Its result is the list of their results, in the order of the arguments.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> class Roll:
+        ...     async def on_local(self, msg, ctx):
+        ...         ctx.reply(await ctx.gather(*(ctx.call(peer, "name?") for peer in ctx.peers)))
+        ...     def on_message(self, msg, source, ctx):
+        ...         ctx.reply(ctx.id)
+        >>> Simulation(seed=1, nodes=3 * [Roll]).ask("n1", "go")
+        ['n2', 'n3']
+        """
+        parts = []
+        for each in awaitables:
+            if not isinstance(each, Wait | Coroutine):
+                raise InvalidConfig(
+                    f"ctx.gather takes calls, sleeps and coroutines, not a {type(each).__name__}; pass each as an "
+                    "argument and without await, as in ctx.gather(*calls)",
+                    field="awaitables",
+                )
+            parts.append(each)
+        if len(set(parts)) < len(parts) or any(getattr(each, "cr_suspended", False) for each in parts):
+            raise InvalidConfig(
+                "ctx.gather got something that is awaited twice; create a call or coroutine for each result",
+                field="awaitables",
+            )
+        return self._awaitable(Gather(parts, return_exceptions))
+
+    def _check_duration(self, name: str, seconds: Any) -> None:
+        delay = numeric.seconds(seconds)
+        if delay is None or not 0 <= delay < math.inf:
+            raise InvalidConfig(
+                f"{name}={seconds!r} is not a time to wait; give a number from 0 up", field=name
+            )
+
+    def _awaitable(self, wait: Wait) -> Wait:
+        """Remember the user's line that created a wait, to report it if the wait is not awaited."""
+        frame = sys._getframe(2)
+        self._state.unawaited[wait] = TracebackType(None, frame, frame.f_lasti, frame.f_lineno)
+        return wait
 
     def set_timer(self, name: str, seconds: float) -> None:
         """Call `on_timer(name, ctx)` after `seconds`. This replaces a pending timer of the same name.
@@ -160,6 +287,11 @@ class Context:
     def decide(self, value: Any) -> None:
         """Record a decision in the trace. `check()` tests decisions for agreement and validity."""
         self._state.effects.append(Note("decide", CopyMemo().of(value)))
+
+
+def _check_address(to: Any) -> None:
+    if not isinstance(to, str):
+        raise InvalidConfig(f"a message is addressed by the name of a node, not by {to!r}", field="to")
 
 
 class _Weights(Mapping[NodeId, Any]):
@@ -198,9 +330,13 @@ class ContextState:
         The due time of each pending timer, in the order in which the timers were set.
     effects : list
         The effects that callbacks have requested and the machine has not collected yet.
+    calls : int
+        The number of the node's last call.
+    unawaited : dict
+        The waits that were created in this event and not awaited so far, each with the line that created it.
     """
 
-    __slots__ = ("effects", "now", "random", "source", "timers", "weights")
+    __slots__ = ("calls", "effects", "now", "random", "source", "timers", "unawaited", "weights")
 
     def __init__(self, now: float, rng: random.Random, weights: Mapping[NodeId, Any]) -> None:
         self.now = now
@@ -209,6 +345,8 @@ class ContextState:
         self.source: NodeId | None = None
         self.timers: dict[str, float] = {}
         self.effects: list[Effect] = []
+        self.calls = 0
+        self.unawaited: dict[Wait, TracebackType] = {}
 
 
 def state_of(ctx: Context) -> ContextState:

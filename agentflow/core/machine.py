@@ -23,10 +23,11 @@ from agentflow.ids import AttemptId, NodeId
 
 
 class Received(msgspec.Struct, frozen=True, gc=False):
-    """A message arrived. `source` was stamped by the transport, not by the sender."""
+    """A message arrived. `source` was stamped by the transport, not by the sender; `call` is that of its `Send`."""
 
     source: NodeId
     message: Any
+    call: int = 0
 
 
 class Woken(msgspec.Struct, frozen=True):
@@ -78,11 +79,15 @@ Event: TypeAlias = Unreachable | Received | Woken | Local | Persisted | PersistF
 
 
 class Send(msgspec.Struct, frozen=True, gc=False):
-    """Send `message` to `to` once the write `after` is durable, or immediately if `after` is None."""
+    """Send `message` to `to` once the write `after` is durable, or immediately if `after` is None.
+
+    `call` travels beside the message: n for a custom node's `ctx.call` number n, -n for a reply to it, else 0.
+    """
 
     to: NodeId
     message: Any
     after: int | None = None
+    call: int = 0
 
 
 class Persist(msgspec.Struct, frozen=True, gc=False):

@@ -49,6 +49,9 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         The message's type, or a subtype of `kind`.
     payload : Any
         The message, write or note. It is immutable and held by reference.
+    call : int
+        For the `send` and `deliver` of a custom node's `ctx.call`, its number n among that node's calls; for
+        those of a reply to it, -n. Otherwise 0.
     """
 
     seq: int
@@ -62,6 +65,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
     destination: NodeId = ""
     type: str = ""
     payload: Any = None
+    call: int = 0
 
 
 def word_of(member: Enum) -> str:

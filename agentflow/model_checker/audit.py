@@ -17,7 +17,7 @@ from typing import Any, Final
 from agentflow._util.garbage import gc_paused
 from agentflow._util.global_generators import global_generator
 from agentflow.check.shared_state import SHARING, SharedState, sharing_message
-from agentflow.model_checker.frozen import ThawedSet
+from agentflow.model_checker.frozen import ThawedSet, has_set
 from agentflow.model_checker.local_states import Action, Move
 from agentflow.model_checker.node_runner import Outcome
 from agentflow.model_checker.problem import Refine, user_location
@@ -167,7 +167,7 @@ class Audit:
             what = repr(local.messages[given].message) if isinstance(given, int) else f"a {given[0]}"
             self._differs = self._differs or f"{local.names[local.states[state].node]}'s handling of {what}"
             return
-        if not _has_set(local.states[state].value):
+        if not has_set(local.states[state].value):
             return
         for is_reversed in (False, True):
             self._iterated = ""
@@ -243,10 +243,6 @@ def _results(outcomes: list[Outcome]) -> set[Any]:
         (each.node_state, tuple(sorted(each.sent, key=lambda sent: sent[0])), each.answers)
         for each in outcomes
     }
-
-
-def _has_set(frozen: Any) -> bool:
-    return frozen is set or (type(frozen) is tuple and any(map(_has_set, frozen)))
 
 
 def _numpy_state() -> bytes:

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeAlias
 from agentflow._util.slots import slots_of
 from agentflow.core.stable import Remembered
 
-__all__ = ["Freezer", "Frozen", "Tag", "ThawedSet"]
+__all__ = ["Freezer", "Frozen", "Tag", "ThawedSet", "has_set"]
 
 Frozen: TypeAlias = Any
 """An integer, string, bytes or None; or a tuple that begins with a builtin type or a `Tag`."""
@@ -41,6 +41,10 @@ class Tag(enum.Enum):
     METHOD = enum.auto()
     FUNCTION = enum.auto()
     SELF_COPYING = enum.auto()
+    WAITING = enum.auto()
+    """A node with suspended callbacks: its frozen value, and the number of the step that led to it."""
+    CALL = enum.auto()
+    """A call or a reply: the frozen message, and the `call` of its `Send`."""
 
     __hash__ = object.__hash__  # an enum's own hash is a Python function, which is slow
 
@@ -292,6 +296,11 @@ class Freezer:
         for index, value in filled:
             own[index].cell_contents = value
         return function
+
+
+def has_set(frozen: Frozen) -> bool:
+    """Return whether a frozen value contains a mutable set."""
+    return frozen is set or (type(frozen) is tuple and any(map(has_set, frozen)))
 
 
 @functools.lru_cache(maxsize=1024)

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from agentflow.check.state import InFlight
 from agentflow.core.machine import Local, Received
 from agentflow.ids import NodeId
-from agentflow.model_checker.frozen import Frozen
+from agentflow.model_checker.frozen import Frozen, Tag
 from agentflow.model_checker.node_runner import NodeRunner, NodeState, Outcome
 from agentflow.model_checker.problem import Problem
 
@@ -96,7 +96,7 @@ class LocalStates:
         node_state, runner = self.states[state], self.runner
         if isinstance(given, int):
             in_flight = self.messages[given]
-            event = Received(in_flight.source, in_flight.message)
+            event = Received(in_flight.source, in_flight.message, _unwrapped(self.message_keys[given][2])[1])
             return runner.handle(node_state, event, now) if self.is_up(state) else [Outcome(node_state)]
         kind, detail = given
         if kind == "timer":
@@ -133,7 +133,7 @@ class LocalStates:
         number = self._message_numbers.setdefault((source, to, frozen), len(self.messages))
         if number == len(self.messages):
             self.message_keys.append((source, to, frozen))
-            self.messages.append(InFlight(source, to, self.runner.freezer.thaw(frozen)))
+            self.messages.append(InFlight(source, to, self.runner.freezer.thaw(_unwrapped(frozen)[0])))
             self.goes_to.append(self.names.index(to))
             self.comes_from.append(self.names.index(source))
         return number
@@ -173,3 +173,8 @@ class LocalStates:
         finally:
             self._depth -= 1
         return True
+
+
+def _unwrapped(frozen: Frozen) -> tuple[Frozen, int]:
+    """Return the frozen content of a message, and its `call`."""
+    return frozen[1:] if type(frozen) is tuple and frozen[0] is Tag.CALL else (frozen, 0)

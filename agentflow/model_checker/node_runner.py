@@ -1,24 +1,27 @@
 """Runs one callback of a node from a frozen state, once for each result of its random draws.
 
 A node runs in isolation from the others, and its writes to `self.stable` are durable immediately.
+
+A suspended coroutine cannot be frozen. While a node has one, its state includes every step since it last had
+none, and is rebuilt by running those steps again. Two such states are equal only if their steps are.
 """
 
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.core.callbacks import CallbackMachine, callbacks
+from agentflow.core.callbacks import Build, CallbackMachine, callbacks
 from agentflow.core.context import Context, state_of
-from agentflow.core.machine import Answer, Event, Note, Persist, Persisted, Send, Woken
+from agentflow.core.machine import Answer, Local, Note, Persist, Persisted, Received, Send, Woken
 from agentflow.core.stable import Stable
 from agentflow.core.topology import neighbours, weights_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.model_checker.draws import BranchingRandom, SymbolicDraw
-from agentflow.model_checker.frozen import Freezer, Frozen
+from agentflow.model_checker.frozen import Freezer, Frozen, Tag, has_set
 from agentflow.model_checker.problem import Observer, Problem
 from agentflow.runtime.callback_guard import CallbackGuard
 
@@ -78,7 +81,8 @@ def _updated_timers(
 class NodeState(NamedTuple):
     """The complete state of one node.
 
-    `value` is the frozen node and its attributes on `ctx`; None while it is down.
+    `value` is the frozen node and its attributes on `ctx`; None while it is down. `calls` counts its
+    calls across crashes, which keeps their numbers unique.
     """
 
     node: int
@@ -87,6 +91,31 @@ class NodeState(NamedTuple):
     disk: Frozen = (dict,)
     decided: tuple[Frozen, ...] = ()
     sampled: int = 0
+    calls: int = 0
+
+
+def _is_waiting(node_state: NodeState) -> bool:
+    return node_state.value is not None and node_state.value[0] is Tag.WAITING
+
+
+class _Start(NamedTuple):
+    incarnation: int
+
+
+class _Fire(NamedTuple):
+    timer: Any
+
+
+_Input: TypeAlias = Received | Local | _Start | _Fire
+
+
+class _Step(NamedTuple):
+    """One run of a node's code: the state before it, the input, the time, and the path through its draws."""
+
+    before: NodeState
+    given: _Input
+    now: float
+    path: tuple[int, ...]
 
 
 class Outcome(NamedTuple):
@@ -127,6 +156,10 @@ class _Context(Context):
     def now(self, time: float) -> None:
         state_of(self).now = time
 
+    def _check_duration(self, name: str, seconds: Any) -> None:
+        if type(seconds) is not SymbolicDraw:
+            super()._check_duration(name, seconds)
+
     def set_timer(self, name: str, seconds: Any) -> None:
         drawn = seconds if type(seconds) is SymbolicDraw else None
         if drawn is not None and drawn.low < 0:
@@ -153,6 +186,8 @@ class NodeRunner:
         By `id`, the objects that all nodes can reach.
     guard : CallbackGuard
         Stops callbacks that do not return.
+    build : callable
+        Creates a machine from the arguments of `CallbackMachine`.
 
     Attributes
     ----------
@@ -163,7 +198,12 @@ class NodeRunner:
     """
 
     def __init__(
-        self, problem: Problem, observer: Observer, shared: Mapping[int, Any], guard: CallbackGuard
+        self,
+        problem: Problem,
+        observer: Observer,
+        shared: Mapping[int, Any],
+        guard: CallbackGuard,
+        build: Build = CallbackMachine,
     ) -> None:
         self.names = tuple(problem.nodes)
         self.freezer = Freezer(shared, observer.obstacles)
@@ -174,87 +214,136 @@ class NodeRunner:
         self._peers = [tuple(each for each in links[name] if each != name) for name in self.names]
         self._weights = {name: weights_of(problem.topology, name) for name in self.names}
         self._factories = [
-            callbacks(make, links[name], problem.seed, guard, self._context)
+            callbacks(make, links[name], problem.seed, guard, self._context, build)
             for name, make in problem.nodes.items()
         ]
         self._disks: dict[Frozen, Stable] = {(dict,): Stable({})}
-        self._guard = guard
+        self._guard, self._build = guard, build
+        self._steps: list[_Step] = []
+        """The steps after which a callback was suspended."""
+        self._step_numbers: dict[_Step, int] = {}
+        self._last: dict[int, tuple[NodeState, CallbackMachine]] = {}
+        """For each node, the machine that was suspended last. A random walk goes on with it instead of rebuilding it."""
 
     def start(self, node_state: NodeState, now: float, *, is_first: bool) -> list[Outcome]:
         """Start a node from its disk."""
-        factory, name, kept = (
-            self._factories[node_state.node],
-            self.names[node_state.node],
-            self._disks[node_state.disk].kept,
-        )
         return self._outcomes(
-            NodeState(node_state.node, None, (), *node_state[3:]),
-            now,
-            lambda: factory(name, dict(kept), 2 - is_first, now),
+            NodeState(node_state.node, None, (), *node_state[3:]), _Start(2 - is_first), now
         )
 
     def stop(self, node_state: NodeState, now: float) -> NodeState:
         """Crash a node."""
         self._random.begin((), "", 0)
-        self._machine(node_state, now).on_crash()
+        self._thawed(node_state, now).on_crash()
         return NodeState(node_state.node, None, (), *node_state[3:])
 
-    def handle(self, node_state: NodeState, event: Event, now: float) -> list[Outcome]:
+    def handle(self, node_state: NodeState, event: Received | Local, now: float) -> list[Outcome]:
         """Deliver a message or a request to a node."""
-
-        def run() -> CallbackMachine:
-            machine = self._machine(node_state, now)
-            machine.handle(event, now)
-            return machine
-
-        return self._outcomes(node_state, now, run)
+        return self._outcomes(node_state, event, now)
 
     def fire(self, node_state: NodeState, timer: Any, now: float) -> list[Outcome]:
         """Fire a timer, together with all that are due, as `Simulation.timeout` does."""
-
-        def run() -> CallbackMachine:
-            machine = self._machine(node_state, now)
-            machine.timers[timer] = now
-            machine.handle(Woken(), now)
-            return machine
-
-        return self._outcomes(node_state, now, run)
+        return self._outcomes(node_state, _Fire(timer), now)
 
     def node_of(self, node_state: NodeState, now: float = 0.0) -> Any:
         """Return a new node object in the given state, for properties to read."""
-        return self._machine(node_state, now).node
+        return self._thawed(node_state, now).node
 
     def _context(self, name: NodeId, peers: tuple[NodeId, ...], rng: Random, now: float) -> Context:
         return _Context(name, peers, rng, now, self._weights[name], self._random)
 
-    def _machine(self, node_state: NodeState, now: float) -> CallbackMachine:
+    def _disk(self, node_state: NodeState) -> Stable:
+        return copy.deepcopy(self._disks[node_state.disk]) if node_state.disk != (dict,) else Stable({})
+
+    def _thawed(self, node_state: NodeState, now: float) -> CallbackMachine:
+        """Return a machine in a state, but without its suspended callbacks."""
         ctx = self._context(self.names[node_state.node], self._peers[node_state.node], self._random, now)
-        node, *extra = self.freezer.thaw(node_state.value, (ctx, self._random), self.set_type)
+        value = node_state.value[1] if _is_waiting(node_state) else node_state.value
+        node, *extra = self.freezer.thaw(value, (ctx, self._random), self.set_type)
         vars(ctx).update(extra)
-        disk = copy.deepcopy(self._disks[node_state.disk]) if node_state.disk != (dict,) else Stable({})
-        machine = CallbackMachine(node, ctx, disk, self._guard)
+        state_of(ctx).calls = node_state.calls
+        machine = self._build(node, ctx, self._disk(node_state), self._guard)
         machine.timers.update((timer.name, timer.high) for timer in node_state.timers)
         return machine
 
-    def _outcomes(
-        self, node_state: NodeState, now: float, run: Callable[[], CallbackMachine]
-    ) -> list[Outcome]:
+    def _rebuilt(self, node_state: NodeState) -> CallbackMachine:
+        """Return a machine with the suspended callbacks of a state, by repeating the steps that led to it."""
+        last = self._last.get(node_state.node)
+        if last is not None and last[0] == node_state and self.set_type is set:
+            return self._last.pop(node_state.node)[1]
+        steps = [self._steps[node_state.value[2]]]
+        while _is_waiting(steps[-1].before):
+            steps.append(self._steps[steps[-1].before.value[2]])
+        machine = self._run(steps.pop(), None)
+        for step in reversed(steps):
+            self._run(step, machine)
+        if self.set_type is not set:
+            # The audit varies the order of thawed sets, and those that the steps created were never thawed.
+            attributes, known = vars(machine.node), (machine.node, machine.ctx, self._random)
+            for name, value in attributes.items():
+                if has_set(frozen := self.freezer.freeze(value, known)):
+                    attributes[name] = self.freezer.thaw(frozen, known, self.set_type)
+        return machine
+
+    def _run(self, step: _Step, machine: CallbackMachine | None) -> CallbackMachine:
+        """Run a step on the machine that has the suspended callbacks of its first state, or else on a new one."""
+        before, given, now, path = step
+        name = self.names[before.node]
+        self._random.begin(path, f"{self._seed}/{name}", before.sampled)
+        if isinstance(given, _Start):
+            kept = dict(self._disks[before.disk].kept)
+            return self._factories[before.node](name, kept, given.incarnation, now, before.calls)
+        if machine is None:
+            machine = self._thawed(before, now)
+        else:
+            ctx: Any = machine.ctx
+            machine.disk, ctx._fresh = self._disk(before), {}
+            state = state_of(ctx)
+            state.effects, state.timers = [], {timer.name: timer.high for timer in before.timers}
+        if isinstance(given, _Fire):
+            machine.timers[given.timer] = now
+            machine.handle(Woken(), now)
+        else:
+            machine.handle(given, now)
+        return machine
+
+    def _outcomes(self, node_state: NodeState, given: _Input, now: float) -> list[Outcome]:
         found: dict[tuple[Any, ...], Outcome] = {}
-        draws, name = self._random, f"{self._seed}/{self.names[node_state.node]}"
         path: list[int] | None = []
         while path is not None:
-            draws.begin(path, name, node_state.sampled)
-            machine = run()
+            step = _Step(node_state, given, now, tuple(path))
+            machine = self._run(step, self._rebuilt(node_state) if _is_waiting(node_state) else None)
             self._observer.check()
+            path = self._random.next_path()
             try:
                 outcome = self._outcome(node_state, machine, now)
+                if machine.is_waiting:
+                    outcome = self._suspended(outcome, step, machine)
             except (TypeError, RecursionError) as error:
                 raise self._refusal(machine, error) from error
-            path = draws.next_path()
             if path is None and not found:
                 return [outcome]
             found.setdefault(outcome[:-1], outcome)
         return list(found.values())
+
+    def _suspended(self, outcome: Outcome, step: _Step, machine: CallbackMachine) -> Outcome:
+        """Add the step to the state that it has led to, and keep the machine, since the next step may start there."""
+        after = outcome.node_state
+        if machine.broken:
+            machine.drop_waiting()
+            return outcome
+        key = step._replace(given=self.freezer.freeze(step.given))
+        number = self._step_numbers.setdefault(key, len(self._steps))
+        if number == len(self._steps):
+            self._steps.append(step)
+        after = after._replace(value=(Tag.WAITING, after.value, number))
+        if after.node in self._last:
+            self._last.pop(after.node)[1].drop_waiting()
+        if self.set_type is set:
+            self._last[after.node] = (after, machine)
+        else:
+            machine.drop_waiting()
+        return outcome._replace(node_state=after)
 
     def _outcome(self, node_state: NodeState, machine: CallbackMachine, now: float) -> Outcome:
         """Apply a machine's effects, and freeze its state."""
@@ -265,7 +354,10 @@ class NodeRunner:
             for effect in effects:
                 if type(effect) is Send:
                     if effect.to == name or effect.to in self._peers[node_state.node]:
-                        sent.append((str(effect.to), freeze(effect.message)))
+                        frozen = freeze(effect.message)
+                        sent.append(
+                            (str(effect.to), (Tag.CALL, frozen, effect.call) if effect.call else frozen)
+                        )
                     else:
                         why = (
                             "which is not its neighbour"
@@ -293,7 +385,9 @@ class NodeRunner:
         timers = (
             _updated_timers(node_state.timers, machine.timers, ctx._fresh) if machine.timers and value else ()
         )
-        after = NodeState(node_state.node, value, timers, disk, decided, self._random.sampled)
+        after = NodeState(
+            node_state.node, value, timers, disk, decided, self._random.sampled, state_of(ctx).calls
+        )
         return Outcome(after, tuple(sent), tuple(answers), violation, tuple(self._random.fractions))
 
     def _refusal(self, machine: CallbackMachine, error: Exception) -> InvalidConfig:

@@ -169,4 +169,4 @@ def wait_warning(function: str, call: str, file: str, line: int, module: dict[st
 
 def no_waiting(call: str) -> str:
     """Return advice on what to use instead of a blocking call."""
-    return f"a callback may not wait ({call}); set a timer with ctx.set_timer and continue in on_timer"
+    return f"a callback may not wait ({call}); await ctx.sleep in an async def callback, or set a timer with ctx.set_timer and continue in on_timer"

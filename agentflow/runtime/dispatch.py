@@ -104,7 +104,7 @@ class Dispatcher:
                 cause = host.trace.delivered(now, item)
                 if host.codec is not None:
                     message = host.codec.decode(host.codec.encode(message))
-                event: Event = Received(source, message)
+                event: Event = Received(source, message, item.call)
             else:
                 if type(item[2]) is Finished:
                     left, item = self._batch(item, left)
@@ -189,7 +189,7 @@ class Dispatcher:
                 continue
             cause = delivered(now, sent)
             try:
-                machine.handle(Received(sent.source, sent.payload), now)
+                machine.handle(Received(sent.source, sent.payload, sent.call), now)
                 if node.machine is not machine or node.paused:
                     continue  # a custom node has crashed or paused itself
                 effects = machine.ready()
@@ -262,7 +262,7 @@ class Dispatcher:
             node.inbox.append(item)
             return None
         kind, word, payload = _DESCRIBE[type(event)](event)
-        if type(event) is Woken and type(node.machine) is CallbackMachine:
+        if type(event) is Woken and isinstance(node.machine, CallbackMachine):
             word = ", ".join(str(name) for _, name in node.machine.due(node.local_time(now)))
         cause = host.trace.append(now, node_id, kind, cause, type=word, payload=payload).seq
         if type(event) is Persisted:

@@ -92,7 +92,7 @@ class Performer:
                     name = message.type._value_  # six times as fast as `name_of`
                 else:
                     name = _NAMES[kind] if kind in _NAMES else name_of(message)
-                sent = trace.sent(now, source, cause, number, to, name, message)
+                sent = trace.sent(now, source, cause, number, to, name, message, effect.call)
                 if network.is_plain:
                     driver.carry(sent, network.delay(source, to, now, driver.rng, self._traffic))
                 else:
@@ -140,11 +140,11 @@ class Performer:
 
     # --- messages -------------------------------------------------------------------------------------
 
-    def send(self, source: NodeId, to: NodeId, message: Any, cause: int, now: float) -> None:
+    def send(self, source: NodeId, to: NodeId, message: Any, cause: int, now: float, call: int = 0) -> None:
         """Record a message and send it through the network model."""
         number = self.next_message
         self.next_message = number + 1
-        sent = self._host.trace.sent(now, source, cause, number, to, name_of(message), message)
+        sent = self._host.trace.sent(now, source, cause, number, to, name_of(message), message, call)
         delays, reason = self._host.network.plan(source, to, now, self._host.driver.rng, self._traffic)
         self._carry(sent, delays, reason, now)
 
@@ -208,7 +208,7 @@ class Performer:
             node.durable = write
         while node.held and node.held[0][0].after <= node.durable:  # type: ignore[operator]
             held = node.held.popleft()[0]
-            self.send(node.id, held.to, held.message, cause, now)
+            self.send(node.id, held.to, held.message, cause, now, held.call)
 
     # --- work -----------------------------------------------------------------------------------------
 

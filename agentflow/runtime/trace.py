@@ -107,6 +107,7 @@ class Trace:
         destination: str,
         type: str,  # noqa: A002 - the name of the field
         payload: Any,
+        call: int = 0,
     ) -> Record:
         """Append a send record. This is a faster `append` for a kind that makes up half of all records."""
         clocks = self._clocks
@@ -114,7 +115,7 @@ class Trace:
         seq = self._next
         self._next = seq + 1
         record = Record(
-            seq, time, source, "send", lamport, cause, message, source, destination, type, payload
+            seq, time, source, "send", lamport, cause, message, source, destination, type, payload, call
         )
         records = self._records
         records.append(record)
@@ -144,6 +145,7 @@ class Trace:
                 node,
                 sent.type,
                 sent.payload,
+                sent.call,
             )
         )
         if self._ceiling is not None and len(records) > self._ceiling:

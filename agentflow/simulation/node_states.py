@@ -111,7 +111,7 @@ def _chosen(sim: Simulation, state: str | Callable[[Any], Any]) -> tuple[list[Ch
     found: list[Change] = []
 
     def look(machine: CallbackMachine, seq: int) -> None:
-        found.append(Change(seq, machine.ctx.id, _format(fact(machine.node), state)))
+        found.append(Change(seq, machine.name, _format(fact(machine.node), state)))
 
     records = sim.observed(look)
     fact.check()
@@ -121,7 +121,7 @@ def _chosen(sim: Simulation, state: str | Callable[[Any], Any]) -> tuple[list[Ch
 def _changed_attributes(sim: Simulation) -> tuple[list[Change], Trace]:
     """Replay the run, and list the attributes that each event changed; at a start, all that ever change."""
     seen: list[tuple[int, NodeId, dict[str, str]]] = []
-    records = sim.observed(lambda machine, seq: seen.append((seq, machine.ctx.id, _attributes(machine.node))))
+    records = sim.observed(lambda machine, seq: seen.append((seq, machine.name, _attributes(machine.node))))
     first: dict[NodeId, dict[str, str]] = {}
     varying = {
         name for _, node, held in seen for name, _ in held.items() ^ first.setdefault(node, held).items()

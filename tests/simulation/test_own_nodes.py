@@ -191,12 +191,12 @@ def test_a_slip_is_told_with_the_way_out(handler, word):
     assert word in sim.check().explanation
 
 
-def test_a_callback_that_would_wait_is_told_that_it_did_not_run():
+def test_a_callback_that_yields_is_told_that_it_did_not_run():
     class Waiting:
         async def on_start(self, ctx):
-            ctx.broadcast("x")
+            yield ctx.broadcast("x")
 
-    assert "on_start did not run: a callback cannot wait" in two(Waiting).run_for(1).check().explanation
+    assert "on_start did not run: a callback cannot yield" in two(Waiting).run_for(1).check().explanation
 
 
 def test_a_message_without_a_handler_names_the_one_that_is_written_almost_so():

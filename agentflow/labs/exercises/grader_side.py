@@ -154,7 +154,16 @@ class StudentProcess:
         self._last += 1
         state = state_of(ctx)  # explore would count ctx.now and ctx.random as uses by the node
         event = dumps_in_grader(
-            (ctx.id, ctx.peers, dict(state.weights), incarnation, state.now, state.random.getstate(), stable)
+            (
+                ctx.id,
+                ctx.peers,
+                dict(state.weights),
+                state.calls,
+                incarnation,
+                state.now,
+                state.random.getstate(),
+                stable,
+            )
         )
         return _Checkpoint(self._last, self._forgotten, None, event), self._request(
             "advance", self._last, [event]
@@ -334,8 +343,12 @@ class _ProxyNode(_ProxySlots):
         self._apply(done, ctx)
 
     def on_message(self, msg: Any, source: str, ctx: Context) -> None:
-        """Forward a message."""
-        self._call("message", (source, msg), ctx)
+        """Forward a message or a call."""
+        self._call("message", (source, msg, ctx.request[1] if isinstance(ctx.request, tuple) else 0), ctx)
+
+    def _relay_reply(self, call: int, msg: Any, source: str, ctx: Context) -> None:
+        """Forward the reply to a call. `CallbackMachine` looks for this method."""
+        self._call("message", (source, msg, call), ctx)
 
     def on_local(self, msg: Any, ctx: Context) -> None:
         """Forward a user's request."""
@@ -357,10 +370,11 @@ class _ProxyNode(_ProxySlots):
 
     def _apply(self, done: Any, ctx: Context) -> None:
         """Apply a remote callback's effects, timers and attributes locally."""
-        effects, timers, attributes, broken, printed = done
+        effects, timers, attributes, broken, printed, calls, is_waiting = done
         if printed:
             self._process.printed.append(printed)
         state = state_of(ctx)
+        state.calls = calls
         state.timers.clear()  # in place: the machine may be iterating over the timers that are due
         state.timers.update(timers)
         for kind, *args in effects:
@@ -377,6 +391,10 @@ class _ProxyNode(_ProxySlots):
             for name in [name for name in mine if name not in attributes]:
                 del mine[name]
             mine.update(attributes)
-            if self._checkpoint is not None and self._checkpoint.is_shared and contains_opaque(attributes):
-                # What a closure holds is not visible here, so only equal histories prove equal states.
+            if (
+                self._checkpoint is not None
+                and self._checkpoint.is_shared
+                and (is_waiting or contains_opaque(attributes))
+            ):
+                # What a coroutine or closure holds is not visible here, so only equal histories prove equal states.
                 mine["_history"] = hashlib.blake2b(b"".join(self._checkpoint.history())).digest()

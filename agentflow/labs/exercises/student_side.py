@@ -86,6 +86,7 @@ class Nodes:
         name: str,
         peers: tuple[str, ...],
         weights: dict[str, Any],
+        calls: int,
         incarnation: int,
         now: float,
         rng_state: Any,
@@ -100,7 +101,7 @@ class Nodes:
         context = functools.partial(Context, weights=weights)
         with limited(self.seconds):
             machine = callbacks(self.make, (name, *peers), rng, context=context)(
-                name, stored, incarnation, now
+                name, stored, incarnation, now, calls
             )
         self.machines[number] = machine
         return self._done(number)
@@ -134,17 +135,24 @@ class Nodes:
     def forget(self, numbers: list[int]) -> None:
         """Free nodes that the grader has no reference to."""
         for number in numbers:
-            self.machines.pop(number, None)
+            if number in self.machines:
+                self._drop(self.machines.pop(number))
+
+    def _drop(self, machine: CallbackMachine) -> None:
+        """Discard a node's suspended callbacks, whose `finally` blocks are the student's code."""
+        if machine.is_waiting:
+            with limited(self.seconds):
+                machine.drop_waiting()
 
     def _done(self, number: int) -> Any:
-        """Return the node's effects, timers and attributes, whether it failed, and what it printed."""
+        """Return the node's effects, timers, attributes, failure, output and last call, and whether it waits."""
         machine = self.machines[number]
         state = state_of(machine.ctx)
         effects, state.effects = state.effects, []
         encoded: list[tuple[Any, ...]] = []
         for effect in effects:
             if type(effect) is Send:
-                encoded.append(("send", effect.to, effect.message))
+                encoded.append(("send", effect.to, effect.message, None, effect.call))
             elif type(effect) is Answer:
                 encoded.append(("answer", effect.token, effect.result))
             elif type(effect) is Note:
@@ -152,13 +160,15 @@ class Nodes:
                     effect.payload["line"] = stopped_at()
                 encoded.append(("note", effect.kind, effect.payload))
         if machine.broken:
-            self.machines.pop(number)
+            self._drop(self.machines.pop(number))
         return (
             encoded,
             state.timers,
             {} if machine.broken else vars(machine.node),
             machine.broken,
             self.output.take(),
+            state.calls,
+            machine.is_waiting,
         )
 
 
@@ -200,9 +210,9 @@ def _encode_response(answer: tuple[str, Any]) -> bytes:
     except Exception:
         if not isinstance(answer[1], tuple):
             raise
-        encoded, timers, attributes, broken, printed = answer[1]
+        encoded, timers, attributes, *rest = answer[1]
         shown = {name: value if _is_data(value) else repr(type(value)) for name, value in attributes.items()}
-        return dumps_in_student(("", (encoded, timers, shown, broken, printed)))
+        return dumps_in_student(("", (encoded, timers, shown, *rest)))
 
 
 def _is_data(value: Any) -> bool:
