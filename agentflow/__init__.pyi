@@ -82,6 +82,7 @@ from .execution.files import File as File
 from .execution.once_per_process import once_per_process as once_per_process
 from .execution.shell import shell as shell
 from .labs.scenarios import scenario as scenario
+from .labs.workloads.run import workload as workload
 from .locks import AutoRenewLock as AutoRenewLock
 from .locks import BlockingLock as BlockingLock
 from .locks import DistributedLock as DistributedLock

@@ -1,0 +1,253 @@
+"""The ten workloads: which operations clients invoke, how they are sent, and which checker applies.
+
+Clients share no state. Values are unique because each client draws from its own residue class, and all clients move
+on to fresh keys together because the keys depend on the time.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from agentflow.labs.workloads.protocol import NO_SUCH_KEY, Field, MalformedReply, Op, Rpc
+
+OPS_PER_KEY: Final = 40
+"""The number of operations after which a fresh key comes into use. It bounds the size of lists and of searches."""
+
+ACTIVE_KEYS: Final = 4
+"""The number of keys that transactions and logs use at one time."""
+
+MAX_FINAL_POLLS: Final = 100
+
+Invocation: TypeAlias = tuple[str, Any]
+"""The `f` and the `value` of an operation."""
+
+
+class Turn(NamedTuple):
+    """What a client knows when it chooses an operation.
+
+    Attributes
+    ----------
+    rng : random.Random
+        Its random generator.
+    fresh : callable
+        Returns an integer that no client has used.
+    progress : int
+        The number of operations that all clients together were due to invoke so far.
+    last : dict or None
+        Its previous completed operation in this phase of the run.
+    memory : dict
+        State that the generator keeps during this phase.
+    """
+
+    rng: random.Random
+    fresh: Callable[[], int]
+    progress: int
+    last: Op | None
+    memory: dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Workload:
+    """The definition of a workload.
+
+    Attributes
+    ----------
+    rpcs : mapping
+        How each `f` is sent.
+    generate : callable
+        Returns a client's next operation.
+    model : str or None
+        The model for `check_history`. Without one, each reply must repeat its request's value.
+    final : callable or None
+        Returns the next operation after the recovery, or None when there is no more. It runs once for each server.
+    consistency : str or None
+        The consistency for `check_history`. Users may choose another for transactions and logs.
+    timeout_s : float
+        The default time for which a client waits.
+    """
+
+    rpcs: Mapping[str, Rpc]
+    generate: Callable[[Turn], Invocation]
+    model: str | None
+    final: Callable[[Turn], Invocation | None] | None = None
+    consistency: str | None = None
+    timeout_s: float = 5.0
+
+    @property
+    def is_set(self) -> bool:
+        """Whether reads return all values so far, which gives each value a stable latency."""
+        return self.model == "set-full"
+
+
+def _answer(_: Any, answer: Any) -> Any:
+    return answer
+
+
+def _final_read(turn: Turn) -> Invocation | None:
+    return ("read", None) if turn.last is None else None
+
+
+def _active_key(turn: Turn) -> int:
+    return turn.progress // OPS_PER_KEY + turn.rng.randrange(ACTIVE_KEYS)
+
+
+def _set(request: str, element: str, elements: str) -> Workload:
+    return Workload(
+        {
+            "add": Rpc(request, lambda value: {element: value}),
+            "read": Rpc("read", answer=Field(elements, list[int], "a list of integers"), result=_answer),
+        },
+        lambda turn: ("add", turn.fresh()) if turn.rng.random() < 0.5 else ("read", None),
+        "set-full",
+        _final_read,
+    )
+
+
+def _counter(deltas: range) -> Workload:
+    return Workload(
+        {
+            "add": Rpc("add", lambda delta: {"delta": delta}),
+            "read": Rpc("read", answer=Field("value", int, "an integer"), result=_answer),
+        },
+        lambda turn: ("add", turn.rng.choice(deltas)) if turn.rng.random() < 0.5 else ("read", None),
+        "counter",
+        _final_read,
+        consistency="eventual",
+    )
+
+
+# --- lin-kv -------------------------------------------------------------------------------------------------
+
+
+def _register_operation(turn: Turn) -> Invocation:
+    # There are few values, so that a cas often finds the one that it expects.
+    key, old, new = turn.progress // OPS_PER_KEY, turn.rng.randrange(5), turn.rng.randrange(5)
+    return turn.rng.choice([("read", [key, None]), ("write", [key, new]), ("cas", [key, [old, new]])])
+
+
+_KV_RPCS: Final = {
+    "read": Rpc(
+        "read",
+        lambda value: {"key": value[0]},
+        Field("value", int | None, "an integer"),
+        lambda value, found: [value[0], found],
+        {NO_SUCH_KEY: None},
+    ),
+    "write": Rpc("write", lambda value: {"key": value[0], "value": value[1]}),
+    "cas": Rpc("cas", lambda value: {"key": value[0], "from": value[1][0], "to": value[1][1]}),
+}
+
+
+# --- kafka --------------------------------------------------------------------------------------------------
+
+
+def _log_operation(turn: Turn) -> Invocation:
+    """Send, poll from where the last poll ended, commit that position, or go back to the committed one."""
+    positions, polled = turn.memory.setdefault("positions", {}), turn.memory.setdefault("polled", {})
+    if turn.last is not None and turn.last["type"] == "ok":
+        if turn.last["f"] == "poll":
+            polled |= _last_offsets(turn.last)
+            positions |= {key: offset + 1 for key, offset in _last_offsets(turn.last).items()}
+        elif turn.last["f"] == "list_committed_offsets":
+            positions |= turn.last["value"]
+    keys = sorted({str(_active_key(turn)) for _ in range(2)})
+    draw = turn.rng.random()
+    if draw < 0.45:
+        return "send", [turn.rng.choice(keys), turn.fresh()]
+    if draw < 0.55:
+        return "list_committed_offsets", keys
+    if draw < 0.7 and polled:
+        return "commit_offsets", turn.memory.pop("polled")
+    return "poll", {key: positions.get(key, 0) for key in keys}
+
+
+def _final_poll(turn: Turn) -> Invocation | None:
+    """Read every log from its start to its end."""
+    turn.memory["polls"] = turn.memory.get("polls", 0) + 1
+    if turn.last is None:
+        return "poll", dict.fromkeys(map(str, range(turn.progress // OPS_PER_KEY + ACTIVE_KEYS)), 0)
+    rest = {key: offset + 1 for key, offset in _last_offsets(turn.last).items()}
+    return ("poll", rest) if rest and turn.memory["polls"] <= MAX_FINAL_POLLS else None
+
+
+def _last_offsets(poll: Op) -> dict[str, int]:
+    return {key: pairs[-1][0] for key, pairs in poll["value"].items() if pairs}
+
+
+_LOG_RPCS: Final = {
+    "send": Rpc(
+        "send",
+        lambda value: {"key": value[0], "msg": value[1]},
+        Field("offset", int, "an integer"),
+        lambda value, offset: [*value, offset],
+    ),
+    "poll": Rpc(
+        "poll",
+        lambda offsets: {"offsets": offsets},
+        Field("msgs", dict[str, list[tuple[int, int]]], "a dict from keys to lists of [offset, message]"),
+        lambda _, logs: {key: [list(pair) for pair in pairs] for key, pairs in logs.items()},
+    ),
+    "commit_offsets": Rpc("commit_offsets", lambda offsets: {"offsets": offsets}),
+    "list_committed_offsets": Rpc(
+        "list_committed_offsets",
+        lambda keys: {"keys": keys},
+        Field("offsets", dict[str, int], "a dict from keys to offsets"),
+        _answer,
+    ),
+}
+
+
+# --- transactions -------------------------------------------------------------------------------------------
+
+
+def _transactions(model: str, write: str, read_type: type, read_words: str) -> Workload:
+    def generate(turn: Turn) -> Invocation:
+        return "txn", [
+            ["r", _active_key(turn), None]
+            if turn.rng.random() < 0.5
+            else [write, _active_key(turn), turn.fresh()]
+            for _ in range(turn.rng.randint(1, 4))
+        ]
+
+    def completed(asked: list[list[Any]], done: list[tuple[str, int, Any]]) -> list[list[Any]]:
+        if [[f, key, None if f == "r" else value] for f, key, value in done] != asked:
+            raise MalformedReply(
+                "'txn' to be the request's operations, with only the values of reads changed"
+            )
+        if not all(f != "r" or isinstance(value, read_type | None) for f, _, value in done):
+            raise MalformedReply(f"each read to return {read_words} or None")
+        return [list(each) for each in done]
+
+    steps = Field("txn", list[tuple[str, int, list[int] | int | None]], "a list of [f, key, value]")
+    return Workload(
+        {"txn": Rpc("txn", lambda txn: {"txn": txn}, steps, completed)},
+        generate,
+        model,
+        consistency="strict-serializable",
+    )
+
+
+WORKLOADS: Final = {
+    "echo": Workload(
+        {"echo": Rpc("echo", lambda text: {"echo": text}, Field("echo", Any, "JSON data"), _answer)},
+        lambda turn: ("echo", f"Please echo {turn.fresh()}"),
+        None,
+    ),
+    "unique-ids": Workload(
+        {"generate": Rpc("generate", answer=Field("id", Any, "JSON data"), result=_answer)},
+        lambda _: ("generate", None),
+        "unique-ids",
+    ),
+    "broadcast": _set("broadcast", "message", "messages"),
+    "g-set": _set("add", "element", "value"),
+    "g-counter": _counter(range(5)),
+    "pn-counter": _counter(range(-5, 5)),
+    "kafka": Workload(_LOG_RPCS, _log_operation, "kafka", _final_poll, consistency="eventual"),
+    "lin-kv": Workload(_KV_RPCS, _register_operation, "kv", timeout_s=1.0),
+    "txn-list-append": _transactions("list-append", "append", list, "a list of integers"),
+    "txn-rw-register": _transactions("rw-register", "w", int, "an integer"),
+}
+"""The workloads by name."""

@@ -1,0 +1,202 @@
+"""The client of a workload: a node that sends one request at a time to one server.
+
+It logs every invocation and completion in the trace, as the field `op`, and every breach of the protocol as the field
+`problem`. As in Jepsen, it continues as a new process after an operation whose outcome is unknown.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+from agentflow._util.text import short_repr
+from agentflow.core.context import Context
+from agentflow.labs.workloads.catalog import WORKLOADS, Invocation, Turn
+from agentflow.labs.workloads.protocol import Body, MalformedReply, Op, Rpc, completion
+
+FINAL_TRIES: Final = 3
+"""How often a final operation is tried, one second apart."""
+
+_TOPOLOGY: Final = Rpc("topology", lambda links: {"topology": links})
+
+
+@dataclass(frozen=True, kw_only=True)
+class Assignment:
+    """What one client does.
+
+    Attributes
+    ----------
+    workload, server : str
+        The workload's name, and the server that gets the requests.
+    number, clients : int
+        This client's number from 0, and the number of clients.
+    rate, total_rate : float
+        The operations per second of this client, and of all together.
+    seconds, recovery, timeout : float
+        The duration of the main phase, the pause before the final operations, and the wait for each reply.
+    is_first : bool
+        Whether it is its server's first client, which sends the topology and the final operations.
+    topology : dict or None
+        The neighbours of each server, if the workload has a topology.
+    """
+
+    workload: str
+    server: str
+    number: int
+    clients: int
+    rate: float
+    total_rate: float
+    seconds: float
+    recovery: float
+    timeout: float
+    is_first: bool
+    topology: dict[str, list[str]] | None
+
+
+class Client:
+    """Sends the topology, then random operations, and after the recovery the final ones."""
+
+    def __init__(self, assignment: Assignment) -> None:
+        self._job = assignment
+        self.is_done = False
+        self._process = assignment.number
+        self._needs_topology = assignment.is_first and assignment.topology is not None
+        self._began = self._due = 0.0
+        self._values = 0
+        self._msg_id = 0
+        self._pending: Invocation | None = None
+        self._last: Op | None = None
+        self._memory: dict[str, Any] = {}
+        self._is_final = False
+        self._tries_left = FINAL_TRIES
+
+    def on_start(self, ctx: Context) -> None:
+        """Begin the run. All times count from here."""
+        self._began = self._due = ctx.now
+        if self._needs_topology:
+            ctx.set_timer("next", 0)
+        else:
+            self._schedule(ctx)
+
+    def on_timer(self, name: str, ctx: Context) -> Any:
+        """Give up on the pending request, or invoke the next operation."""
+        if name == "timeout":
+            return self._complete({"type": "error", "code": 0}, ctx)
+        if name == "end":
+            return self._end_main_phase(ctx)
+        self._pending = self._choose(ctx)
+        if self._pending is None:
+            self.is_done = True
+            return None
+        self._msg_id += 1
+        if not self._needs_topology:
+            self._record({"type": "invoke", "value": self._pending[1]}, ctx)
+        ctx.set_timer("timeout", self._job.timeout)
+        return self._send(self._request(), ctx)
+
+    def on_message(self, msg: Any, source: str, ctx: Context) -> None:
+        """Complete the pending operation. Any server may reply, and late replies are ignored."""
+        answers = msg.get("in_reply_to", self._msg_id) if isinstance(msg, dict) else self._msg_id
+        if type(answers) is not int or not 0 < answers <= self._msg_id:
+            ctx.log(
+                "stray message",
+                problem=f"{source} sent {short_repr(msg, 120)} to {ctx.id}; expected a reply whose "
+                "'in_reply_to' is the 'msg_id' of a request",
+            )
+        elif answers == self._msg_id and self._pending is not None:
+            self._complete(msg, ctx, source)
+
+    def _send(self, request: Body, ctx: Context) -> Any:
+        ctx.send(self._job.server, request)
+
+    def _choose(self, ctx: Context) -> Invocation | None:
+        job, workload = self._job, WORKLOADS[self._job.workload]
+        if self._needs_topology:
+            return "topology", job.topology
+        progress = int(min(ctx.now - self._began, job.seconds) * job.total_rate)
+        turn = Turn(ctx.random, self._fresh, progress, self._last, self._memory)
+        return workload.final(turn) if self._is_final and workload.final else workload.generate(turn)
+
+    def _fresh(self) -> int:
+        self._values += 1
+        return (self._values - 1) * self._job.clients + self._job.number
+
+    def _rpc(self) -> tuple[Rpc, Any]:
+        """Return how the pending operation is sent, and its value."""
+        assert self._pending is not None
+        f, value = self._pending
+        return _TOPOLOGY if self._needs_topology else WORKLOADS[self._job.workload].rpcs[f], value
+
+    def _request(self) -> Body:
+        rpc, value = self._rpc()
+        return {"type": rpc.type, **rpc.request(value), "msg_id": self._msg_id}
+
+    def _complete(self, reply: Any, ctx: Context, source: str = "") -> None:
+        rpc, value = self._rpc()
+        try:
+            outcome = completion(rpc, value, reply)
+        except MalformedReply as expected:
+            outcome = {"type": "info", "value": value, "error": "malformed reply"}
+            ctx.log(
+                "malformed reply",
+                problem=f"{source} replied {short_repr(reply, 120)} to {short_repr(self._request(), 120)}; "
+                f"expected {expected}",
+            )
+        ctx.cancel_timer("timeout")
+        if self._needs_topology:
+            self._after_topology(outcome, ctx)
+        else:
+            self._after_operation(self._record(outcome, ctx), ctx)
+        self._pending = None
+
+    def _after_topology(self, outcome: Op, ctx: Context) -> None:
+        if outcome["type"] == "ok":
+            self._needs_topology = False
+            self._schedule(ctx)
+        elif ctx.now < self._began + self._job.seconds:
+            ctx.set_timer("next", 1)
+        else:
+            ctx.log(
+                "no topology",
+                problem=f"{self._job.server} never accepted the request 'topology' ({outcome['error']}); "
+                "expected a reply whose 'type' is 'topology_ok'",
+            )
+            self.is_done = True
+
+    def _after_operation(self, op: Op, ctx: Context) -> None:
+        if op["type"] == "info":
+            self._process += self._job.clients
+        if not self._is_final:
+            self._last = op
+            self._schedule(ctx)
+        elif op["type"] == "ok":
+            self._last = op
+            ctx.set_timer("next", 0)
+        elif self._tries_left > 1:
+            self._tries_left -= 1
+            ctx.set_timer("next", 1)
+        else:
+            self.is_done = True
+
+    def _schedule(self, ctx: Context) -> None:
+        """Set the timer for the next operation. The invocations are a Poisson process while replies keep up."""
+        job, end = self._job, self._began + self._job.seconds
+        self._due = max(ctx.now, self._due + ctx.random.expovariate(job.rate)) if job.rate else end
+        ctx.set_timer("next" if self._due < end else "end", max(0.0, min(self._due, end) - ctx.now))
+
+    def _end_main_phase(self, ctx: Context) -> None:
+        job = self._job
+        if not job.is_first or WORKLOADS[job.workload].final is None:
+            self.is_done = True
+            return
+        self._is_final, self._last, self._memory = True, None, {}
+        # No operation of the main phase may still be pending at a final read.
+        ctx.set_timer("next", max(0.0, self._began + job.seconds + max(job.recovery, job.timeout) - ctx.now))
+
+    def _record(self, outcome: Op, ctx: Context) -> Op:
+        assert self._pending is not None
+        op = {"process": self._process, "f": self._pending[0], **outcome, "node": self._job.server}
+        if self._is_final:
+            op["final"] = True
+        ctx.log(f"{op['type']} {op['f']}", op=op)
+        return op

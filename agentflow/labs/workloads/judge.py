@@ -1,0 +1,134 @@
+"""Turns the trace of a finished run into a `WorkloadResult`.
+
+A run is valid only if the servers kept running, followed the protocol, served every kind of operation and passed the
+workload's checker.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from agentflow._util.text import plural, short_repr
+from agentflow.check import Outcome, Verdict
+from agentflow.check.verdict import violated
+from agentflow.cluster.api import ClusterAPI
+from agentflow.core.record import Record
+from agentflow.labs.workloads import measures
+from agentflow.labs.workloads.catalog import WORKLOADS
+from agentflow.labs.workloads.protocol import Op
+from agentflow.labs.workloads.result import WorkloadResult
+from agentflow.labs.workloads.setup import Setup
+from agentflow.observe.histories import check_history
+
+PROTOCOL = "replies follow the protocol"
+SUCCESS = "operations succeed"
+FINAL = "final reads succeed"
+AVAILABILITY = "availability"
+
+
+def judge(
+    setup: Setup, world: ClusterAPI, *, checks: Iterable[Verdict] = (), notes: Iterable[str] = ()
+) -> WorkloadResult:
+    """Check a run and return its result.
+
+    Parameters
+    ----------
+    setup : Setup
+        The settings of the run.
+    world : Simulation or Cluster
+        Where it ran. Only its trace is read, which must be complete.
+    checks : iterable of Verdict
+        The driver's verdicts on the servers themselves, such as that none crashed.
+    notes : iterable of str
+        Remarks to show with the result.
+    """
+    records, clients = list(world.trace), set(setup.clients)
+    own = [record for record in records if record.node in clients]
+    began = own[0].time if own else 0.0
+    logs = [record for record in own if record.kind == "log"]
+    history = [
+        {**record.payload["op"], "time": round((record.time - began) * 1e9), "index": index}
+        for index, record in enumerate(each for each in logs if "op" in each.payload)
+    ]
+    verdicts = list(checks)
+    # A crashed server or a malformed reply explains whatever else went wrong, so the checks stop there.
+    if not any(each.is_violated for each in verdicts):
+        verdicts.append(_check_protocol(logs))
+    if not any(each.is_violated for each in verdicts):
+        verdicts += _check_operations(setup, history)
+    return WorkloadResult(
+        setup,
+        Verdict.combine(verdicts, setup.name),
+        history,
+        world,
+        tuple(notes),
+        measures.messages(records, began),
+        measures.fault_spans(records, began),
+    )
+
+
+def _check_protocol(logs: Sequence[Record]) -> Verdict:
+    problems = [record for record in logs if "problem" in record.payload]
+    if not problems:
+        return Verdict(PROTOCOL)
+    more = f"\n{plural(len(problems) - 1, 'more problem')} of this kind followed" if len(problems) > 1 else ""
+    return violated(PROTOCOL, problems[0].payload["problem"] + more, problems[0])
+
+
+def _check_operations(setup: Setup, history: Sequence[Op]) -> list[Verdict]:
+    workload = WORKLOADS[setup.name]
+    ends = [end for _, end in measures.pairs(history)]
+    verdicts = [_check_success(workload.rpcs, ends), _check_model(setup, history)]
+    if workload.final is not None:
+        last = {end["node"]: end["type"] for end in ends if end.get("final")}
+        missing = ", ".join(server for server in setup.servers if last.get(server) != "ok")
+        text = f"the final read of {missing} did not succeed, so lost updates cannot be ruled out"
+        verdicts.append(Verdict(FINAL, Outcome.UNKNOWN, text) if missing else Verdict(FINAL))
+    if setup.availability is not None:
+        reached = measures.availability(history)
+        unserved = [end for end in ends if not measures.is_served(end)]
+        text = (
+            f"{len(unserved):,} of {len(ends):,} operations were not served ({_errors(unserved)}), "
+            f"so the availability is {reached:.4g}; {setup.availability:g} is required"
+        )
+        is_low = ends and reached < setup.availability
+        verdicts.append(violated(AVAILABILITY, text) if is_low else Verdict(AVAILABILITY))
+    return verdicts
+
+
+def _check_model(setup: Setup, history: Sequence[Op]) -> Verdict:
+    model = WORKLOADS[setup.name].model
+    if model is None:
+        for call, end in measures.pairs(history):
+            if end["value"] != call["value"]:
+                return violated(
+                    "echo", f"{end['node']} echoed {call['value']!r} as {short_repr(end['value'])}"
+                )
+        return Verdict("echo")
+    verdict = check_history(history, model, consistency=setup.consistency)
+    if not verdict.is_violated:
+        return verdict
+    # The checker knows only processes, and the user wants to know which server to look at.
+    servers = {op["process"]: op["node"] for op in history}
+    shown = sorted({each.process for each in verdict.evidence} & servers.keys())
+    where = ", ".join(f"process {process} used {servers[process]}" for process in shown)
+    return replace(verdict, explanation=f"{verdict.explanation}\n{where}".rstrip())
+
+
+def _check_success(kinds: Iterable[str], ends: Sequence[Op]) -> Verdict:
+    """Require a success of each kind of operation, because a checker finds nothing in failures."""
+    succeeded = {end["f"] for end in ends if end["type"] == "ok"}
+    if ends and not succeeded:
+        return violated(SUCCESS, f"none of {plural(len(ends), 'operation')} succeeded ({_errors(ends)})")
+    for f in kinds:
+        if f not in succeeded:
+            why = _errors([end for end in ends if end["f"] == f]) or "none was invoked; raise rate or seconds"
+            return Verdict(SUCCESS, Outcome.UNKNOWN, f"no {f} succeeded ({why})")
+    return Verdict(SUCCESS)
+
+
+def _errors(ends: Iterable[Op]) -> str:
+    counts = Counter(end.get("error", "no reply") for end in ends)
+    return ", ".join(f"{error}: {count:,}" for error, count in counts.most_common(3))

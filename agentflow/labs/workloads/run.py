@@ -1,0 +1,146 @@
+"""`workload`, and its driver for node classes: the simulator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from typing import Any, Final
+
+from agentflow._util.short_tracebacks import ends_at_caller
+from agentflow.check import Reproduction
+from agentflow.deploy.custom_nodes import check_factory
+from agentflow.labs.workloads.judge import judge
+from agentflow.labs.workloads.result import WorkloadResult
+from agentflow.labs.workloads.setup import Setup, prepare
+from agentflow.runtime.nemesis import Fault, Nemesis
+from agentflow.simulation.script import source_of
+from agentflow.simulation.simulation import Simulation, recorder_of
+
+STEP_S: Final = 0.1
+"""How far the simulation advances between two checks whether the clients have finished."""
+
+
+@ends_at_caller
+def workload(
+    name: str,
+    node: Callable[[], Any],
+    *,
+    nodes: int = 5,
+    seconds: float = 20,
+    rate: float = 50,
+    concurrency: int | None = None,
+    latency: float | tuple[float, float] | None = None,
+    topology: str | None = None,
+    faults: str | Nemesis | Iterable[Fault] | None = None,
+    consistency: str | None = None,
+    availability: float | None = None,
+    timeout: float | None = None,
+    recovery: float = 10,
+    seed: int = 0,
+) -> WorkloadResult:
+    """Run one of Maelstrom's workloads against your servers, and check what the clients saw.
+
+    Parameters
+    ----------
+    name : str
+        `echo`, `unique-ids`, `broadcast`, `g-set`, `g-counter`, `pn-counter`, `kafka`, `lin-kv`, `txn-list-append` or
+        `txn-rw-register`.
+    node : class
+        The servers' class. A request of type `read` arrives in `on_read(self, msg, source, ctx)`, and `ctx.reply`
+        answers it. `ctx.peers` has the other servers. The services are the nodes `lin-kv`, `seq-kv`, `lww-kv` and
+        `lin-tso`.
+    nodes : int
+        The number of servers, up to 100. They are named `n1`, `n2` and so on.
+    seconds : float
+        How long clients invoke operations.
+    rate : float
+        The operations per second of all clients together. A client waits for each reply, so slow servers get fewer.
+    concurrency : int, optional
+        The number of clients; by default one per server.
+    latency : float or (float, float), optional
+        The milliseconds that a message takes between servers, or to a service; by default 1 to 10. Clients have none.
+    topology : str, optional
+        The neighbours that `broadcast` suggests: `grid` (the default), `line`, `total`, `tree2`, `tree3` or `tree4`.
+    faults : str, Nemesis or list of Fault, optional
+        Kinds of fault separated by commas, such as `"partition,kill,pause,loss"`, or `"all"`; or a plan of your own.
+        They affect only servers and the links between them, and end after `seconds`.
+    consistency : str, optional
+        The model for transactions, as for `check_history`; by default `strict-serializable`.
+    availability : float, optional
+        The fraction of operations that must be served; 1 requires all.
+    timeout : float, optional
+        The seconds for which a client waits for a reply: by default 5, or 1 for `lin-kv`, and at least ten latencies.
+    recovery : float
+        The seconds without faults and operations before the final reads; at least `timeout`.
+    seed : int
+        Determines the operations, the faults and the latencies.
+
+    Returns
+    -------
+    WorkloadResult
+        The verdict, the history, the measurements and the simulation.
+
+    Raises
+    ------
+    InvalidConfig
+        If an argument is invalid, or `rate * seconds` exceeds 100,000 (10,000 for `broadcast` and `g-set`).
+
+    Examples
+    --------
+    >>> class Ids:
+    ...     count = 0
+    ...     def on_generate(self, msg, source, ctx):
+    ...         self.count += 1
+    ...         ctx.reply({"type": "generate_ok", "id": f"{ctx.id}-{self.count}"})
+    >>> workload("unique-ids", Ids, seconds=2, faults="partition", availability=1)
+    <WorkloadResult unique-ids seed=0 valid>
+    """
+    setup = prepare(
+        name,
+        nodes=nodes,
+        seconds=seconds,
+        rate=rate,
+        concurrency=concurrency,
+        latency=latency,
+        topology=topology,
+        faults=faults,
+        consistency=consistency,
+        availability=availability,
+        timeout=timeout,
+        recovery=recovery,
+        seed=seed,
+    )
+    check_factory(node, "", "node")
+    return simulate(setup, node)
+
+
+def simulate(setup: Setup, node: Callable[[], Any]) -> WorkloadResult:
+    """Run a workload in virtual time."""
+    servers, others = setup.servers, setup.others()
+    sim = Simulation(
+        seed=setup.seed,
+        nodes=dict.fromkeys(servers, node) | others,
+        topology=dict.fromkeys(servers, servers) | dict.fromkeys(others, ()),
+        network=setup.network(),
+    )
+    sim.inject(setup.faults)
+    sim.run_to(setup.seconds)
+    while not setup.is_done(sim):
+        sim.run_for(STEP_S)
+    line = _line(setup, node)
+    sim.origin, sim.origin_ends = f"sim = {line}.sim", recorder_of(sim).here
+    result = judge(setup, sim, checks=sim.check(decisions=()).promises())
+    known = Reproduction(
+        seed=setup.seed,
+        line=line,
+        faults=setup.faults,
+        fails=lambda fewer: simulate(replace(setup, faults=tuple(fewer)), node).verdict.is_violated,
+    )
+    return replace(result, verdict=result.verdict.reproducible(known))
+
+
+def _line(setup: Setup, node: Callable[[], Any]) -> str:
+    """Return the call that repeats a run."""
+    defaults = vars(prepare(setup.name))
+    given = [f", {name}={source_of(value)}" for name, value in vars(setup).items() if value != defaults[name]]
+    return f"af.workload({setup.name!r}, {source_of(node)}{''.join(given)})"
