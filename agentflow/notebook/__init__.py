@@ -23,10 +23,11 @@ A "still" is the static picture that remains in a saved notebook. `cluster_html`
 from the `published` status, and needs no widget or browser. `Feed._draw` sends it to the browser every few
 seconds, and `labextension/static/keep.js` substitutes it for the widget whenever JupyterLab saves.
 
-The other modules: `custom_nodes` displays clusters of custom nodes, `graph_layout` positions the boxes of a task graph,
+The other modules: `custom_nodes` displays clusters of custom nodes, `histories` the verdicts on histories,
+`graph_layout` positions the boxes of a task graph,
 `waiting` shows the progress line of a waiting cell, and `magics` defines the IPython magics.
 """
 
-from agentflow.notebook import reprs
+from agentflow.notebook import histories, reprs
 
-__all__ = ["reprs"]
+__all__ = ["histories", "reprs"]

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from agentflow._util import numeric
+from agentflow._util.garbage import gc_paused
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow._util.text import a_kind
 from agentflow.check.jepsen.anomalies import HistoryVerdict
@@ -59,7 +60,9 @@ def check_history(history: Any, model: str, *, consistency: str | None = None) -
     >>> check_history(skew, "list-append", consistency="snapshot-isolation")
     <Verdict ok: list-append (snapshot-isolation)>
     """
-    return check_events(_events(history), model, consistency)
+    # A large history is millions of containers without cycles, which the collector would scan again and again.
+    with gc_paused():
+        return check_events(_events(history), model, consistency)
 
 
 def _events(history: Any) -> Iterator[Any]:

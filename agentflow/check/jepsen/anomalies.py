@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from agentflow._util.views import find
 from agentflow.check.jepsen.calls import Call
 from agentflow.check.verdict import Outcome, Verdict
 
@@ -17,17 +18,19 @@ if TYPE_CHECKING:
 
 
 class Dependency(msgspec.Struct, frozen=True):
-    """One edge of a cycle: why `before` must precede `after`. `kind` is `ww`, `wr`, `rw` or `realtime`."""
+    """One edge of a cycle. `kind` is `ww`, `wr`, `rw` or `realtime`."""
 
-    before: Call
-    after: Call
     kind: str
     key: Any
-    reason: str
+    values: tuple[Any, Any]
+    """What its source and its target read or wrote."""
 
 
 class Anomaly(msgspec.Struct, frozen=True):
-    """One instance of an anomaly, with the operations that show it."""
+    """One instance of an anomaly, with the operations that show it.
+
+    For a cycle, `cycle[i]` leads from `calls[i]` to the next call. Of a long cycle it has only the first edges.
+    """
 
     name: str
     explanation: str
@@ -74,6 +77,23 @@ class HistoryVerdict(Verdict):
         ]
         columns = ["anomaly", "forbidden", "key", "operations", "explanation"]
         return pd.DataFrame(rows, columns=columns, dtype=object).astype({"forbidden": bool})
+
+    def diagram(self, **look: Any) -> Any:
+        """Return a picture of a cycle of transactions: the first one in `anomalies`.
+
+        Parameters
+        ----------
+        **look
+            `anomaly`, such as `"G2"`, selects the first cycle with that name.
+
+        Raises
+        ------
+        Refused
+            If there is no such cycle.
+        """
+        draw = find("diagram", type(self))
+        assert draw is not None
+        return draw(self)(**look)
 
 
 class Findings(msgspec.Struct, frozen=True):

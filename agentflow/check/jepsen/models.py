@@ -14,6 +14,7 @@ from agentflow.check.jepsen.counters import check_counter
 from agentflow.check.jepsen.logs import check_kafka
 from agentflow.check.jepsen.registers import check_kv, check_mutex, check_register
 from agentflow.check.jepsen.sets import check_set, check_set_full, check_unique_ids
+from agentflow.check.jepsen.transactions import ALLOWED, check_list_append, check_rw_register
 from agentflow.errors import InvalidConfig
 
 
@@ -25,6 +26,8 @@ class _Model(NamedTuple):
 
 
 MODELS: Final = {
+    "list-append": _Model(check_list_append, ("txn",), tuple(ALLOWED)),
+    "rw-register": _Model(check_rw_register, ("txn",), tuple(ALLOWED)),
     "set": _Model(check_set, ("add", "read"), ("eventual",)),
     "set-full": _Model(check_set_full, ("add", "read"), ("eventual", "linearizable")),
     "counter": _Model(check_counter, ("add", "read"), ("bounded", "eventual")),
@@ -53,7 +56,8 @@ def check_events(events: Iterable[Any], model: str, consistency: str | None = No
             f"the model {model!r} has no consistency {brief(consistency)}; choose one of {', '.join(consistencies)}",
             field="consistency",
         )
-    calls = calls_of(events, functions)
+    is_untimed = functions == ("txn",) and consistency != "strict-serializable"
+    calls = calls_of(events, functions, needs_invocations=not is_untimed)
     findings = check(calls, consistency)
     if not any(call.outcome == "ok" for call in calls):
         findings = replace(findings, doubt="no operation succeeded, so there is nothing to check")

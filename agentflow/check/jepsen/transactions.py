@@ -1,0 +1,211 @@
+"""Checks transactions over lists or registers against an isolation level."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from typing import Any, Final
+
+from agentflow._util.text import plural
+from agentflow.check.history import brief
+from agentflow.check.jepsen.anomalies import Anomaly, Dependency, Findings
+from agentflow.check.jepsen.calls import Call, frozen, frozen_items, is_list
+from agentflow.check.jepsen.cycles import (
+    ONWARD,
+    REALTIME,
+    RW,
+    WR,
+    WW,
+    Edge,
+    classify,
+    find_any_cycles,
+    find_cycles,
+)
+from agentflow.check.jepsen.versions import Accesses, Inference, shown
+
+_SNAPSHOT: Final = ("G2",)
+_COMMITTED: Final = (*_SNAPSHOT, "G-single", "G-nonadjacent", "lost-update", "nonrepeatable-read")
+ALLOWED: Final[dict[str, tuple[str, ...]]] = {
+    "serializable": (),
+    "strict-serializable": (),
+    "snapshot-isolation": _SNAPSHOT,
+    "read-committed": _COMMITTED,
+    "read-uncommitted": (*_COMMITTED, "G1a", "G1b", "G1c", "incompatible-order"),
+}
+"""The anomalies that each isolation level permits."""
+
+STEPS_SHOWN: Final = 8
+"""How many edges of a cycle are explained and drawn."""
+
+
+def check_list_append(calls: Sequence[Call], consistency: str) -> Findings:
+    """Check transactions of `["append", key, element]` and `["r", key, list]`."""
+    inference, keys = _collect(calls, consistency, "append")
+    for step in (inference.screen_list, inference.link_list):
+        for accesses in keys:
+            step(accesses)
+    return _conclude(inference, keys, consistency, "append")
+
+
+def check_rw_register(calls: Sequence[Call], consistency: str) -> Findings:
+    """Check transactions of `["w", key, value]` and `["r", key, value]`."""
+    inference, keys = _collect(calls, consistency, "w")
+    for step in (inference.screen_register, inference.link_register):
+        for accesses in keys:
+            step(accesses)
+    return _conclude(inference, keys, consistency, "w")
+
+
+def steps_of(call: Call) -> Any:
+    """Return a transaction's micro-operations, with the values that it read if it committed."""
+    return call.result if call.outcome == "ok" else call.argument
+
+
+def _collect(calls: Sequence[Call], consistency: str, write: str) -> tuple[Inference, list[Accesses]]:
+    """Validate the transactions, compare each with itself, and group their reads and writes by key."""
+    inference = Inference(calls, has_dirty_reads=consistency == "read-uncommitted")
+    keys: dict[Hashable, Accesses] = {}
+    for number, call in enumerate(calls):
+        steps = _validated(call, steps_of(call), write)
+        if call.outcome == "ok" and call.argument is not None and not _repeats(steps, call, write):
+            text = (
+                f"{inference.name(number)} asked for {brief(call.argument)}, but the reply has {brief(steps)}"
+            )
+            inference.anomalies.append(Anomaly("wrong-transaction", text, (call,)))
+        versions: dict[Hashable, Any] = {}
+        for f, name, value in steps:
+            key = name if type(name) is int else frozen(name)
+            accesses = keys.get(key) or keys.setdefault(key, Accesses(key))
+            if f == write:
+                _add_write(inference, accesses, number, frozen(value))
+            elif call.outcome == "ok":
+                _add_read(inference, accesses, number, value, versions, write)
+    return inference, list(keys.values())
+
+
+def _validated(call: Call, steps: Any, write: str) -> Any:
+    if not is_list(steps):
+        call.refuse("a transaction is a list of micro-operations")
+    for step in steps:
+        if not (type(step) is list or is_list(step)) or len(step) != 3 or step[0] not in ("r", write):
+            call.refuse(
+                f"a micro-operation is ['r', key, value] or [{write!r}, key, value], not {brief(step)}"
+            )
+    return steps
+
+
+def _repeats(steps: Any, call: Call, write: str) -> bool:
+    """Return whether a reply has the micro-operations of its request."""
+    asked = _validated(call, call.argument, write)
+    if len(asked) != len(steps):
+        return False
+    for one, other in zip(asked, steps, strict=True):
+        end = 2 if one[0] == "r" else 3
+        if one[:end] != other[:end] and frozen(one[:end]) != frozen(other[:end]):
+            return False
+    return True
+
+
+def _add_write(inference: Inference, accesses: Accesses, number: int, value: Hashable) -> None:
+    call, other = inference.calls[number], accesses.writer.get(value)
+    if value is None:
+        call.refuse("None cannot be written, because it means that a key has no value")
+    # A transaction that aborted may be retried with the same values.
+    if other is None or inference.calls[other].outcome == "fail":
+        accesses.writer[value] = number
+    elif call.outcome != "fail":
+        call.refuse(
+            f"{inference.name(other)} already wrote {brief(value)} to key {brief(accesses.key)}, and the values written "
+            "to a key must be unique"
+        )
+    accesses.written.setdefault(number, []).append(value)
+
+
+def _add_read(
+    inference: Inference,
+    accesses: Accesses,
+    number: int,
+    value: Any,
+    versions: dict[Hashable, Any],
+    write: str,
+) -> None:
+    """Record a read. `versions` has what its transaction last read of other transactions, by key."""
+    key, own = accesses.key, accesses.written.get(number)
+    if write == "w":
+        version = value = frozen(value)
+        sees_own = not own or value == own[-1]
+    else:
+        if value is not None and not is_list(value):
+            inference.calls[number].refuse("a read of a list returns a list or None")
+        value = frozen_items(value or ())
+        version = value[: -len(own)] if own else value
+        sees_own = not own or list(value[-len(own) :]) == own
+    if own and not sees_own:
+        text = f"{inference.name(number)} read {shown(value)} after its own writes {brief(own)}"
+        inference.report("internal", key, text, number)
+    elif not (own and write == "w"):
+        if key in versions and versions[key] != version:
+            text = f"{inference.name(number)} read {shown(versions[key])} and then {shown(value)}"
+            inference.report("nonrepeatable-read", key, text, number)
+        versions[key] = version
+        accesses.reads.append((number, version, value))
+
+
+def _conclude(inference: Inference, keys: Sequence[Accesses], consistency: str, write: str) -> Findings:
+    cycles = [(classify(cycle), cycle) for cycle in find_cycles(inference.graph)]
+    if consistency == "strict-serializable" and not cycles:
+        _link_in_real_time(inference)
+        for accesses in keys if write == "w" else ():
+            inference.link_register_in_real_time(accesses)
+        cycles = [(f"{classify(cycle)}-realtime", cycle) for cycle in find_any_cycles(inference.graph)]
+    cycles.sort(key=lambda each: len(each[1]))
+    inference.anomalies += [_explained(inference, name, cycle, write) for name, cycle in cycles]
+    for accesses in keys:
+        inference.find_lost_updates(accesses)
+    initial = inference.initial_values
+    note = (
+        f"assuming that {plural(len(initial), 'key')} began with a value that nobody wrote: {brief(initial)}"
+    )
+    facts = {"committed": sum(inference.is_committed), "initial_values": initial}
+    return Findings(inference.anomalies, facts, ALLOWED[consistency], note=note if initial else "")
+
+
+def _link_in_real_time(inference: Inference) -> None:
+    """Order each transaction after all that completed before it began, through a chain of junctions."""
+    graph, calls = inference.graph, inference.calls
+    committed = [number for number, is_committed in enumerate(inference.is_committed) if is_committed]
+    ending = sorted(committed, key=lambda number: -calls[number].completed)
+    junction = None
+    for number in committed:
+        if calls[ending[-1]].completed < calls[number].invoked:
+            previous, junction = junction, graph.junction()
+            if previous is not None:
+                graph.edges.append((previous, junction, ONWARD, None, None, None))
+            while calls[ending[-1]].completed < calls[number].invoked:
+                graph.edges.append((ending.pop(), junction, REALTIME, None, None, None))
+        if junction is not None:
+            graph.edges.append((junction, number, ONWARD, None, None, None))
+
+
+_REASONS: Final = {
+    ("append", WW): "{b} appended {new} to key {key} after {a} appended {old}",
+    ("append", WR): "{b} read the element {old} that {a} appended to key {key}",
+    ("append", RW): "{a} read key {key} as {old}, without the element {new} that {b} appended",
+    ("w", WR): "{b} read the value {old} that {a} wrote to key {key}",
+    ("w", RW): "{a} read key {key} as {old}, and {b} wrote the later value {new}",
+}
+
+
+def _explained(inference: Inference, name: str, cycle: list[Edge], write: str) -> Anomaly:
+    first = cycle.index(min(cycle, key=lambda edge: edge[0]))
+    cycle = cycle[first:] + cycle[:first]
+    calls = inference.calls
+    steps, lines = [], [f"each of {len(cycle):,} transactions must precede the next, in a cycle"]
+    for source, target, kind, key, old, new in cycle[:STEPS_SHOWN]:
+        a, b = inference.name(source), inference.name(target)
+        template = "{a} completed before {b} began" if kind == REALTIME else _REASONS[write, kind]
+        reason = template.format(a=a, b=b, key=brief(key), old=shown(old), new=shown(new))
+        lines.append(f"  {a} before {b} ({kind}): {reason}.")
+        steps.append(Dependency(kind, key, (old, new)))
+    if len(cycle) > STEPS_SHOWN:
+        lines.append(f"  and {len(cycle) - STEPS_SHOWN:,} more, back to {inference.name(cycle[0][0])}.")
+    return Anomaly(name, "\n".join(lines), tuple(calls[edge[0]] for edge in cycle), cycle=tuple(steps))

@@ -1,0 +1,57 @@
+"""Measure how long `check_history` takes for large histories of transactions.
+
+    python tests/benchmarks/bench_histories.py [--transactions 100000]
+
+Each history is read from a JSON file and checked for strict serializability. Times are CPU times.
+
+* serializable, snapshot-isolation, read-committed: 10 clients on a store with that isolation level.
+* ring: one cycle through all transactions.
+* tangle: reads of random versions, which put nearly all transactions into one strongly connected component.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+import tempfile
+import time
+from functools import partial
+from pathlib import Path
+
+import agentflow as af
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
+
+from transaction_stores import ring, run_store, tangle
+
+
+def main() -> None:
+    """Print one line for each history."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--transactions", type=int, default=100_000)
+    count = parser.parse_args().transactions
+    cases = [
+        (model, level, partial(run_store, 1, count, model=model, isolation=level, clients=10, keys=20))
+        for model in ("list-append", "rw-register")
+        for level in ("serializable", "snapshot-isolation", "read-committed")
+    ]
+    cases += [
+        ("list-append", "ring", partial(ring, count)),
+        ("list-append", "tangle", partial(tangle, 1, count)),
+    ]
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder, "history.json")
+        for model, name, generate in cases:
+            path.write_text(json.dumps(generate()), encoding="utf-8")
+            begun = time.process_time()
+            verdict = af.check_history(path, model, consistency="strict-serializable")
+            spent = time.process_time() - begun
+            print(
+                f"{model:12} {name:19} {spent:5.1f} s  {verdict.outcome} {verdict.facts['anomalies']}",
+                flush=True,
+            )
+
+
+if __name__ == "__main__":
+    main()
