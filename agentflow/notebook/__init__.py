@@ -25,9 +25,10 @@ seconds, and `labextension/static/keep.js` substitutes it for the widget wheneve
 
 The other modules: `custom_nodes` displays clusters of custom nodes, `histories` the verdicts on histories,
 `graph_layout` positions the boxes of a task graph,
+`workloads` displays the result of a workload,
 `waiting` shows the progress line of a waiting cell, and `magics` defines the IPython magics.
 """
 
-from agentflow.notebook import histories, reprs
+from agentflow.notebook import histories, reprs, workloads
 
-__all__ = ["histories", "reprs"]
+__all__ = ["histories", "reprs", "workloads"]

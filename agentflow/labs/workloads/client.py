@@ -17,6 +17,7 @@ from agentflow.labs.workloads.protocol import Body, MalformedReply, Op, Rpc, com
 FINAL_TRIES: Final = 3
 """How often a final operation is tried, one second apart."""
 
+_TIMEOUT: Final = {"type": "error", "code": 0}
 _TOPOLOGY: Final = Rpc("topology", lambda links: {"topology": links})
 
 
@@ -81,7 +82,7 @@ class Client:
     def on_timer(self, name: str, ctx: Context) -> Any:
         """Give up on the pending request, or invoke the next operation."""
         if name == "timeout":
-            return self._complete({"type": "error", "code": 0}, ctx)
+            return self._complete(_TIMEOUT, ctx)
         if name == "end":
             return self._end_main_phase(ctx)
         self._pending = self._choose(ctx)
@@ -96,7 +97,7 @@ class Client:
 
     def on_message(self, msg: Any, source: str, ctx: Context) -> None:
         """Complete the pending operation. Any server may reply, and late replies are ignored."""
-        answers = msg.get("in_reply_to", self._msg_id) if isinstance(msg, dict) else self._msg_id
+        answers = msg.get("in_reply_to") if isinstance(msg, dict) else None
         if type(answers) is not int or not 0 < answers <= self._msg_id:
             ctx.log(
                 "stray message",
@@ -200,3 +201,15 @@ class Client:
             op["final"] = True
         ctx.log(f"{op['type']} {op['f']}", op=op)
         return op
+
+
+class CallingClient(Client):
+    """A client of node classes. Its requests are calls, so a `ctx.reply` needs no `in_reply_to`."""
+
+    async def _send(self, request: Body, ctx: Context) -> None:
+        try:
+            reply = await ctx.call(self._job.server, request, timeout=self._job.timeout)
+        except TimeoutError:
+            reply = _TIMEOUT
+        if request["msg_id"] == self._msg_id and self._pending is not None:
+            self._complete(reply, ctx, self._job.server)

@@ -38,13 +38,13 @@ def judge(
     setup : Setup
         The settings of the run.
     world : Simulation or Cluster
-        Where it ran. Only its trace is read, which must be complete.
+        Where it ran. Only its records are read, which must be complete.
     checks : iterable of Verdict
         The driver's verdicts on the servers themselves, such as that none crashed.
     notes : iterable of str
         Remarks to show with the result.
     """
-    records, clients = list(world.trace), set(setup.clients)
+    records, clients = list(world.records()), set(setup.clients)
     own = [record for record in records if record.node in clients]
     began = own[0].time if own else 0.0
     logs = [record for record in own if record.kind == "log"]

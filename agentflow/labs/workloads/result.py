@@ -69,7 +69,7 @@ class WorkloadResult(Viewable):
     sent: list[Sent]
     fault_spans: list[FaultSpan]
 
-    _hidden = frozenset({"sent", "fault_spans", "pairs", "stable"})
+    _hidden = frozenset({"sent", "fault_spans", "pairs", "stable", "figure_lines"})
 
     @property
     def valid(self) -> bool:
@@ -165,7 +165,7 @@ class WorkloadResult(Viewable):
         **look
             Options of `Simulation.diagram`.
         """
-        sends = [record for record in self.sim.trace if record.kind == "send"]
+        sends = [record for record in self.sim.records() if record.kind == "send"]
         began = sends[0].time - self.sent[0].time if sends else 0.0
         shown = [each for each in sends if each.time >= began + start]
         if end is None:
@@ -226,10 +226,13 @@ class WorkloadResult(Viewable):
         return f"<WorkloadResult {self.setup.name} seed={self.seed} {WORDS[self.verdict.outcome]}{why and ': '}{why}>"
 
     def __str__(self) -> str:
+        title = f"{self.setup.name}: {WORDS[self.verdict.outcome]} (seed {self.seed})"
+        return "\n".join(filter(None, [title, self.verdict.explanation, *self.figure_lines(), *self.notes]))
+
+    def figure_lines(self) -> list[str]:
+        """Return the main figures in words."""
         figures = self._figures()
-        lines = [
-            f"{self.setup.name}: {WORDS[self.verdict.outcome]} (seed {self.seed})",
-            self.verdict.explanation,
+        return [
             f"{plural(len(self.pairs), 'operation')}, availability {_percent(self.availability)}",
             "messages per operation: {messages_per_op:.1f} between servers, {all_messages_per_op:.1f} in all".format(
                 **figures
@@ -239,9 +242,7 @@ class WorkloadResult(Viewable):
                 for name, label in (("latency", "latency"), ("stable", "stable latency"))
                 if figures.get(f"{name}_ms_max") is not None
             ),
-            *self.notes,
         ]
-        return "\n".join(filter(None, lines))
 
 
 def _percent(fraction: float) -> str:

@@ -9,6 +9,7 @@ from typing import Any, Final
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow.check import Reproduction
 from agentflow.deploy.custom_nodes import check_factory
+from agentflow.labs.workloads.client import CallingClient
 from agentflow.labs.workloads.judge import judge
 from agentflow.labs.workloads.result import WorkloadResult
 from agentflow.labs.workloads.setup import Setup, prepare
@@ -116,7 +117,7 @@ def workload(
 
 def simulate(setup: Setup, node: Callable[[], Any]) -> WorkloadResult:
     """Run a workload in virtual time."""
-    servers, others = setup.servers, setup.others()
+    servers, others = setup.servers, setup.others(CallingClient)
     sim = Simulation(
         seed=setup.seed,
         nodes=dict.fromkeys(servers, node) | others,

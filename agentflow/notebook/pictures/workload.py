@@ -1,0 +1,163 @@
+"""The latencies and the messages of a workload over time, with its faults shaded."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NamedTuple
+
+from agentflow.labs.workloads.measures import FaultSpan, Sent
+from agentflow.notebook.pictures import svg
+
+WIDE: Final = 720
+LEFT: Final = 58
+RIGHT: Final = 24
+PLOT_HEIGHT: Final = 150
+LANE_HEIGHT: Final = 13
+BAR_PX: Final = 6
+
+_LAYERS: Final = {"servers": "h0", "services": "h1", "clients": "p1"}
+_OUTCOMES: Final = {"fail": "failed", "info": "outcome unknown"}
+
+
+class Point(NamedTuple):
+    """An operation: when it began, its latency, and its `f`, or else its outcome `fail` or `info`."""
+
+    time: float
+    latency_ms: float
+    series: str
+
+
+class Frame:
+    """The axes of a chart, below a lane for each kind of fault."""
+
+    def __init__(self, faults: Sequence[FaultSpan], end: float, width: float) -> None:
+        self.faults = faults
+        self.kinds = sorted({fault.kind for fault in faults})
+        self.end = end
+        self.width = width
+        self.top = 36 + LANE_HEIGHT * len(self.kinds)
+        self.bottom = self.top + PLOT_HEIGHT
+
+    def x(self, time: float) -> float:
+        """Return the position of a time."""
+        return LEFT + (self.width - LEFT - RIGHT) * min(time, self.end) / self.end
+
+    def y(self, fraction: float) -> float:
+        """Return the position of a fraction of the height."""
+        return self.bottom - PLOT_HEIGHT * fraction
+
+    def document(
+        self,
+        title: str,
+        levels: Iterable[tuple[float, str]],
+        marks: Iterable[str],
+        legend: Iterable[tuple[str, Callable[[float, float], str]]],
+        theme: str,
+    ) -> str:
+        """Draw the whole chart. `levels` are the grid lines, and `legend` has a label and a symbol for each series."""
+        parts = [svg.text(12, 20, title, "t b", 12, width=self.width - 24), *self._faults()]
+        for fraction, label in levels:
+            y = self.y(fraction)
+            parts += [
+                svg.line(LEFT, y, self.x(self.end), y, "grid"),
+                svg.text(LEFT - 6, y + 3.5, label, "m", 10, "end"),
+            ]
+        for time, label in svg.ticks(0, self.end, int(self.width / 80)):
+            parts.append(svg.text(self.x(time), self.bottom + 16, label, "m", 10, "middle"))
+        parts += marks
+        x, y = float(LEFT), self.bottom + 36.0
+        for label, symbol in legend:
+            room = 26 + svg.measure(label, 10.5)
+            if x > LEFT and x + room > self.width:
+                x, y = LEFT, y + 15
+            parts += [symbol(x + 4, y - 3.5), svg.text(x + 12, y, label, "m", 10.5)]
+            x += room
+        return svg.document(self.width, y + 12, "".join(parts), title, theme)
+
+    def _faults(self) -> list[str]:
+        lanes = {kind: 30 + LANE_HEIGHT * number for number, kind in enumerate(self.kinds)}
+        parts = [svg.text(LEFT - 6, y + 7, kind, "bad", 10, "end") for kind, y in lanes.items()]
+        for fault in self.faults:
+            x, wide = self.x(fault.start), max(1.5, self.x(fault.end) - self.x(fault.start))
+            parts.append(
+                svg.hint(
+                    " ".join([fault.kind, *fault.nodes]),
+                    svg.rect(x, self.top, wide, PLOT_HEIGHT, "zone"),
+                    svg.rect(x, lanes[fault.kind] + 2, wide, 4, "bad", 2),
+                )
+            )
+        return parts
+
+
+def latency_svg(
+    points: Sequence[Point], faults: Sequence[FaultSpan], end: float, width: float = WIDE, theme: str = "auto"
+) -> str:
+    """Draw a mark for each operation. The scale is logarithmic, but starts at 0."""
+    frame = Frame(faults, end, width)
+    decades = max(1, math.ceil(math.log10(max([1.0, *(point.latency_ms for point in points)]))))
+
+    def height(ms: float) -> float:
+        return math.log10(1 + ms) / math.log10(1 + 10**decades)
+
+    names = sorted({point.series for point in points}, key=lambda name: (name in _OUTCOMES, name))
+    symbols = {name: _symbol(name, number) for number, name in enumerate(names)}
+    # Marks that would coincide are drawn once, which bounds the size of the picture.
+    places = dict.fromkeys(
+        (2 * round(frame.x(point.time) / 2), 2 * round(frame.y(height(point.latency_ms)) / 2), point.series)
+        for point in sorted(points, key=lambda point: point.series in _OUTCOMES)
+    )
+    return frame.document(
+        "Latency of each operation, by its start",
+        [(height(ms), svg.seconds(ms / 1000)) for ms in (0, *(10**power for power in range(decades + 1)))],
+        (symbols[name](x, y) for x, y, name in places),
+        [(_OUTCOMES.get(name, name), symbol) for name, symbol in symbols.items()],
+        theme,
+    )
+
+
+def _symbol(series: str, number: int) -> Callable[[float, float], str]:
+    if series == "fail":
+        return lambda x, y: svg.cross(x, y, 2.2, "ink", 1)
+    if series == "info":
+        return lambda x, y: svg.rect(x - 2.5, y - 2.5, 5, 5, "badline none")
+    return lambda x, y: svg.circle(x, y, 2, f"h{number}")
+
+
+def messages_svg(
+    sent: Sequence[Sent], faults: Sequence[FaultSpan], end: float, width: float = WIDE, theme: str = "auto"
+) -> str:
+    """Draw the messages per second as bars, stacked by who exchanged them."""
+    frame = Frame(faults, end, width)
+    bars = int((width - LEFT - RIGHT) / BAR_PX)
+    step = end / bars
+    counts = Counter((min(bars - 1, int(each.time / step)), each.between) for each in sent)
+    peak = max(1.0, *(sum(counts[bar, layer] for layer in _LAYERS) / step for bar in range(bars)))
+    unit = 10 ** math.floor(math.log10(peak))
+    most = 2 * unit * math.ceil(peak / unit / 2)
+    marks = []
+    for bar in range(bars):
+        below = 0.0
+        for layer, colour in _LAYERS.items():
+            if share := counts[bar, layer] / step / most:
+                below += share
+                marks.append(
+                    svg.rect(frame.x(bar * step), frame.y(below), BAR_PX - 1, share * PLOT_HEIGHT, colour)
+                )
+    present = {layer for _, layer in counts}
+    return frame.document(
+        "Messages per second",
+        [(half / 2, svg.brief(most * half // 2)) for half in range(3)],
+        marks,
+        [
+            (f"{'between' if layer == 'servers' else 'with'} {layer}", _swatch(colour))
+            for layer, colour in _LAYERS.items()
+            if layer in present
+        ],
+        theme,
+    )
+
+
+def _swatch(colour: str) -> Callable[[float, float], str]:
+    return lambda x, y: svg.rect(x - 4, y - 4, 8, 8, colour, 1.5)
