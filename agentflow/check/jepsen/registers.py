@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from agentflow.check.history import Operation
+from agentflow.check.history import Operation, brief
 from agentflow.check.jepsen.anomalies import Anomaly, Findings
 from agentflow.check.jepsen.calls import Call, frozen, is_list
 from agentflow.check.linearizable import check_operations
@@ -55,6 +55,12 @@ def _findings(calls: Sequence[Call], operations: Sequence[Operation], model: Mod
     by_start: dict[float, Call] = {call.invoked: call for call in calls}
     evidence = sorted(verdict.evidence, key=lambda each: each.invoked == verdict.first_bad.invoked)
     shown = tuple(by_start[each.invoked] for each in evidence)
-    return Findings(
-        [Anomaly("nonlinearizable", verdict.explanation, shown, verdict.facts["key"])], verdict.facts
+    culprit = shown[-1]
+    value = culprit.result if culprit.f == "read" else culprit.argument
+    name = (
+        str(culprit)
+        if value is None and culprit.f != "read"
+        else f"{culprit}, with the value {brief(value)},"
     )
+    text = verdict.explanation.replace(str(verdict.first_bad), name, 1)
+    return Findings([Anomaly("nonlinearizable", text, shown, verdict.facts["key"])], verdict.facts)

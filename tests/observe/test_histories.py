@@ -1,0 +1,168 @@
+"""`check_history` reads lists, tables and files, and refuses what it cannot read."""
+
+import copy
+import json
+import random
+
+import pandas as pd
+import pytest
+from transaction_stores import run_store
+
+import agentflow as af
+from agentflow.check.jepsen.models import MODELS
+
+
+def events(*operations):
+    return [
+        {"type": kind, "process": 0, "f": f, "value": value}
+        for f, *values in operations
+        for kind, value in zip(("invoke", "ok"), values, strict=True)
+    ]
+
+
+COUNTER = events(("add", 2, 2), ("read", None, 3))
+NEMESIS = {"type": "info", "process": "nemesis", "f": "start", "time": 5}
+
+
+@pytest.mark.parametrize(
+    ("name", "model", "is_valid"),
+    [
+        ("list_append", "list-append", False),
+        ("counter", "counter", True),
+        ("set_full", "set-full", False),
+        ("mutex", "mutex", False),
+        ("cas_register", "cas-register", True),
+    ],
+)
+def test_jepsens_histories_get_their_published_verdicts(shared_data, name, model, is_valid):
+    path = shared_data / "jepsen" / f"{name}.json"
+    for history in (path, pd.read_json(path)):
+        assert af.check_history(history, model).outcome == ("ok" if is_valid else "violated")
+
+
+def test_every_form_of_a_history_gets_the_same_verdict(tmp_path):
+    given = [*COUNTER, NEMESIS]
+    (tmp_path / "array.json").write_text(json.dumps(given, indent=2), encoding="utf-16")
+    (tmp_path / "lines.json").write_text("\r\n\r\n".join(map(json.dumps, given)), encoding="utf-8-sig")
+    shuffled = [{**event, "index": at} for at, event in enumerate(given)][::-1]
+    for history in (
+        iter(given),
+        pd.DataFrame(given),
+        shuffled,
+        tmp_path / "array.json",
+        f"{tmp_path}/lines.json",
+    ):
+        verdict = af.check_history(history, "counter")
+        assert verdict.explanation == "out-of-bounds: read #3 by process 0 returned 3, but the counter was 2"
+
+
+@pytest.mark.parametrize(
+    ("history", "model", "consistency", "message"),
+    [
+        ("missing.json", "bank", None, "no model 'bank'; choose one of list-append"),
+        ([], "counter", "serializable", "no consistency 'serializable'; choose one of bounded, eventual"),
+        ("missing.json", "counter", None, "cannot read the history: .*missing.json"),
+        (COUNTER[0], "counter", None, "the history is a dict"),
+        ([3], "counter", None, "event 0 is 3"),
+        (COUNTER, "mutex", None, "event 0 has f='add'; this model has only acquire, release"),
+        (COUNTER[1:], "counter", None, "process 0 has no operation in progress"),
+        (COUNTER[::2], "counter", None, "process 0 has add #0 in progress"),
+        ([{**COUNTER[0], "type": "done"}], "counter", None, "type='done'"),
+        ([{**COUNTER[0], "time": "noon"}], "counter", None, "time='noon'"),
+        (events(("add", "x", "x")), "counter", None, "add #1 by process 0 has the value 'x'.*integers"),
+        (events(("txn", [["w", 1, 1]], [["w", 1, 1]])), "list-append", None, "a micro-operation is"),
+        (events(("txn", [], []))[1:], "list-append", "strict-serializable", "no operation in progress"),
+    ],
+)
+def test_bad_input_is_refused_with_its_place(history, model, consistency, message):
+    with pytest.raises(af.InvalidConfig, match=message):
+        af.check_history(history, model, consistency=consistency)
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [("[{:type :ok}]", "looks like EDN"), ('{}\n{"type"', "line 2"), ("[" * 100_000, "not valid JSON")],
+    ids=["edn", "truncated", "deep"],
+)
+def test_a_file_that_is_not_json_is_refused(tmp_path, text, message):
+    (tmp_path / "history").write_text(text, encoding="utf-8")
+    with pytest.raises(af.InvalidConfig, match=message):
+        af.check_history(tmp_path / "history", "counter")
+
+
+@pytest.mark.parametrize("model", MODELS)
+def test_an_empty_history_is_not_called_valid(model):
+    assert af.check_history([NEMESIS], model).outcome == "unknown"
+
+
+SET = events(("add", 1, 1), ("read", None, [1]))
+SAMPLES = {
+    "list-append": run_store(1, 5),
+    "rw-register": run_store(1, 5, model="rw-register"),
+    "set": SET,
+    "set-full": SET,
+    "counter": COUNTER,
+    "unique-ids": events(("generate", None, 1), ("generate", None, 2)),
+    "kafka": events(
+        ("send", ["k", 1], ["k", 1, 0]),
+        ("poll", {"k": 0}, {"k": [[0, 1]]}),
+        ("commit_offsets", {"k": 0}, None),
+        ("list_committed_offsets", ["k"], {"k": 0}),
+    ),
+    "cas-register": events(("write", 1, 1), ("cas", [1, 2], [1, 2]), ("read", None, 2)),
+    "kv": events(("write", [0, 1], [0, 1]), ("cas", [0, [1, 2]], None), ("read", [0, None], [0, 2])),
+    "mutex": events(("acquire", None, None), ("release", None, None)),
+}
+JUNK = [
+    None,
+    True,
+    0,
+    1,
+    -1,
+    1.5,
+    float("nan"),
+    10**400,
+    "",
+    "r",
+    "info",
+    "fail",
+    [],
+    [[]],
+    [1, 2],
+    {},
+    {"k": [1]},
+]
+
+
+def places(value):
+    for key in range(len(value)) if isinstance(value, list) else value if isinstance(value, dict) else ():
+        yield value, key
+        yield from places(value[key])
+
+
+@pytest.mark.parametrize("model", MODELS)
+@pytest.mark.parametrize("seeds", [150, pytest.param(5000, marks=pytest.mark.long)])
+def test_a_damaged_history_gets_a_verdict_or_a_refusal(model, seeds, tmp_path):
+    results = set()
+    for seed in range(seeds):
+        rng = random.Random(seed)
+        history = [{**event, "time": at, "final": True} for at, event in enumerate(SAMPLES[model])]
+        history = json.loads(json.dumps(history))
+        for _ in range(rng.randint(1, 3)):
+            holder, key = rng.choice(list(places(history)))
+            holder[key] = copy.deepcopy(rng.choice(JUNK))
+            if rng.random() < 0.2:
+                del holder[key]
+        if seed % 10 == 0:
+            data = bytearray(json.dumps(history).encode())
+            data[rng.randrange(len(data))] = rng.randrange(256)
+            history = tmp_path / "history.json"
+            history.write_bytes(data)
+        try:
+            verdict = af.check_history(history, model, consistency=rng.choice(MODELS[model].consistencies))
+        except af.InvalidConfig:
+            results.add("refused")
+        else:
+            results.add("judged")
+            assert "view failed" not in verdict._repr_mimebundle_()["text/plain"], seed
+    assert results == {"refused", "judged"}
