@@ -8,7 +8,8 @@ searches.
 - One node: `frozen` turns its state into a hashable value, `node_runner` runs one callback, `draws` branches on
   `ctx.random`, and `local_states` caches the transitions.
 - All nodes: `space` defines global states and events, `requests` the histories of requests, and `path` one execution.
-  `invariants` evaluates the properties.
+  `invariants` evaluates the properties, the goal and the prune.
+- Stages: a `path` begins by repeating the events of the earlier stages, and `off` says what takes no steps in this one.
 - Searches: `search` is breadth-first and exhaustive, with optional `symmetry` reduction. `random_walks` samples long
   executions, and `liveness` checks `eventually` properties after them.
 - Before a result is called a proof, `audit` checks that callbacks are deterministic, and `cross_check` runs a few real

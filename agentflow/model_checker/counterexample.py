@@ -18,7 +18,7 @@ from agentflow.check.decisions import DECISIONS
 from agentflow.check.properties import Property
 from agentflow.check.shrink import ddmin
 from agentflow.ids import NodeId
-from agentflow.model_checker.invariants import while_up
+from agentflow.model_checker.invariants import GOAL, while_up
 from agentflow.model_checker.path import Path, follow, senders
 from agentflow.model_checker.space import Event, Space
 from agentflow.simulation.simulation import Simulation, world_of
@@ -100,12 +100,15 @@ def new_simulation(
             seed=seed,
             topology=problem.topology,
             network=network,
-            properties=map(while_up, own) if problem.crash else own,
+            properties=map(while_up, own) if space.has_crashes else own,
         )
 
 
 def simulated(space: Space, events: Sequence[Event], eventually: Iterable[Property] = ()) -> Simulation:
-    """Return a simulation that has replayed the events. It stops early if the nodes send different messages there."""
+    """Return a simulation that has replayed the earlier stages and the events.
+
+    It stops early if the nodes send different messages there.
+    """
     # A constant latency keeps the links FIFO.
     sim = new_simulation(
         space, space.problem.seed, Network(latency_ms=5) if space.problem.fifo else None, eventually
@@ -114,13 +117,19 @@ def simulated(space: Space, events: Sequence[Event], eventually: Iterable[Proper
         if draws:
             sim.fix_draws(name, *draws)
     sim.hold()
-    path = Path(space, events)
+    path = Path(space, events, is_at_beginning=True)
     if path.next_timer()[0]:
         sim.run_for(0)
     else:
         world_of(sim).start_nodes()
         _finish_writes(sim)
     replay = _Replay(sim, path)
+    if space.problem.earlier is not None:
+        if not all(
+            replay.take(path.resolved(each)) for each in space.problem.earlier if each.kind != "start"
+        ):
+            return sim
+        path.begin_stage()
     for event in events:
         if event.kind != "start" and not replay.take(event):
             break
@@ -161,7 +170,7 @@ class _Replay:
             sim.tell(name, path.space.problem.tells[what][1])
         elif kind == "timer":
             sim.timeout(name, what)
-        elif kind == "wait":
+        elif kind in ("wait", "until"):
             sim.run_to(path.now)
         _finish_writes(sim)
         return True
@@ -188,9 +197,11 @@ def _finish_writes(sim: Simulation) -> None:
 
 def shortened(space: Space, events: Sequence[Event]) -> Path:
     """Remove every event that the violation does not need, and tidy the rest."""
+    # A violation must not shrink to a path that merely reaches the goal.
+    harmless = ("",) if follow(space, events).violation == GOAL else ("", GOAL)
 
     def fails(some: Sequence[Event]) -> bool:
-        return bool(follow(space, some).violation)
+        return follow(space, some).violation not in harmless
 
     return follow(space, tidied(space, follow(space, ddmin(events, fails)).events, fails))
 

@@ -12,7 +12,9 @@ from typing import Final
 from agentflow.check.decisions import DECISIONS
 from agentflow.check.verdict import Verdict
 from agentflow.core.callbacks import CallbackMachine
-from agentflow.model_checker.counterexample import new_simulation
+from agentflow.model_checker.counterexample import new_simulation, simulated
+from agentflow.model_checker.invariants import first_violation
+from agentflow.model_checker.random_walks import random_walk
 from agentflow.model_checker.space import Space
 from agentflow.simulation.quiet import quietly
 from agentflow.simulation.simulation import Simulation, world_of
@@ -26,11 +28,21 @@ EVENTS: Final = 100
 
 def cross_check(space: Space) -> tuple[Simulation, Verdict] | None:
     """Return a simulation that violates a property, with its verdict, or None if `RUNS` runs find none."""
-    decisions = [name for name, each in DECISIONS.items() if each in space.problem.properties]
+    problem = space.problem
+    decisions = [name for name, each in DECISIONS.items() if each in problem.properties]
     with quietly():
         for run in range(RUNS):
-            sim = random_simulation(space, space.problem.seed + run)
-            if (verdict := sim.check(decisions=decisions)).is_violated:
+            seed = problem.seed + run
+            if problem.earlier is not None or problem.prune or problem.off or problem.waiting:
+                # A simulation that runs freely would leave the space that was searched.
+                sim = simulated(space, random_walk(space, f"{seed}/cross-check", length=EVENTS).events)
+            else:
+                sim = random_simulation(space, seed)
+            verdict = sim.check(decisions=decisions)
+            # The verdict covers the earlier stages too, to which the properties do not apply.
+            if verdict.is_violated and (
+                not problem.earlier or first_violation(problem.properties, sim.state)
+            ):
                 return sim, verdict
     return None
 

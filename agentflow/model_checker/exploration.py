@@ -1,4 +1,4 @@
-"""The result of `explore`: a proof, the extent of an incomplete search, or a short counterexample."""
+"""The result of `explore`: a proof, the extent of an incomplete search, or a short path to a violation or a goal."""
 
 from __future__ import annotations
 
@@ -6,13 +6,18 @@ import functools
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Self
 
+import msgspec
+
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow._util.text import plural
 from agentflow._util.views import Viewable
 from agentflow.check.properties import Property
-from agentflow.check.verdict import Verdict, violated
-from agentflow.errors import InvariantViolated, Refused
+from agentflow.check.verdict import Outcome, Verdict, violated
+from agentflow.errors import InvalidConfig, InvariantViolated, Refused
 from agentflow.model_checker.counterexample import Step, simulated, steps_of
+from agentflow.model_checker.invariants import GOAL
+from agentflow.model_checker.path import follow, portable
+from agentflow.model_checker.problem import Model, Problem
 from agentflow.model_checker.space import Event, Space
 from agentflow.simulation.reproduce import written_property
 from agentflow.simulation.script import source_of
@@ -27,12 +32,16 @@ OBSTACLES_SHOWN = 3
 class Exploration(Viewable):
     """The result of `explore`. It is truthy if no violation was found, which is a proof only if `is_complete`.
 
+    A search with a goal is truthy only if it `reached` the goal.
+
     Attributes
     ----------
     explanation : str
         The violation at the end of `steps`, or how far the search got.
     steps : tuple of Step
-        The counterexample; no single step can be removed from it.
+        The steps to the violation or the goal, through all stages. No single step of the last stage can be removed.
+    reached : bool
+        Whether the search stopped at its goal.
     states : int
         The number of distinct states visited.
     walks, recoveries : int
@@ -40,12 +49,13 @@ class Exploration(Viewable):
     depth : int
         The number of events up to which every order was tried.
     is_complete : bool
-        Whether it is proved that no simulation within the budgets violates an `always` or `never` property.
+        Whether it is proved that no simulation within the budgets violates an `always` or `never` property,
+        or reaches the goal. The proof is limited by `start`, `off` and `prune`.
     obstacles : tuple of str
         The attributes and calls in the user's code that prevent a proof.
     """
 
-    _hidden = frozenset({"blame"})
+    _hidden = frozenset({"blame", "continued", "has_path"})
 
     def __init__(self, space: Space, seed: int, call: ExploreCall) -> None:
         self._space, self.seed, self._call = space, seed, call
@@ -53,7 +63,7 @@ class Exploration(Viewable):
         self._violation = ""
         self._after: Callable[[Sequence[Event]], Simulation] | None = None
         self.states = self.depth = self.walks = self.recoveries = 0
-        self.is_complete = False
+        self.is_complete = self.reached = False
         self.obstacles: tuple[str, ...] = ()
 
     def blame(
@@ -64,29 +74,63 @@ class Exploration(Viewable):
         *,
         space: Space | None = None,
     ) -> None:
-        """Record the violation that `events` lead to in `space`; an empty `complaint` clears it.
+        """Record the violation that `events` lead to in `space`; `complaint` may be `GOAL`, and an empty one clears it.
 
         `after`, if given, builds the simulation that shows the violation.
         """
-        self._events, self._violation, self._after = events, complaint, after
+        self.reached = complaint == GOAL
+        self._events, self._violation, self._after = events, "" if self.reached else complaint, after
         self._space, self.is_complete = space or self._space, False
 
+    @property
+    def has_path(self) -> bool:
+        """Whether the search has ended at a violation or at its goal."""
+        return self.reached or bool(self._violation)
+
+    def continued(self) -> tuple[Problem, Model]:
+        """Return this search's problem, with its steps as the earlier stages, and the model that they need."""
+        space, path = self._space, follow(self._space, self._events)
+        is_state = path.violation == space.invariants.violation(path.global_state, path.in_flight, path.now)
+        if not (self.has_path and path.violation and is_state):
+            raise InvalidConfig(
+                "start takes a search that ended at its goal, or in a state that violates an always or never "
+                f"property; this one ended with: {self.explanation}",
+                field="start",
+            )
+        problem = msgspec.structs.replace(space.problem, earlier=portable(space, path.events))
+        return problem, Model(time=space.model.time, draws=space.model.draws)
+
     def __bool__(self) -> bool:
-        return not self._violation
+        return self.reached if self._space.problem.goal else not self._violation
 
     @functools.cached_property
     def steps(self) -> tuple[Step, ...]:
-        """The steps that lead to the violation."""
-        return steps_of(self._space, self._events) if self._events else ()
+        """The steps that lead to the violation or the goal, from the beginning of the first stage."""
+        earlier = self._call.start.steps if self._call.start is not None and self.has_path else ()
+        return (*earlier, *(steps_of(self._space, self._events) if self._events else ()))
 
     @property
     def explanation(self) -> str:
         """The result, in one sentence."""
         if self._violation:
             return self._violation
+        problem = self._space.problem
+        goal = problem.goal and f"goal {problem.goal.name!r}"
+        if self.reached:
+            return f"{goal} reached"
+        limits = {
+            "from the given start": problem.earlier is not None,
+            "without what is off": problem.off,
+            "within the pruned space": problem.prune,
+        }
+        scope = " and ".join(text for text, applies in limits.items() if applies)
+        scope = scope and f" (only {scope})"
         recoveries = f"{plural(self.recoveries, 'random order')} with faults"
         if self.is_complete:
             where = f"all {self.states:,} states" if self.states > 1 else "the only state"
+            where += scope
+            if goal:
+                return f"{goal} not reached: it is false in {where}"
             if not self._call.has_eventually:
                 return f"holds in {where}"
             return f"no violation in {where}; `eventually` is not proved, but held after {recoveries}"
@@ -94,12 +138,15 @@ class Exploration(Viewable):
         tried += [plural(self.walks, "random order")] if self.walks else []
         tried += [recoveries] if self.recoveries else []
         why = "; ".join(self.obstacles[:OBSTACLES_SHOWN]) or "there are more states"
-        return f"no violation found in {' and '.join(tried) or 'the first state'}. Not a proof: {why}"
+        missed = f"{goal} not reached, and " if goal else ""
+        return f"{missed}no violation found in {' and '.join(tried) or 'the first state'}{scope}. Not a proof: {why}"
 
     @functools.cached_property
     def sim(self) -> Simulation:
-        """A simulation that has taken the same steps, paused at the violation."""
-        if not self._violation:
+        """A simulation that has taken the same steps, paused at the violation or the goal."""
+        if not self.has_path:
+            if self._space.problem.goal:
+                raise Refused(f"there is no simulation to show: {self.explanation}")
             raise Refused(
                 "no violation was found, so there is no simulation to show; explore further, or start a Simulation"
             )
@@ -107,9 +154,9 @@ class Exploration(Viewable):
 
     @property
     def verdict(self) -> Verdict:
-        """The result as a `Verdict`, like that of `Simulation.check`."""
+        """The result as a `Verdict`, like that of `Simulation.check`; unknown if the goal was not reached."""
         if not self._violation:
-            return Verdict("explored")
+            return Verdict("explored") if self else Verdict("explored", Outcome.UNKNOWN, self.explanation)
         return violated("explored", self.explanation, self.sim.trace.last)
 
     def to_test(self) -> str:
@@ -138,10 +185,12 @@ class Exploration(Viewable):
         return self
 
     def __str__(self) -> str:
-        if not self._violation:
+        if not self.has_path:
             return self.explanation
-        first, *rest = self._violation.splitlines()
-        end = "" if not self.steps else f", after {plural(len(self.steps), 'step')}:"
+        first, *rest = self.explanation.splitlines()
+        start = self._call.start
+        earlier = f" ({len(start.steps)} in earlier stages)" if start is not None else ""
+        end = "" if not self.steps else f", after {plural(len(self.steps), 'step')}{earlier}:"
         return "\n".join([first + end, *_numbered(self.steps), *rest])
 
     def __repr__(self) -> str:
@@ -167,6 +216,7 @@ class ExploreCall:
 
     def __init__(self, given: Mapping[str, Any]) -> None:
         self._given = given
+        self.start: Exploration | None = given.get("start")
 
     @property
     def has_eventually(self) -> bool:
@@ -179,13 +229,24 @@ class ExploreCall:
 
     def as_test(self, message: str) -> str:
         """Return the source of a pytest function; `message` describes the violation."""
-        nodes, properties = self._given["nodes"], self._given.get("properties", ())
         promise, _, message = message.partition(": ")
-        used = [*nodes.values(), *(message for _, message in self._given.get("do", ())), *properties]
-        return written_test(promise, message, "", f"{self}.raise_if_violated()", used)
+        return written_test(promise, message, "", f"{self}.raise_if_violated()", self._used())
+
+    def _used(self) -> list[Any]:
+        """Return the classes, messages and functions that the source refers to."""
+        given = self._given
+        users = [each if isinstance(each, list) else [each] for each in given.get("do", ())]
+        return [
+            *(given["nodes"].values() if self.start is None else self.start._call._used()),
+            *(message for user in users for _, message in user),
+            *given.get("properties", ()),
+            *(given[name] for name in ("goal", "prune") if name in given),
+        ]
 
 
 def _written(value: Any) -> str:
+    if isinstance(value, Exploration):
+        return str(value._call)
     if isinstance(value, Property):
         return written_property(value)
     return f"[{', '.join(map(_written, value))}]" if isinstance(value, list) else source_of(value)

@@ -13,6 +13,7 @@ from agentflow._util.late_annotations import signature_of
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow.check.decisions import DECISIONS, checked_decisions
 from agentflow.check.properties import Property, property_of
+from agentflow.check.state import State
 from agentflow.core.topology import checked_topology
 from agentflow.deploy.checks import checked_seed
 from agentflow.deploy.custom_nodes import checked_nodes
@@ -20,19 +21,20 @@ from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.model_checker.exploration import Exploration, ExploreCall
 from agentflow.model_checker.explorer import Explorer, Options
+from agentflow.model_checker.off import Off, checked_off
 from agentflow.model_checker.problem import Model, Problem
 from agentflow.model_checker.space import Space
 from agentflow.model_checker.symmetry import MAX_SYMMETRIC
 
 __all__ = ["explore"]
 
-_Requests = Iterable[tuple[NodeId, Any]]
+_Request = tuple[NodeId, Any]
 
 
 @ends_at_caller
 def explore(
-    nodes: Mapping[NodeId, Callable[[], Any]],
-    do: _Requests = (),
+    nodes: Mapping[NodeId, Callable[[], Any]] | None = None,
+    do: Iterable[_Request | list[_Request]] = (),
     properties: Iterable[Any] = (),
     *,
     always: Any = (),
@@ -53,16 +55,20 @@ def explore(
     symmetric: Collection[NodeId] = (),
     timeouts: int | None = None,
     downtime: bool = True,
+    goal: Callable[[State], Any] | None = None,
+    start: Exploration | None = None,
+    prune: Callable[[State], Any] | None = None,
+    off: Mapping[str, Collection[Any]] | None = None,
 ) -> Exploration:
     """Search for an order of messages, timers and crashes that breaks an algorithm.
 
     Parameters
     ----------
     nodes : mapping
-        Node names and classes with callbacks, as for `Simulation`.
-    do : iterable of (str, Any)
+        Node names and classes with callbacks, as for `Simulation`. Not needed with `start`.
+    do : iterable of (str, Any), or of lists of them
         Local requests to the nodes, as with `sim.tell`. They may arrive at any time; those to one node
-        keep their order.
+        keep their order. A list of requests is one user, who waits for a reply to each before making the next.
     properties : iterable
         The properties to check: functions decorated with `@af.always`, `@af.never` or `@af.eventually`.
     always, never : callable or iterable of callables
@@ -97,12 +103,23 @@ def explore(
         timers, only this limit makes the state space finite, so that a proof is possible.
     downtime : bool
         Whether a crashed node may stay down, temporarily or permanently. If not, it restarts immediately.
+    goal : callable, optional
+        A function of a state. The search stops at a state for which it is true.
+    start : Exploration, optional
+        Continue from the goal or the violation that an earlier search found, with its nodes, `topology`, `fifo`,
+        `latency` and `seed`. `do` adds to its requests; all other arguments apply to this stage alone.
+    prune : callable, optional
+        A function of a state. A state for which it is true is checked, but the search does not continue from it.
+    off : mapping, optional
+        What takes no steps, as in `{"nodes": ["a"], "links": [("a", "b")], "timers": ["b", ("c", "ping")]}`.
+        A link is one-way, and its messages stay in flight.
 
     Returns
     -------
     Exploration
         Truthy if no violation was found, and a proof if `is_complete`. Otherwise `steps` lead to the
-        violation, and `sim` is a simulation paused there.
+        violation, and `sim` is a simulation paused there. With `goal`, truthy if it was `reached`, and then
+        `steps` and `sim` lead to the goal.
 
     Examples
     --------
@@ -119,18 +136,41 @@ def explore(
     2. b is told 'take'
     >>> found.sim.node("b").holds
     True
+
+    The same search in two stages:
+
+    >>> def a_holds_it(state):
+    ...     return state["a"].holds
+    >>> first = explore({"a": Lock, "b": Lock}, do=[("a", "take")], goal=a_holds_it)
+    >>> print(explore(start=first, do=[("b", "take")], never=two_hold_it))
+    two hold it: it became true, after 2 steps (1 in earlier stages):
+    1. a is told 'take'
+    2. b is told 'take'
     """
     links = checked_topology(topology)
+    before, model = Problem({}), Model()
+    if start is not None:
+        before, model = _continued(start, nodes=nodes, topology=links, fifo=fifo, latency=latency, seed=seed)
+        nodes, links, fifo, latency, seed = (
+            before.nodes,
+            before.topology,
+            before.fifo,
+            before.latency,
+            before.seed,
+        )
     chosen = checked_nodes(nodes, links)
     if not chosen:
         raise InvalidConfig(
             f"nodes must be names with classes, as in {{'a': Echo}}, not {nodes!r}", field="nodes"
         )
-    tells = _tells(do, chosen)
+    users = [_user(each, chosen) for each in do]
+    tells, waiting = _numbered(users, before)
+    switched_off = checked_off(off, chosen)
     asked = [*_properties(properties, "always"), *_properties(always, "always"), *_properties(never, "never")]
     given = {
-        "nodes": chosen,
-        "do": tells,
+        "nodes": chosen if start is None else None,
+        "start": start,
+        "do": users,
         "properties": list(asked),
         "lose": lose,
         "duplicate": duplicate,
@@ -145,6 +185,9 @@ def explore(
         "symmetric": symmetric,
         "timeouts": timeouts,
         "downtime": downtime,
+        "goal": goal,
+        "prune": prune,
+        "off": off,
     }
     asked += [DECISIONS[name] for name in checked_decisions(decisions)]
     budgets = {"duplicate": duplicate, "crash": crash, "lose": lose, "partition": partition}
@@ -163,7 +206,7 @@ def explore(
         )
     if not isinstance(downtime, bool):
         raise InvalidConfig(f"downtime must be True or False, not {downtime!r}", field="downtime")
-    symmetric_nodes = _symmetric_nodes(symmetric, chosen, tells, links) if symmetric else []
+    symmetric_nodes = _symmetric_nodes(symmetric, chosen, tells, links, switched_off) if symmetric else []
     safety = [each for each in asked if each.kind != "eventually"]
     problem = Problem(
         chosen,
@@ -175,10 +218,16 @@ def explore(
         topology=links,
         fifo=fifo,
         timeouts=timeouts,
+        waiting=waiting,
+        goal=_predicate("goal", goal),
+        prune=_predicate("prune", prune),
+        off=switched_off,
+        earlier=before.earlier,
         **budgets,
     )
     model = Model(
-        time="" if most is None else "latency= makes time pass",
+        time=model.time if most is None else "latency= makes time pass",
+        draws=model.draws,
         requests=next((each.name for each in safety if each.is_ordered), ""),
     )
     space = Space(problem, model)
@@ -204,8 +253,29 @@ def _properties(given: Any, kind: str) -> list[Property]:
     return [property_of(each, kind) for each in many]
 
 
+def _predicate(name: str, given: Any) -> Property | None:
+    """Return a property that holds in the states for which the function is true."""
+    if given is not None and not callable(given):
+        raise InvalidConfig(f"{name} takes a function of a state, not {given!r}", field=name)
+    return None if given is None else property_of(given.claim if isinstance(given, Property) else given)
+
+
+def _continued(start: Any, **settings: Any) -> tuple[Problem, Model]:
+    """Validate `start=` and the settings that all stages share; return the problem and the model to continue."""
+    if not isinstance(start, Exploration):
+        raise InvalidConfig(f"start takes the result of an earlier explore, not {start!r}", field="start")
+    problem, model = start.continued()
+    for name, value in settings.items():
+        if not _is_default(name, value) and value != getattr(problem, name):
+            raise InvalidConfig(
+                f"{name} differs from the search in start=, whose steps depend on it; leave it out",
+                field=name,
+            )
+    return problem, model
+
+
 def _symmetric_nodes(
-    given: Any, nodes: Mapping[NodeId, Any], tells: Sequence[tuple[NodeId, Any]], links: Any
+    given: Any, nodes: Mapping[NodeId, Any], tells: Sequence[tuple[NodeId, Any]], links: Any, off: Off
 ) -> list[NodeId]:
     """Validate `symmetric=`, and return the names."""
     names = [given] if isinstance(given, str) else list(given)
@@ -218,6 +288,8 @@ def _symmetric_nodes(
         why = "they are not of one class"
     elif told := [name for name, _ in tells if name in names]:
         why = f"{told[0]} gets a request in do=, and the others do not"
+    elif off.names.intersection(names):
+        why = "off= distinguishes them"
     elif links != "complete":
         why = "the topology distinguishes them"
     if why:
@@ -225,14 +297,31 @@ def _symmetric_nodes(
     return names
 
 
-def _tells(do: Any, nodes: Mapping[NodeId, Any]) -> Sequence[tuple[NodeId, Any]]:
-    tells = []
-    for each in do:
-        if not isinstance(each, tuple | list) or len(each) != 2:
-            raise InvalidConfig(f"do takes pairs of a node and a request for it, not {each!r}", field="do")
-        if each[0] not in nodes:
-            raise InvalidConfig(
-                f"do: no node is called {each[0]!r}; there are: {', '.join(nodes)}", field="do"
-            )
-        tells.append((each[0], each[1]))
-    return tells
+def _user(given: Any, nodes: Mapping[NodeId, Any]) -> _Request | list[_Request]:
+    """Validate an item of `do=`: a request, or the list of requests of a user who waits."""
+    if isinstance(given, list) and given and isinstance(given[0], tuple | list):
+        return [_request(each, nodes) for each in given]
+    return _request(given, nodes)
+
+
+def _request(given: Any, nodes: Mapping[NodeId, Any]) -> _Request:
+    if not isinstance(given, tuple | list) or len(given) != 2 or not isinstance(given[0], str):
+        raise InvalidConfig(
+            f"do takes pairs of a node and a request for it, or lists of such pairs, not {given!r}",
+            field="do",
+        )
+    if given[0] not in nodes:
+        raise InvalidConfig(f"do: no node is called {given[0]!r}; there are: {', '.join(nodes)}", field="do")
+    return given[0], given[1]
+
+
+def _numbered(
+    users: Sequence[_Request | list[_Request]], before: Problem
+) -> tuple[list[_Request], list[range]]:
+    """Return the requests of all stages, and the indices of those of each user who waits."""
+    tells, waiting = list(before.tells), list(before.waiting)
+    for user in users:
+        if isinstance(user, list):
+            waiting.append(range(len(tells), len(tells) + len(user)))
+        tells += user if isinstance(user, list) else [user]
+    return tells, waiting

@@ -17,12 +17,15 @@ import msgspec
 
 from agentflow._util.views import Viewable, find
 from agentflow.check.properties import Property
+from agentflow.errors import Refused
 from agentflow.ids import NodeId
 from agentflow.model_checker.audit import Audit
 from agentflow.model_checker.counterexample import shortened
 from agentflow.model_checker.cross_check import cross_check
 from agentflow.model_checker.exploration import Exploration
+from agentflow.model_checker.invariants import GOAL
 from agentflow.model_checker.liveness import Liveness
+from agentflow.model_checker.path import Path
 from agentflow.model_checker.problem import Model, Refine
 from agentflow.model_checker.random_walks import learn_spans, random_walk
 from agentflow.model_checker.search import Limits, SearchResult, search
@@ -100,6 +103,14 @@ class Explorer:
     def _restart(self, model: Model) -> None:
         """Switch to a richer model, and discard what was found under the old one."""
         self.space.observer.forget()
+        # With concrete draws a callback has other branches, so the earlier events would select other results.
+        if model.draws != self.space.model.draws and self.space.problem.earlier is not None:
+            unchecked = self._new_space(properties=(), goal=None, prune=None)
+            if any(Path(unchecked).draws):
+                raise Refused(
+                    f"start: {model.draws} only in this stage, so the draws of the earlier stages cannot be "
+                    "repeated; draw with choice or a small randint there, or search in one stage"
+                )
         self.space = self._new_space(model)
         # The result is cleared, not replaced, because a notebook's progress line is tied to the object.
         result = self.result
@@ -131,7 +142,7 @@ class Explorer:
             is_finished = is_finished or self._search(
                 search_space, states, share * (0.7 if model.time else 1)
             )
-            if not result:
+            if result.has_path:
                 return
             if is_finished and not model.time and not model.draws:
                 self._recover(RECOVERIES, 1.0)
@@ -168,10 +179,12 @@ class Explorer:
                 self._report(space, searched)
             if not searched.complete:
                 break
-        return not self.result
+        return self.result.has_path
 
     def _search(self, space: Space, states: int, share: float) -> bool:
         """Search without extra bounds; return whether a later search could get no further."""
+        if space.model.time and space.problem.earlier:
+            return True  # the exhaustive search knows only time 0
         result, options, limits = self.result, self.options, self._limits(states, share)
         symmetry = Symmetry(space, options.symmetric) if options.symmetric else None
         searched = search(space, limits, symmetry)
@@ -232,7 +245,9 @@ class Explorer:
         space, seed = self.space, self.space.problem.seed
         paths = (random_walk(space, f"{seed}/{each}") for each in range(number, number + WALKS_TO_COMPARE))
         first = min(
-            (path for path in paths if path.violation), key=lambda path: len(path.events), default=None
+            (path for path in paths if path.violation),
+            key=lambda path: (path.violation == GOAL, len(path.events)),
+            default=None,
         )
         if first is None:
             return False  # the nodes are not deterministic, and behaved differently in another process
@@ -243,7 +258,7 @@ class Explorer:
             if space.model.time
             else search(near, Limits(max(len(short.events) - 1, 0), SHORTENING_STATES))
         )
-        if searched.violation:
+        if searched.violation and (searched.violation != GOAL or short.violation == GOAL):
             self._report(near, searched)
         else:
             self.result.blame(short.events, short.violation, space=space)
@@ -276,13 +291,14 @@ class Explorer:
 
     def _recover(self, most: float, share: float) -> bool:
         """Check the `eventually` properties after walks with faults; return whether one was violated."""
-        result, liveness = self.result, Liveness(self.space, self.options.eventually)
+        space = self._new_space(goal=None) if self.space.problem.goal else self.space
+        result, liveness = self.result, Liveness(space, self.options.eventually)
         while self.options.eventually and result.recoveries < most and not self._is_over(share):
             events, violation = liveness.walk(result.recoveries)
             result.recoveries += 1
             self.progress.update(lambda: f"recovers after {result.recoveries:,} random orders with faults")
             if violation:
-                result.blame(events, violation, liveness.after, space=self.space)
+                result.blame(events, violation, liveness.after, space=space)
                 return True
         return False
 

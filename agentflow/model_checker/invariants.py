@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -16,41 +16,52 @@ from agentflow.check.state import Asked, InFlight, State, is_about_down_node
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.model_checker.local_states import LocalStates
-from agentflow.model_checker.problem import Observer
+from agentflow.model_checker.problem import Observer, Problem
 from agentflow.model_checker.requests import RequestHistories
 
-__all__ = ["Invariants", "while_up"]
+__all__ = ["GOAL", "PRUNED", "Invariants", "first_violation", "while_up"]
+
+GOAL: Final = "goal"
+"""Takes the place of a violation in a goal state, because the search ends there in the same way."""
+
+PRUNED: Final = "pruned"
+"""Takes the place of a violation in a state that must not be expanded."""
 
 
 class Invariants:
-    """The `always` and `never` properties of one search.
+    """The `always` and `never` properties of one search, its goal and its prune.
 
     Attributes
     ----------
     node_properties : list of Property
         The user's properties, which may read any part of a state.
+    reads_nodes : bool
+        Whether a property, the goal or the prune can tell that a node is down.
     """
 
     def __init__(
         self,
-        properties: Sequence[Property],
+        problem: Problem,
         local: LocalStates,
         requests: RequestHistories,
         observer: Observer,
     ) -> None:
         self._local, self._requests, self._observer = local, requests, observer
-        self._size = len(local.names)
+        self._size, properties = len(local.names), problem.properties
         self._decision_properties = [each for each in properties if each is agreement or each is validity]
         self._history_properties = [each for each in properties if each.is_ordered]
         self.node_properties = [
             each for each in properties if each not in (*self._decision_properties, *self._history_properties)
         ]
         self._known: dict[Any, str] = {}
+        self._ends = {end: each for end, each in ((GOAL, problem.goal), (PRUNED, problem.prune)) if each}
+        self._known_ends: dict[tuple[int, ...], str] = {}
+        self.reads_nodes = bool(self.node_properties or self._ends)
 
     def violation(
         self, global_state: tuple[int, ...], in_flight: Sequence[int] = (), now: float = 0.0
     ) -> str:
-        """Return a description of the first property that a state violates, or an empty string."""
+        """Return a description of the first property that a state violates; else `GOAL`, `PRUNED` or ""."""
         known, size, states = self._known, self._size, self._local.states
         if self.node_properties:
             model = self._observer.model
@@ -72,7 +83,7 @@ class Invariants:
             [states[state].decided for state in global_state[:size]] if self._decision_properties else ()
         )
         if not any(decided):
-            return ""
+            return self._end(global_state, in_flight, now) if self._ends else ""
         of_decisions = (None, history, *decided)
         if of_decisions not in known:
             state = State(
@@ -80,8 +91,28 @@ class Invariants:
                 decided=self.decided(global_state),
                 asked=self._requests.asked(history),
             )
-            known[of_decisions] = _first_violation(self._decision_properties, state)
-        return known[of_decisions]
+            known[of_decisions] = first_violation(self._decision_properties, state)
+        return known[of_decisions] or (self._end(global_state, in_flight, now) if self._ends else "")
+
+    def _end(self, global_state: tuple[int, ...], in_flight: Sequence[int], now: float) -> str:
+        key = global_state[: self._size + 1]
+        is_cached = not now and not self._observer.model.messages
+        if is_cached and key in self._known_ends:
+            return self._known_ends[key]
+        state = _ObservedState(self, global_state, in_flight, now)
+        end = self._first_end(state)
+        self._observer.check()
+        state.is_reversed = True
+        if state.has_order and self._first_end(state) != end:
+            self._observer.obstacles[f"goal= or prune= depends on the order in state.{state.has_order}"] = (
+                None
+            )
+        if is_cached:
+            self._known_ends[key] = end
+        return end
+
+    def _first_end(self, state: State) -> str:
+        return next((end for end, each in self._ends.items() if _complaint(each, state) == ""), "")
 
     def decided(self, global_state: tuple[int, ...]) -> dict[NodeId, tuple[Any, ...]]:
         """Return the decisions in a state."""
@@ -97,13 +128,13 @@ class Invariants:
         self, properties: list[Property], global_state: tuple[int, ...], in_flight: Sequence[int], now: float
     ) -> str:
         state = _ObservedState(self, global_state, in_flight, now)
-        message = _first_violation(properties, state)
+        message = first_violation(properties, state)
         self._observer.check()
         if state.has_order and not message:
             # Unlike a simulation, the search does not track the order of decisions or messages, so a property
             # that depends on it prevents a proof.
             state.is_reversed = True
-            if other := _first_violation(properties, state):
+            if other := first_violation(properties, state):
                 name = other.partition(":")[0]
                 self._observer.obstacles[f"{name!r} depends on the order in state.{state.has_order}"] = None
         return message
@@ -157,17 +188,22 @@ class _ObservedState(State):
         return f"<State: {', '.join(self._nodes) or 'no node is up'}>"
 
 
-def _first_violation(properties: Iterable[Property], state: State) -> str:
+def first_violation(properties: Iterable[Property], state: State) -> str:
+    """Return a description of the first property that a state violates, or an empty string."""
     for each in properties:
-        try:
-            message = each.complaint(state)
-        except InvalidConfig as error:
-            if is_about_down_node(error.__cause__, state):
-                continue  # the property does not apply while that node is down
-            raise
-        if message:
+        if message := _complaint(each, state):
             return f"{each.name}: {message}"
     return ""
+
+
+def _complaint(given: Property, state: State) -> str | None:
+    """Return None if the property does not apply, because it reads a node that is down."""
+    try:
+        return given.complaint(state)
+    except InvalidConfig as error:
+        if is_about_down_node(error.__cause__, state):
+            return None
+        raise
 
 
 def while_up(given: Property) -> Property:

@@ -1,12 +1,13 @@
 """Checks `eventually` properties: after a random walk with faults, a simulation continues without faults.
 
-Every violation is confirmed by `Simulation.check`, on a run that the user can inspect.
+Every violation is confirmed by `Simulation.check`, on a run that the user can inspect. The walk stays within
+the pruned space and respects `off`; the simulation does neither, so it never mistakes their limits for a deadlock.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from agentflow.check.properties import Property
@@ -16,7 +17,7 @@ from agentflow.model_checker.invariants import while_up
 from agentflow.model_checker.path import follow
 from agentflow.model_checker.random_walks import random_walk
 from agentflow.model_checker.space import Event, Space
-from agentflow.simulation.simulation import Simulation
+from agentflow.simulation.simulation import Simulation, world_of
 
 __all__ = ["Liveness"]
 
@@ -54,14 +55,40 @@ class Liveness:
         if follow(self._space, events).violation:
             return sim
         sim.release()
-        return sim.run_for(max(each.within for each in self._properties) + 1.0)
+        self._run(sim, events, lambda sim: False, max(each.within for each in self._properties) + 1.0)
+        return sim
+
+    def _run(
+        self, sim: Simulation, events: Sequence[Event], is_done: Callable[[Simulation], bool], seconds: float
+    ) -> bool:
+        """Run until `is_done`, making the remaining requests as they become possible; return whether it is done."""
+        problem, end = self._space.problem, sim.now + seconds
+        told = [each.what for each in (*(problem.earlier or ()), *events) if each.kind == "tell"]
+
+        def ready() -> list[int]:
+            if len(told) == len(problem.tells):
+                return []
+            asked = world_of(sim).requests.by_hand.values()
+            answered = {number for number, each in zip(told, asked, strict=False) if each.answers}
+            numbers = self._space.requests.ready(told, answered)
+            return [number for number in numbers if sim.node(problem.tells[number][0]) is not None]
+
+        while sim.run_until(lambda sim: is_done(sim) or bool(ready()), limit=max(end - sim.now, 0)):
+            if is_done(sim):
+                return True
+            told.append(ready()[0])
+            sim.tell(*problem.tells[told[-1]])
+        sim.run_to(end)
+        return False
 
     def _with_all_requests(self, events: Sequence[Event]) -> Sequence[Event]:
         """Append the requests that have not been made yet, because a property may depend on them."""
         space, path = self._space, follow(self._space, events)
-        while not path.violation and (next_requests := space.next_requests(path.global_state)):
+        while not (path.violation or path.is_pruned) and (
+            next_requests := space.next_requests(path.global_state)
+        ):
             path.apply(Event(space.requests.users[next_requests[0]], "tell", next_requests[0]))
-        return path.events
+        return path.events[:-1] if path.is_pruned else path.events
 
     def _fails(self, events: Sequence[Event]) -> bool:
         """Return whether one of the properties fails to become true after these events."""
@@ -77,4 +104,4 @@ class Liveness:
             left[:] = [each for each in left if sim.now - began > each.within or not each.holds(state)]
             return not left
 
-        return not sim.run_until(look, limit=max(each.within for each in self._properties))
+        return not self._run(sim, events, look, max(each.within for each in self._properties))

@@ -10,6 +10,7 @@ import math
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from agentflow.model_checker.invariants import PRUNED
 from agentflow.model_checker.local_states import START, Action
 from agentflow.model_checker.space import (
     COPIES_LEFT,
@@ -21,19 +22,23 @@ from agentflow.model_checker.space import (
     with_one_less,
 )
 
-__all__ = ["Path", "follow", "senders"]
+__all__ = ["Path", "follow", "portable", "senders"]
 
 MAX_TIMERS_PER_WAIT: Final = 100
 """A wait ends early after this many timers have fired."""
 
+_OF_MESSAGES: Final = ("deliver", "duplicate", "lose")
+
 
 class Path:
-    """A path through the state space, from the initial state.
+    """A path through the state space, from the state in which the stage starts.
 
     Parameters
     ----------
     events : iterable of Event
         Its `start` events select the draws of `on_start`; all others are ignored.
+    is_at_beginning : bool
+        Start before the earlier stages instead; the caller applies their events, and then calls `begin_stage`.
 
     Attributes
     ----------
@@ -44,16 +49,20 @@ class Path:
     sent : list of int
         The messages that the last event sent.
     violation : str
-        The violation in the current state, if any.
+        The violation in the current state, if any, or `GOAL`.
+    is_pruned : bool
+        Whether the current state must not be expanded.
     draws : list of list
         The random draws of each node so far.
     moves : int
         The number of callbacks that have run.
     """
 
-    def __init__(self, space: Space, events: Iterable[Event] = ()) -> None:
+    def __init__(self, space: Space, events: Iterable[Event] = (), *, is_at_beginning: bool = False) -> None:
+        earlier = space.problem.earlier
         self.space, self.global_state = space, space.before_start
-        self.events = [each for each in events if each.kind == "start"]
+        self.events = [each for each in (events if earlier is None else earlier) if each.kind == "start"]
+        self.is_pruned, self._is_earlier = False, earlier is not None
         self.in_flight: list[int] = []
         self.sent_at: list[float] = []
         self.sent: list[int] = []
@@ -64,13 +73,34 @@ class Path:
         for node in range(space.size):
             self._move(node, START, branches.get(node, 0))
         self._check_invariants()
+        if earlier is not None and not is_at_beginning:
+            for event in earlier[len(self.events) :]:
+                self.apply(self.resolved(event))
+            self.begin_stage()
 
-    def ready(self) -> list[int]:
+    def resolved(self, event: Event) -> Event:
+        """Return the next event of an earlier stage, with this space's number for its message."""
+        return event._replace(what=self.in_flight[event.what]) if event.kind in _OF_MESSAGES else event
+
+    def begin_stage(self) -> None:
+        """End the earlier stages: the budgets are full, and a crash cannot undo what has been sent."""
+        size = self.space.size
+        self.global_state = (*self.global_state[: size + 1], *self.space.before_start[size + 1 :])
+        self.events, self.moves, self._tails, self._is_earlier = [], 0, [()] * size, False
+        self._check_invariants()
+
+    def arrival_deadline(self) -> float:
+        """Return the time by which the oldest message must arrive, unless its link is off."""
+        waiting = self.space.deliverable(self.in_flight)
+        return self.sent_at[self.in_flight.index(waiting[0])] + self.space.latency if waiting else math.inf
+
+    def ready(self) -> Sequence[int]:
         """Return the messages that may arrive next, the oldest first."""
+        waiting = self.space.deliverable(self.in_flight) if self.space.has_off else self.in_flight
         if not self.space.problem.fifo:
-            return self.in_flight
+            return waiting
         local, first = self.space.locals, dict[tuple[int, int], int]()
-        for message in self.in_flight:
+        for message in waiting:
             first.setdefault((local.comes_from[message], local.goes_to[message]), message)
         return list(first.values())
 
@@ -95,7 +125,7 @@ class Path:
         if kind == "restart":
             return not space.locals.is_up(global_state[node])
         if kind == "wait":
-            return not what or not self.sent_at or self.sent_at[0] + space.latency > self.now
+            return not what or self.arrival_deadline() > self.now
         if kind == "lose":
             return what in self.in_flight
         return (
@@ -118,6 +148,11 @@ class Path:
         elif kind == "lose":
             self._remove(self.in_flight.index(what))
         elif kind == "wait":
+            begun = self.now
+            self._wait(begun + what, branch)
+            if self.now < begun + what and begun + (self.now - begun) == self.now:
+                self.events[-1] = event._replace(what=self.now - begun)
+        elif kind == "until":
             self._wait(what, branch)
         else:
             if kind in ("crash", "stop"):
@@ -146,21 +181,21 @@ class Path:
         self.violation = self.violation or move.violation
 
     def _check_invariants(self) -> None:
-        if not self.violation:
+        if not self.violation and not self._is_earlier:
             self.violation = self.space.invariants.violation(self.global_state, self.in_flight, self.now)
+            if self.violation == PRUNED:
+                self.violation, self.is_pruned = "", True
 
-    def _wait(self, seconds: float, branch: int) -> None:
+    def _wait(self, end: float, branch: int) -> None:
         """Advance time and fire timers, stopping early if a message must arrive or the timeout budget is spent."""
-        begun, end = self.now, self.now + seconds
         for count in range(MAX_TIMERS_PER_WAIT + 1):
-            if self.sent_at:
-                end = min(end, self.sent_at[0] + self.space.latency)
+            if self.sent_at and not self._is_earlier:
+                end = min(end, self.arrival_deadline())
             due, node = self.next_timer()
             if due > end:
                 break
-            if due > self.now and (
-                count >= MAX_TIMERS_PER_WAIT - self.space.size or not self.global_state[TIMEOUTS_LEFT]
-            ):
+            is_spent = not self.global_state[TIMEOUTS_LEFT] and not self._is_earlier
+            if due > self.now and (count >= MAX_TIMERS_PER_WAIT - self.space.size or is_spent):
                 end = max(self.now, math.nextafter(due, 0))
                 break
             if due > self.now and self.global_state[TIMEOUTS_LEFT] > 0:
@@ -170,36 +205,51 @@ class Path:
                 node, ("timer", self.space.locals.deadline(self.global_state[node])[1]), branch >> count % 16
             )
             self._check_invariants()
-            if self.violation:
+            if self.violation or self.is_pruned:
                 end = self.now
                 break
         self.now = max(self.now, end)
-        if self.now < begun + seconds:
-            length = self.now - begun
-            is_exact = begun + length == self.now
-            self.events[-1] = Event(-1, "wait", length if is_exact else seconds, branch)
 
 
 def follow(space: Space, events: Sequence[Event]) -> Path:
-    """Apply the events in order, skipping those that are not enabled, until a property is violated."""
+    """Apply the events in order, skipping those that are not enabled, up to a violation, a goal or a pruned state."""
     path = Path(space, events)
     for event in events:
-        if path.violation:
+        if path.violation or path.is_pruned:
             break
         if event.kind != "start" and path.is_enabled(event):
             path.apply(event)
     return path
 
 
+def portable(space: Space, events: Sequence[Event]) -> tuple[Event, ...]:
+    """Return the events of all stages so far, in a form that does not depend on the space or its budgets.
+
+    A message is given by its position among those in flight, and a wait by the time at which it ended.
+    """
+    path = Path(space, events)
+    found = list(space.problem.earlier or path.events)
+    for event in events:
+        if event.kind != "start":
+            what = path.in_flight.index(event.what) if event.kind in _OF_MESSAGES else event.what
+            path.apply(event)
+            found.append(
+                Event(-1, "until", path.now, event.branch)
+                if event.kind == "wait"
+                else event._replace(what=what)
+            )
+    return tuple(found)
+
+
 def senders(space: Space, events: Sequence[Event]) -> list[int]:
     """Return, for each event, the index of the event that sent its message, or -1."""
     path = Path(space, events)
     origin: dict[int, list[int]] = {}
-    for message in path.sent:
+    for message in path.in_flight:
         origin.setdefault(message, []).append(-1)
     found = []
     for at, event in enumerate(events):
-        known = origin[event.what] if event.kind in ("deliver", "duplicate", "lose") else None
+        known = origin[event.what] if event.kind in _OF_MESSAGES else None
         found.append(-1 if known is None else known[0] if event.kind == "duplicate" else known.pop(0))
         if event.kind != "start":
             path.apply(event)

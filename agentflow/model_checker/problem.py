@@ -19,12 +19,23 @@ import msgspec
 from agentflow.check.properties import Property
 from agentflow.core.topology import Topology
 from agentflow.ids import NodeId
+from agentflow.model_checker.off import Off
 
 __all__ = ["Model", "Observer", "Problem", "Refine", "user_location"]
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """The validated arguments of `explore`; `properties` are the `always` and `never` ones."""
+    """The validated arguments of `explore`; `properties` are the `always` and `never` ones.
+
+    Attributes
+    ----------
+    tells : sequence
+        The requests of this stage and all earlier ones.
+    waiting : sequence of range
+        For each user who waits for replies, the indices of that user's requests.
+    earlier : tuple of Event, optional
+        The events of the earlier stages, as `path.portable` returns them.
+    """
 
     nodes: Mapping[NodeId, Callable[[], Any]]
     tells: Sequence[tuple[NodeId, Any]] = ()
@@ -39,6 +50,11 @@ class Problem(msgspec.Struct, frozen=True):
     topology: Topology = "complete"
     fifo: bool = False
     timeouts: int | None = None
+    waiting: Sequence[range] = ()
+    goal: Property | None = None
+    prune: Property | None = None
+    off: Off = Off()
+    earlier: tuple[Any, ...] | None = None
 
 
 class Model(msgspec.Struct, frozen=True):

@@ -45,7 +45,7 @@ MAX_PARTITION_EVENTS: Final = 20
 
 
 def random_walk(space: Space, name: str, *, length: int = WALK_LENGTH, is_liveness: bool = False) -> Path:
-    """Apply random events until a property is violated, no event is enabled, or there are `length` events.
+    """Apply random events until a violation, a goal or a pruned state, until no event is enabled, or `length` times.
 
     The same `name` gives the same path. With `is_liveness`, messages are lost even if that cannot affect safety.
     """
@@ -68,10 +68,10 @@ class _Walk:
             space.problem.lose * self.has_cuts,
             space.problem.partition * self.has_cuts,
         )
-        self.times = [0.0]
+        self.times = [self.path.now]
         """The distinct times of the events so far."""
         self.timeouts_left = rng.choice(TIMEOUT_BUDGETS)
-        shows_downtime = space.problem.downtime and (self.has_cuts or space.invariants.node_properties)
+        shows_downtime = space.problem.downtime and (self.has_cuts or space.invariants.reads_nodes)
         self.recovery = rng.choice((0.0, 0.1, 1.0, 1.0, 1.0)) if shows_downtime else 1.0
         """The probability that a crashed node restarts in a step; 1 means immediately."""
         self.cut: frozenset[int] = frozenset()
@@ -97,7 +97,10 @@ class _Walk:
             # If time passes, states never repeat, so the cache does not help and each event costs more.
             length = min(length, WALK_LENGTH // 2)
         while (
-            not path.violation and len(path.events) < length and path.moves < 2 * WALK_LENGTH and self._step()
+            not (path.violation or path.is_pruned)
+            and len(path.events) < length
+            and path.moves < 2 * WALK_LENGTH
+            and self._step()
         ):
             if self.requests is not None:
                 self.requests.note()
@@ -112,8 +115,8 @@ class _Walk:
     def _step(self) -> bool:
         """Apply one event; return False if none is enabled."""
         space, path, draw = self.space, self.path, self.rng.random
-        global_state, in_flight = path.global_state, path.in_flight
-        if space.problem.crash and self._crash_or_restart():
+        global_state, in_flight = path.global_state, path.ready() if space.has_off else path.in_flight
+        if space.has_crashes and self._crash_or_restart():
             return True
         if (self.lose or self.partition or self.cut) and in_flight and self._lose_message():
             return True
@@ -140,16 +143,16 @@ class _Walk:
 
     def _crash_or_restart(self) -> bool:
         space, path, draw = self.space, self.path, self.rng.random
-        if path.global_state[CRASHES_LEFT] < space.problem.crash and self.recovery < 1:
-            down = [node for node in range(space.size) if not space.locals.is_up(path.global_state[node])]
-            if down and self.recovery and (not path.in_flight or draw() < self.recovery):
+        if self.recovery < 1 or space.problem.earlier:
+            down = [node for node in space.active if not space.locals.is_up(path.global_state[node])]
+            if down and self.recovery and (not path.ready() or draw() < self.recovery):
                 return self._apply(self.rng.choice(down), "restart")
         if not path.global_state[CRASHES_LEFT] or draw() >= self.fault_rate:
             return False
         # Prefer the node that acted last: it has fresh state to lose.
         last = path.events[-1].node if path.events else -1
         node = last if draw() < 0.5 and last >= 0 else self.rng.randrange(space.size)
-        if not space.locals.is_up(path.global_state[node]):
+        if node not in space.active or not space.locals.is_up(path.global_state[node]):
             return False
         cuttable_tail = self.rng.randint(0, len(path.cuttable_tail(node))) if self.has_cuts else 0
         return self._apply(node, "crash" if self.recovery == 1 else "stop", cuttable_tail)
@@ -162,7 +165,7 @@ class _Walk:
         among = among if self.timeouts_left else space.locals.due
         enabled_timers = [
             (node, name)
-            for node in range(space.size)
+            for node in space.active
             for _, name in (
                 space.enabled_timers(global_state, node) if among is None else among[global_state[node]]
             )
@@ -184,7 +187,7 @@ class _Walk:
         if seconds <= 0:
             return self._apply(-1, "wait", 0.0)
         has_timer = seconds < math.inf and bool(path.global_state[TIMEOUTS_LEFT])
-        if not has_timer and not path.in_flight and not space.next_requests(path.global_state):
+        if not has_timer and not path.ready() and not space.next_requests(path.global_state):
             self.idle += 1
             if self.idle > MAX_IDLE_WAITS:
                 return False
@@ -198,14 +201,13 @@ class _Walk:
             seconds = seconds if seconds > 0 else span
         else:
             seconds = 10 ** rng.uniform(-3, 1 if has_timer else 6)
-        if path.in_flight:
-            seconds = min(seconds, path.sent_at[0] + space.latency - path.now)
+        seconds = min(seconds, path.arrival_deadline() - path.now)
         return seconds > 0 and self._apply(-1, "wait", seconds)
 
     def _choose(self) -> int:
         """Return the message that arrives next."""
         in_flight, draw = self.path.ready(), self.rng.random
-        if self.space.latency < math.inf and self.path.sent_at[0] + self.space.latency <= self.path.now:
+        if self.space.latency < math.inf and self.path.arrival_deadline() <= self.path.now:
             return in_flight[0]
         if self.priority == "any" or (self.priority == "oldest" and draw() < self.reshuffle_rate):
             return in_flight[int(draw() * len(in_flight))]

@@ -1,12 +1,12 @@
 """Histories of local requests and their replies, each interned as a number.
 
-Invariant: the requests to one node keep their order. The order across nodes is tracked only if a property
-can read it.
+Invariant: a user who waits makes a request only after the first reply to the one before. The other requests
+to one node keep their order. The order across nodes is tracked only if a property can read it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any, Final, TypeAlias
 
 from agentflow.check.state import Asked
@@ -41,9 +41,14 @@ class RequestHistories:
         freezer: Freezer,
         *,
         is_ordered: bool,
+        waiting: Sequence[range] = (),
     ) -> None:
         self._tells, self._freezer, self._is_ordered = tells, freezer, is_ordered
         self.users = [names.index(node) for node, _ in tells]
+        self._queues: list[int | range] = [
+            next((user for user in waiting if number in user), node) for number, node in enumerate(self.users)
+        ]
+        """For each request, its waiting user, or else its node."""
         self.next_requests: list[tuple[int, ...]] = []
         self.answered: list[int] = []
         self._histories: list[Entries] = []
@@ -73,6 +78,18 @@ class RequestHistories:
             self._asked[history] = tuple(told.values())
         return self._asked[history]
 
+    def ready(self, told: Collection[int], answered: Collection[int]) -> tuple[int, ...]:
+        """Return the requests that may come next, given those that were made and those that have a reply."""
+        heads: dict[int | range, int] = {}
+        for number, queue in enumerate(self._queues):
+            if number not in told:
+                heads.setdefault(queue, number)
+        return tuple(
+            number
+            for queue, number in heads.items()
+            if isinstance(queue, int) or number == queue.start or number - 1 in answered
+        )
+
     def _number(self, entries: Entries) -> int:
         if not self._is_ordered:
             entries = tuple(sorted(entries, key=lambda each: each[0]))
@@ -80,10 +97,7 @@ class RequestHistories:
         if found == len(self._histories):
             self._histories.append(entries)
             told = {number for number, answer in entries if answer is REQUESTED}
-            heads: dict[int, int] = {}
-            for number, user in enumerate(self.users):
-                if number not in told:
-                    heads.setdefault(user, number)
-            self.next_requests.append(tuple(heads.values()))
+            answered = {number for number, answer in entries if answer is not REQUESTED}
+            self.next_requests.append(self.ready(told, answered))
             self.answered.append(len(entries) - len(told))
         return found

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 from array import array
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from agentflow.model_checker.invariants import PRUNED
 from agentflow.model_checker.local_states import STOP, Move
-from agentflow.model_checker.path import follow
+from agentflow.model_checker.path import Path, follow
 from agentflow.model_checker.space import (
     COPIES_LEFT,
     CRASHES_LEFT,
@@ -84,6 +85,8 @@ class _Frontier:
         For an initial state, pass -1 and its moves.
         """
         self.result.states += 1
+        if violation == PRUNED:
+            return
         self._next.append((len(self._events), *state))
         self._before.append(before)
         self._events.append(event)
@@ -148,6 +151,17 @@ def search(space: Space, limits: Limits, symmetry: Symmetry | None = None) -> Se
         bits, saturates = 2 * bits, False
 
 
+def _initial_states(space: Space) -> Iterator[tuple[GlobalState, list[int], Sequence[Move], str]]:
+    """Yield each initial state with its messages in flight, the moves that start the nodes, and their violation."""
+    if space.problem.earlier is not None:
+        path = Path(space)
+        yield path.global_state, path.in_flight, (), ""
+        return
+    for moves in space.starts:
+        violation = next((move.violation for move in moves if move.violation), "")
+        yield space.started(moves), [message for move in moves for message in move.sent], moves, violation
+
+
 class _CoveringSearch:
     """The search for links that may reorder, when properties do not read the messages.
 
@@ -163,18 +177,19 @@ class _CoveringSearch:
         self.frontier = _Frontier()
         self.seen: dict[GlobalState, list[int]] = {}
         self.nets: dict[tuple[int, ...], int] = {}
-        self.has_stops = space.problem.downtime and bool(space.invariants.node_properties)
+        # Both reductions rely on another order of the same events, which may lead through a pruned state.
+        is_whole = space.problem.prune is None
+        shows_downtime = space.problem.downtime and space.invariants.reads_nodes
+        self.stops_last, self.stops_anywhere = shows_downtime and is_whole, shows_downtime and not is_whole
         # Events at different nodes commute, unless their order is part of the state or nodes may be permuted.
-        self.commutes = symmetry is None and not space.model.requests
+        self.commutes = is_whole and symmetry is None and not space.model.requests
 
     def run(self, limits: Limits) -> SearchResult:
         return self.frontier.run(self._start, self._expand, limits)
 
     def _start(self) -> None:
-        for moves in self.space.starts:
-            sent = tuple(message for move in moves for message in move.sent)
-            violation = next((move.violation for move in moves if move.violation), "")
-            self._visit(self.space.started(moves), 0, -1, moves, Move(0, sent, violation=violation), 0)
+        for global_state, sent, moves, violation in _initial_states(self.space):
+            self._visit(global_state, 0, -1, moves, Move(0, tuple(sent), violation=violation), 0)
 
     def _expand(
         self, at: int, global_state: GlobalState, net: int, last: int, fresh: tuple[int, ...]
@@ -185,7 +200,7 @@ class _CoveringSearch:
         because the opposite order has reached the same state.
         """
         space, local, visit = self.space, self.space.locals, self._visit
-        if self.has_stops and global_state[CRASHES_LEFT]:
+        if self.stops_last and global_state[CRASHES_LEFT]:
             self._stop(at, global_state, net)
         if last == space.size:
             return  # a node has stopped; anything the others do now, they have also done before it stopped
@@ -205,14 +220,14 @@ class _CoveringSearch:
                 if copies:
                     event = (node, "duplicate", message, move.branch)
                     visit(with_one_less(successor, COPIES_LEFT), net, at, event, move, node)
-        for node, action in space.actions(global_state, first, has_stops=False):
+        for node, action in space.actions(global_state, first, has_stops=self.stops_anywhere):
             charged = space.charge(global_state, node, action)
             for move in local.moves(global_state[node], action):
                 visit(after(charged, node, move), net, at, (node, *action, move.branch), move, node)
 
     def _stop(self, at: int, global_state: GlobalState, net: int) -> None:
         space = self.space
-        for node in range(space.size):
+        for node in space.active:
             if space.locals.is_up(global_state[node]):
                 (move,) = space.locals.moves(global_state[node], STOP)
                 successor = space.after(space.charge(global_state, node, STOP), node, move)
@@ -230,8 +245,8 @@ class _CoveringSearch:
         return found
 
     def _net_of(self, sent: tuple[int, ...]) -> int:
-        counts = Counter(sent)
-        if max(counts.values()) > self.most and not self.saturates:
+        counts = Counter(self.space.deliverable(sent))
+        if max(counts.values(), default=0) > self.most and not self.saturates:
             raise _Overflow
         self._count_to(max(sent))
         net = self.nets[sent] = sum(
@@ -262,6 +277,8 @@ class _CoveringSearch:
         if nets is None:
             self.seen[seen] = [in_flight]
             violation = violation or self.space.invariants.violation(global_state)
+            if violation == PRUNED:
+                self.seen[seen] = [-1]  # covers every net, so the state is not added again
             if self.symmetry is not None:
                 self.symmetry.visited.append(global_state)
         elif not violation:
@@ -308,13 +325,9 @@ class _ExactSearch:
 
     def _start(self) -> None:
         space = self.space
-        for moves in space.starts:
-            in_flight = [message for move in moves for message in move.sent]
-            violation = next((move.violation for move in moves if move.violation), "")
-            tails = [move.sent for move in moves]
-            self._visit(
-                space.started(moves), in_flight, space.problem.lose, tails, -1, moves, violation, 0, ()
-            )
+        for global_state, in_flight, moves, violation in _initial_states(space):
+            tails = [move.sent for move in moves] or [()] * space.size
+            self._visit(global_state, in_flight, space.problem.lose, tails, -1, moves, violation, 0, ())
 
     def _expand(self, at: int, state: _ExactState, first: int, old: Sequence[int]) -> None:
         """Visit all successors of a state.
@@ -324,9 +337,10 @@ class _ExactSearch:
         """
         space, local = self.space, self.space.locals
         global_state, in_flight, losses, tails = state
-        heads = self._heads(in_flight)
-        # A crash does not commute with the arrival of a message that it could have cut off.
-        commutes = not global_state[CRASHES_LEFT] and not space.model.requests
+        heads = self._heads(space.deliverable(in_flight))
+        # A crash does not commute with the arrival of a message that it could have cut off, and the opposite
+        # order may lead through a pruned state.
+        commutes = not global_state[CRASHES_LEFT] and not space.model.requests and space.problem.prune is None
 
         def go(
             successor: GlobalState, left: Sequence[int], losses: int, event: tuple[Any, ...], move: Move

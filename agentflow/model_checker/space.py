@@ -16,6 +16,7 @@ from itertools import islice, product
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.check.shared_state import SharedState
+from agentflow.errors import InvalidConfig
 from agentflow.model_checker.invariants import Invariants
 from agentflow.model_checker.local_states import CRASH, RESTART, START, STOP, Action, LocalStates, Move
 from agentflow.model_checker.node_runner import NodeRunner
@@ -52,7 +53,8 @@ class Event(NamedTuple):
         The node at which it happens; -1 for a wait.
     kind : str
         Determines the meaning of `what`: a message for `deliver`, `duplicate` and `lose`; a request for
-        `tell`; a name for `timer`; seconds for `wait`; nothing for `start` and `restart`; and for `crash`
+        `tell`; a name for `timer`; seconds for `wait`; a time for `until`, which is a wait of an
+        earlier stage; nothing for `start` and `restart`; and for `crash`
         and `stop`, the number of the node's last messages that were not sent.
     branch : int
         Selects among the results of the node's random draws.
@@ -94,12 +96,27 @@ class Space:
         self.locals = LocalStates(problem, runner)
         self.names, self.size = runner.names, len(runner.names)
         self.requests = RequestHistories(
-            problem.tells, self.names, runner.freezer, is_ordered=bool(self.model.requests)
+            problem.tells,
+            self.names,
+            runner.freezer,
+            is_ordered=bool(self.model.requests),
+            waiting=problem.waiting,
         )
-        self.invariants = Invariants(problem.properties, self.locals, self.requests, self.observer)
+        self.invariants = Invariants(problem, self.locals, self.requests, self.observer)
         self.latency = math.inf if problem.latency is None else problem.latency
         self.sees_losses = bool(problem.fifo or self.model.messages or problem.latency)
         """Whether a lost message differs from a late one."""
+        self.has_crashes = bool(problem.crash) or any(each.kind == "stop" for each in problem.earlier or ())
+        """Whether a node may be down."""
+        self.has_off = bool(problem.off)
+        self.active = [node for node, name in enumerate(self.names) if name not in problem.off.nodes]
+        """The nodes that take steps."""
+        if self.model.time and (problem.off.nodes or problem.off.timers):
+            raise InvalidConfig(
+                f"off: {self.model.time}, so timers fire when they are due and no node or timer can be off; "
+                "switch off the node's links instead",
+                field="off",
+            )
         timeouts = -1 if problem.timeouts is None else problem.timeouts
         self.before_start: GlobalState = (*range(self.size), 0, timeouts, problem.crash, problem.duplicate)
 
@@ -145,25 +162,49 @@ class Space:
     def next_requests(self, global_state: GlobalState) -> Sequence[int]:
         """Return the requests that may be made next."""
         next_requests = self.requests.next_requests[global_state[self.size]]
-        if not next_requests or global_state[CRASHES_LEFT] == self.problem.crash:
+        if not next_requests or not (self.has_crashes or self.has_off):
             return next_requests
+        users, is_up = self.requests.users, self.locals.is_up
         return [
-            number for number in next_requests if self.locals.is_up(global_state[self.requests.users[number]])
+            number
+            for number in next_requests
+            if users[number] in self.active and is_up(global_state[users[number]])
         ]
+
+    def deliverable(self, messages: Sequence[int]) -> Sequence[int]:
+        """Return the messages whose link and receiver are not off."""
+        if not self.has_off:
+            return messages
+        off, keys = self.problem.off, self.locals.message_keys
+        return [each for each in messages if not off.has_link(*keys[each][:2])]
 
     def enabled_timers(self, global_state: GlobalState, node: int) -> tuple[Action, ...]:
         """Return the timers of a node that may fire next without time passing."""
         is_free = global_state[TIMEOUTS_LEFT] and not self.model.time
-        return (self.locals.enabled_timers if is_free else self.locals.due)[global_state[node]]
+        state = global_state[node]
+        if not (self.has_off and is_free):
+            return (self.locals.enabled_timers if is_free else self.locals.due)[state]
+        # A timer does not wait for one that is off. Timers of 0 seconds are never off.
+        timers, name = self.locals.states[state].timers, self.names[node]
+        on = {
+            each.name for each in timers if not each.high or not self.problem.off.has_timer(name, each.name)
+        }
+        free = [each.name for each in timers if each.high and each.name in on and on.isdisjoint(each.after)]
+        return (*self.locals.due[state], *[("timer", each) for each in free])
 
     def actions(
         self, global_state: GlobalState, first: int, *, has_stops: bool
     ) -> Iterator[tuple[int, Action]]:
-        """Yield the enabled actions, other than messages, of the nodes from index `first` on."""
+        """Yield the enabled actions, other than messages, of the nodes from index `first` on.
+
+        If users wait, requests to all nodes are included: a reply at a later node may just have enabled one.
+        """
         for number in self.next_requests(global_state):
-            if (node := self.requests.users[number]) >= first:
+            if (node := self.requests.users[number]) >= first or self.problem.waiting:
                 yield node, ("tell", number)
         for node in range(first, self.size):
+            if self.has_off and node not in self.active:
+                continue
             for timer in self.enabled_timers(global_state, node):
                 yield node, timer
             if not self.locals.is_up(global_state[node]):

@@ -76,7 +76,7 @@ class Symmetry:
         ]
 
     def check(self) -> bool:
-        """Return whether replies and properties are also the same under every permutation.
+        """Return whether replies, properties, the goal and the prune are also the same under every permutation.
 
         Raises
         ------
@@ -110,10 +110,10 @@ class Symmetry:
                     if move.state not in (others := members[self._state_image(move.state, same)]):
                         others.add(move.state)
                         todo.append(move.state)
-        return not any(
-            self._space.invariants.violation(
-                (*[min(members[each]) for each in image], *global_state[len(image) :])
-            )
+        violation = self._space.invariants.violation
+        return all(
+            violation((*[min(members[each]) for each in image], *global_state[len(image) :]))
+            == violation(global_state)
             for global_state in self.visited
             for image in (self._renamed(global_state, perm) for perm in self._permutations)
         )

@@ -395,9 +395,14 @@ def exploration_html(found: Exploration) -> str:
     """Show a proof with a check mark, an incomplete search without one, and a counterexample as a diagram."""
     first, *rest = found.explanation.splitlines()
     more = f"<pre>{escape(chr(10).join(rest))}</pre>" if rest else ""
-    if found:
-        return block(f"<p>{'✓ ' if found.is_complete else ''}{escape(first)}</p>{more}")
+    if not found.has_path:
+        return block(f"<p>{'✓ ' if found and found.is_complete else ''}{escape(first)}</p>{more}")
     steps = "".join(f"<li>{escape(step)}</li>" for step in found.steps)
+    if found.reached:
+        return block(
+            f"<p>{escape(first)}</p><ol>{steps}</ol>",
+            "<p class='sub'><code>.sim</code> is a simulation paused at the goal.</p>",
+        )
     verdict = violation_of(found.sim)
     has_raised = verdict is not None and getattr(verdict.first_bad, "kind", "") == "error"
     return block(

@@ -110,6 +110,7 @@ EXTENDED = {
     "manifests/test_pods.py",
     "model_checker/test_against_the_simulator.py",
     "model_checker/test_explore.py",
+    "model_checker/test_stages.py",
     "monitoring/test_alerts.py",
     "monitoring/test_traces.py",
     "notebook/live/test_home.py",
