@@ -86,8 +86,8 @@ class Moment(Viewable):
 def snapshot(world: World, sim: Source) -> Moment:
     """Return a snapshot of a simulation that may continue, with copies of its nodes."""
     moment = Moment(world, sim)
-    for node_id, machine in moment._machines.items():
+    for node_id in moment._machines:
         # A node that cannot be copied is shared, so it keeps changing with the simulation.
         with contextlib.suppress(Exception):
-            moment._machines[node_id] = copy.deepcopy(machine)
+            moment._machines[node_id] = copy.deepcopy(moment[node_id])
     return moment
