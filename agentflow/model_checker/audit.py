@@ -17,7 +17,7 @@ from typing import Any, Final
 from agentflow._util.garbage import gc_paused
 from agentflow._util.global_generators import global_generator
 from agentflow.check.shared_state import SHARING, SharedState, sharing_message
-from agentflow.model_checker.frozen import ThawedSet, has_set
+from agentflow.model_checker.frozen import ThawedSet
 from agentflow.model_checker.local_states import Action, Move
 from agentflow.model_checker.node_runner import Outcome
 from agentflow.model_checker.problem import Refine, user_location
@@ -167,7 +167,7 @@ class Audit:
             what = repr(local.messages[given].message) if isinstance(given, int) else f"a {given[0]}"
             self._differs = self._differs or f"{local.names[local.states[state].node]}'s handling of {what}"
             return
-        if not has_set(local.states[state].value):
+        if not local.runner.has_sets(local.states[state]):
             return
         for is_reversed in (False, True):
             self._iterated = ""

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeAlias
 from agentflow._util.slots import slots_of
 from agentflow.core.stable import Remembered
 
-__all__ = ["Freezer", "Frozen", "Tag", "ThawedSet", "has_set"]
+__all__ = ["Freezer", "Frozen", "Tag", "ThawedSet"]
 
 Frozen: TypeAlias = Any
 """An integer, string, bytes or None; or a tuple that begins with a builtin type or a `Tag`."""
@@ -296,11 +296,6 @@ class Freezer:
         for index, value in filled:
             own[index].cell_contents = value
         return function
-
-
-def has_set(frozen: Frozen) -> bool:
-    """Return whether a frozen value contains a mutable set."""
-    return frozen is set or (type(frozen) is tuple and any(map(has_set, frozen)))
 
 
 @functools.lru_cache(maxsize=1024)

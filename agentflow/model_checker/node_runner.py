@@ -21,7 +21,7 @@ from agentflow.core.topology import neighbours, weights_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.model_checker.draws import BranchingRandom, SymbolicDraw
-from agentflow.model_checker.frozen import Freezer, Frozen, Tag, has_set
+from agentflow.model_checker.frozen import Freezer, Frozen, Tag
 from agentflow.model_checker.problem import Observer, Problem
 from agentflow.runtime.callback_guard import CallbackGuard
 
@@ -96,6 +96,10 @@ class NodeState(NamedTuple):
 
 def _is_waiting(node_state: NodeState) -> bool:
     return node_state.value is not None and node_state.value[0] is Tag.WAITING
+
+
+def _has_set(frozen: Frozen) -> bool:
+    return frozen is set or (type(frozen) is tuple and any(map(_has_set, frozen)))
 
 
 class _Start(NamedTuple):
@@ -249,6 +253,24 @@ class NodeRunner:
         """Return a new node object in the given state, for properties to read."""
         return self._thawed(node_state, now).node
 
+    @property
+    def has_waited(self) -> bool:
+        """Whether any callback has been suspended."""
+        return bool(self._steps)
+
+    def has_sets(self, node_state: NodeState) -> bool:
+        """Return whether a state has a set, counting those that a suspended callback may have taken from the node."""
+        earlier = (step.before for step in self._history(node_state))
+        return any(_has_set(each.value) for each in (node_state, *earlier))
+
+    def _history(self, node_state: NodeState) -> list[_Step]:
+        """Return the steps since the node last had no suspended callback, the latest first."""
+        steps = []
+        while _is_waiting(node_state):
+            steps.append(self._steps[node_state.value[2]])
+            node_state = steps[-1].before
+        return steps
+
     def _context(self, name: NodeId, peers: tuple[NodeId, ...], rng: Random, now: float) -> Context:
         return _Context(name, peers, rng, now, self._weights[name], self._random)
 
@@ -271,9 +293,7 @@ class NodeRunner:
         last = self._last.get(node_state.node)
         if last is not None and last[0] == node_state and self.set_type is set:
             return self._last.pop(node_state.node)[1]
-        steps = [self._steps[node_state.value[2]]]
-        while _is_waiting(steps[-1].before):
-            steps.append(self._steps[steps[-1].before.value[2]])
+        steps = self._history(node_state)
         machine = self._run(steps.pop(), None)
         for step in reversed(steps):
             self._run(step, machine)
@@ -281,7 +301,7 @@ class NodeRunner:
             # The audit varies the order of thawed sets, and those that the steps created were never thawed.
             attributes, known = vars(machine.node), (machine.node, machine.ctx, self._random)
             for name, value in attributes.items():
-                if has_set(frozen := self.freezer.freeze(value, known)):
+                if _has_set(frozen := self.freezer.freeze(value, known)):
                     attributes[name] = self.freezer.thaw(frozen, known, self.set_type)
         return machine
 

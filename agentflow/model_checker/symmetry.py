@@ -84,6 +84,8 @@ class Symmetry:
             If nodes behave differently in states that differ only in their names.
         """
         local, same = self._space.locals, self._permutations[0]
+        if local.runner.has_waited:
+            return False  # the variables of a suspended callback cannot be renamed
         members: dict[int, set[int]] = defaultdict(set)
         """The states with each image."""
         expected: dict[int, dict[int | Action, Any]] = defaultdict(dict)
