@@ -316,8 +316,8 @@ def _explanation(call: SlowCall) -> str:
     """Return the error message. It names both the time and the memory limit, since either may be hit first."""
     memory = f" and {LIMIT_BYTES / 1e9:g} GB" if call.limit_s == LIMIT_S else ""
     return (
-        f"{call.name} did not return (an endless loop? No message arrives while a callback runs, so return and wait with "
-        f"ctx.set_timer. callback_seconds in the class raises the limit of {call.limit_s:g} s{memory})"
+        f"{call.name} did not return (an endless loop? No message arrives while a callback runs, so await "
+        f"ctx.sleep, or return and wait with ctx.set_timer. callback_seconds in the class raises the limit of {call.limit_s:g} s{memory})"
     )
 
 
