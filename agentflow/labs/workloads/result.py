@@ -155,16 +155,18 @@ class WorkloadResult(Viewable):
         """Pictures with a `.save()` method: `latency()` and `messages()` over time, with the faults shaded."""
         return draw("plot", self)
 
-    def diagram(self, *, start: float = 0.0, end: float | None = None, **look: Any) -> Any:
+    def diagram(self, *, start: float | None = None, end: float | None = None, **look: Any) -> Any:
         """Return the space-time diagram of the nodes that exchanged messages in a part of the run.
 
         Parameters
         ----------
         start, end : float
-            Seconds since the clients started. By default it ends after 40 messages.
+            Seconds since the clients started. By default it begins with the first operation, and ends after 40 messages.
         **look
             Options of `Simulation.diagram`.
         """
+        if start is None:
+            start = max(0.0, self.history[0]["time"] / 1e9 - 1e-6) if self.history else 0.0
         sends = [record for record in self.sim.records() if record.kind == "send"]
         began = sends[0].time - self.sent[0].time if sends else 0.0
         shown = [each for each in sends if each.time >= began + start]

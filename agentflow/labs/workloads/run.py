@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow.check import Reproduction
+from agentflow.check.custom_nodes import LINKED
 from agentflow.deploy.custom_nodes import check_factory
 from agentflow.labs.workloads.client import CallingClient
 from agentflow.labs.workloads.judge import judge
@@ -130,8 +131,10 @@ def simulate(setup: Setup, node: Callable[[], Any]) -> WorkloadResult:
         sim.run_for(STEP_S)
     line = _line(setup, node)
     sim.origin, sim.origin_ends = f"sim = {line}.sim", recorder_of(sim).here
-    result = judge(setup, sim, checks=sim.check(decisions=()).promises())
+    checked = sim.check(decisions=())
+    result = judge(setup, sim, checks=[each for each in checked.promises() if each.promise != LINKED])
     known = Reproduction(
+        draw=checked.reproduction.draw if checked.reproduction else None,
         seed=setup.seed,
         line=line,
         faults=setup.faults,

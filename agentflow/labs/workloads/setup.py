@@ -208,7 +208,10 @@ def _plan(faults: Any, setup: Setup) -> list[Fault]:
                     field="faults",
                 )
         return [msgspec.structs.replace(f, seconds=min(f.seconds, seconds - f.at)) for f in listed]
-    if not isinstance(faults, Nemesis):
+    if isinstance(faults, Nemesis):
+        for kind in () if faults.kinds == KINDS else faults.kinds:
+            _one_of("faults", kind, FAULTS)
+    else:
         names = [name.strip() for each in listed for name in str(each).split(",")]
         kinds = [_one_of("faults", name, ("kill", *FAULTS, "all")).replace("kill", "crash") for name in names]
         faults = Nemesis(

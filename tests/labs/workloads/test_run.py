@@ -1,0 +1,310 @@
+"""`af.workload`: its clients, its faults, its verdicts and its result."""
+
+import json
+from xml.etree import ElementTree
+
+import pytest
+from workload_solutions import ClockIds, Echo, Flood, ForgetfulIds, Gossip, GSet, SnapshotDatabase, error, ok
+
+import agentflow as af
+from agentflow.labs.workloads.catalog import WORKLOADS
+from agentflow.labs.workloads.setup import links_of, prepare
+
+
+def replying(answer):
+    """Return a server class that replies to every request with `answer(msg, ctx)`."""
+
+    class Server:
+        def on_message(self, msg, source, ctx):
+            ctx.reply(ok(msg) if msg["type"] == "topology" else answer(msg, ctx))
+
+    return Server
+
+
+def ends(result):
+    return [op for op in result.history if op["type"] != "invoke"]
+
+
+# --- the protocol -------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("code", "outcome"),
+    [
+        *((code, "fail") for code in (1, 10, 11, 12, 14, 20, 21, 22, 30)),
+        *((c, "info") for c in (0, 13, 99, 1000)),
+    ],
+)
+def test_only_a_definite_error_fails_an_operation_and_errors_alone_are_not_valid(code, outcome):
+    result = af.workload("echo", replying(lambda *_: error(code)), nodes=1, seconds=0.2)
+    assert {op["type"] for op in ends(result)} == {outcome}
+    assert result.verdict.is_violated
+    assert "operations succeeded" in result.verdict.explanation
+    assert result.availability == 0
+
+
+def test_a_late_reply_is_not_taken_for_that_of_the_next_request():
+    pause = af.Fault("pause", at=0.5, seconds=1.2, nodes=("n1",))
+    result = af.workload("echo", Echo, nodes=1, seconds=2, timeout=0.5, faults=[pause])
+    assert result.valid
+    assert [(op["process"], op["error"]) for op in ends(result) if op["type"] == "info"] == [
+        (0, "timeout"),
+        (1, "timeout"),
+    ]
+    assert ends(result)[-1]["process"] == 2
+
+
+def test_any_server_may_reply_later_by_request_or_by_msg_id():
+    class Relay:
+        def on_echo(self, msg, source, ctx):
+            ctx.send(ctx.peers[0], {"type": "relay", "msg": msg, "client": source, "request": ctx.request})
+
+        def on_relay(self, relayed, source, ctx):
+            msg = relayed["msg"]
+            if msg["msg_id"] % 2:
+                ctx.reply(ok(msg, echo=msg["echo"]), to=relayed["request"])
+            else:
+                ctx.send(relayed["client"], ok(msg, echo=msg["echo"], in_reply_to=msg["msg_id"]))
+
+    result = af.workload("echo", Relay, seconds=2, timeout=0.3, availability=1)
+    assert result.valid
+    assert result.messages_per_op == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "reply", "expected"),
+    [
+        ("echo", "hello", "a dict whose 'type' is 'echo_ok' or 'error'"),
+        ("echo", {"type": "echo_ok"}, "'echo' to be JSON data, but it is missing"),
+        ("echo", {"type": "error", "code": "11"}, "'code' to be an integer, not '11'"),
+        ("unique-ids", {"type": "generate_ok", "id": b"1"}, "'id' to be JSON data, not b'1'"),
+        ("txn-rw-register", {"type": "txn_ok", "txn": []}, "'txn' to be the request's operations"),
+    ],
+)
+def test_a_malformed_reply_is_reported_with_node_request_and_expectation(name, reply, expected):
+    text = af.workload(name, replying(lambda *_: reply), nodes=1, seconds=0.2).verdict.explanation
+    assert f"n1 replied {reply!r} to {{'type': " in text
+    assert f"; expected {expected}" in text
+
+
+def test_a_message_to_a_client_must_say_what_it_answers():
+    class Sender:
+        def on_echo(self, msg, source, ctx):
+            ctx.send(source, ok(msg, echo=msg["echo"]))
+
+    assert (
+        "expected a reply whose 'in_reply_to' is"
+        in af.workload("echo", Sender, seconds=1).verdict.explanation
+    )
+
+
+@pytest.mark.parametrize("name", WORKLOADS)
+@pytest.mark.parametrize("is_well_typed", [True, False])
+def test_nonsense_gets_a_verdict_and_is_never_valid(name, is_well_typed):
+    junk = [None, True, 1.5, "x", [], [[]], [None], {}, {"0": None}, {"0": [[1]]}, {1: 2}, -1, 2**70, [1, 1]]
+
+    def answer(msg, ctx):
+        def number():
+            return ctx.random.choice([-1, 0, 1, 2, 2**70])
+
+        def anything(well_typed):
+            return well_typed if is_well_typed else ctx.random.choice(junk)
+
+        listed = [number(), number()]
+        seen = anything(listed if name == "txn-list-append" else number())
+        return ok(
+            msg,
+            **{field: anything(number()) for field in ("echo", "id", "offset")},
+            value=anything(listed if name == "g-set" else number()),
+            messages=anything(listed),
+            msgs=anything({str(number()): [[number(), number()], [number(), number()]]}),
+            offsets=anything({str(number()): number()}),
+            txn=[[f, key, seen if f == "r" else value] for f, key, value in msg.get("txn", ())],
+        )
+
+    result = af.workload(name, replying(answer), nodes=2, seconds=0.8)
+    assert result.verdict.is_violated
+    assert "no node fails" not in result.verdict.explanation
+
+
+def test_a_server_that_raises_is_the_explanation():
+    class Broken(Flood):
+        def on_read(self, msg, source, ctx):
+            return msg["missing"]
+
+    result = af.workload("broadcast", Broken, seconds=1)
+    assert "raised KeyError: 'missing' on 'read' from c" in result.verdict.explanation
+    assert result.verdict.diagram().svg().startswith("<svg")
+
+
+def test_a_server_must_accept_the_topology():
+    class Mute(Flood):
+        def on_topology(self, msg, source, ctx):
+            pass
+
+    assert "never accepted the request 'topology'" in af.workload("broadcast", Mute).verdict.explanation
+
+
+# --- verdicts -----------------------------------------------------------------------------------------------
+
+
+def test_a_kind_of_operation_that_never_succeeds_leaves_the_verdict_unknown():
+    server = replying(lambda msg, _: error(11) if msg["type"] == "add" else ok(msg, value=0))
+    verdict = af.workload("g-counter", server, seconds=1).verdict
+    assert verdict.outcome == "unknown"
+    assert "no add succeeded (temporarily-unavailable: " in verdict.explanation
+
+
+def test_a_server_cannot_hide_by_refusing_the_final_read():
+    class Hiding(GSet):
+        def on_read(self, msg, source, ctx):
+            ctx.reply(error(11) if ctx.id == "n2" and ctx.now > 1 else ok(msg, value=self.stable["elements"]))
+
+    result = af.workload("g-set", Hiding, seconds=1, concurrency=1)
+    assert result.verdict.outcome == "unknown"
+    assert "the final read of n2 did not succeed" in result.verdict.explanation
+    assert {op["node"] for op in result.history if not op.get("final")} == {"n1"}
+    assert len({op["node"] for op in result.history if op.get("final")}) == 5
+
+
+def test_a_violation_can_be_repeated_and_shrunk():
+    verdict = af.workload(
+        "unique-ids", ForgetfulIds, seconds=2, rate=30, timeout=0.1, faults="kill,loss"
+    ).verdict
+    again = eval(verdict.reproduction.line, {"af": af, "ForgetfulIds": ForgetfulIds})
+    assert again.verdict.explanation == verdict.explanation
+    assert [fault.kind for fault in verdict.shrink()] == ["crash"]
+
+
+# --- the run ------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def gossip():
+    return af.workload("broadcast", Gossip, seconds=3, latency=50, faults="partition", seed=3)
+
+
+def test_the_seed_determines_the_run(gossip):
+    def history(seed):
+        return af.workload("broadcast", Gossip, seconds=3, latency=50, faults="partition", seed=seed).history
+
+    assert history(3) == gossip.history != history(4)
+    assert gossip.sim.prove_deterministic(process=False)
+    assert gossip.sim.as_of(1).run_to(gossip.sim.now).trace.digest() == gossip.sim.trace.digest()
+
+
+def test_the_history_is_in_jepsens_form(gossip):
+    history = json.loads(json.dumps(gossip.history))
+    assert [op["index"] for op in history] == list(range(len(history)))
+    assert [op["time"] for op in history] == sorted(op["time"] for op in history)
+    assert af.check_history(history, "set-full")
+    assert not af.check_history(history, "set-full", consistency="linearizable")
+
+
+def test_faults_affect_only_the_links_between_servers():
+    class Caller:
+        async def on_generate(self, msg, source, ctx):
+            assert ctx.peers == tuple(each for each in ("n1", "n2", "n3") if each != ctx.id)
+            ctx.broadcast({"type": "hello"})
+            ctx.reply(ok(msg, id=(await ctx.call("lin-tso", {"type": "ts"}))["ts"]))
+
+        def on_hello(self, msg, source, ctx):
+            pass
+
+    faults = "partition,loss,delay,duplicate"
+    result = af.workload(
+        "unique-ids", Caller, nodes=3, seconds=3, latency=7, faults=faults, availability=1, seed=1
+    )
+    assert result.valid
+    assert {"partition", "loss"} <= result.sim.landed().keys()
+    assert {record.type for record in result.sim.trace if record.kind == "drop"} == {"hello"}
+    assert set(result.operations().latency_ms.round(3)) == {14}
+    assert (result.messages_per_op, result.to_dict()["all_messages_per_op"]) == (4, 6)
+
+
+def test_a_fault_without_an_end_is_over_before_the_final_reads():
+    result = af.workload("broadcast", Gossip, seconds=1, faults=[af.Fault("partition", nodes=("n1",))])
+    assert result.valid
+    assert result.latency()["max"]["stable"] > 500
+
+
+@pytest.mark.parametrize(
+    ("topology", "degrees"),
+    [("grid", {2, 3, 4}), ("line", {1, 2}), ("total", {24}), ("tree3", {1, 3, 4}), ("tree4", {1, 4, 5})],
+)
+def test_a_topology_has_its_shape(topology, degrees):
+    links = links_of(topology, prepare("echo", nodes=25).servers)
+    assert {len(others) for others in links.values()} == degrees
+    assert all(name in links[other] for name, others in links.items() for other in others)
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "words"),
+    [
+        ("raft", {}, "name must be one of echo, unique-ids"),
+        ("echo", {"nodes": 0}, "nodes must be a whole number"),
+        ("echo", {"nodes": 101}, "at most 100"),
+        ("echo", {"rate": -1}, "rate must be"),
+        ("echo", {"seconds": float("nan")}, "seconds must be"),
+        ("g-set", {"rate": 1000}, "more than the 10,000 that g-set can check"),
+        ("echo", {"latency": "fast"}, "must be a time in milliseconds"),
+        ("echo", {"topology": "grid"}, "only broadcast has a topology"),
+        ("broadcast", {"topology": "ring"}, "topology must be one of grid"),
+        ("lin-kv", {"consistency": "serializable"}, "leave it out for lin-kv"),
+        ("txn-list-append", {"consistency": "strong"}, "read-committed"),
+        ("echo", {"availability": 99}, "from 0 to 1"),
+        ("echo", {"faults": "partition,fire"}, "faults must be one of kill"),
+        ("echo", {"faults": 3}, "faults must be one of kill"),
+        ("echo", {"faults": af.Nemesis("fail_disk")}, "not 'fail_disk'"),
+        ("echo", {"faults": [af.Fault("crash", nodes=("c1",))]}, "only the servers n1 to n5"),
+        ("echo", {"faults": [af.Fault("loss", at=20)]}, "must begin before 20 s"),
+    ],
+)
+def test_bad_arguments_are_refused(name, options, words):
+    with pytest.raises(af.InvalidConfig, match=words):
+        af.workload(name, Echo, **options)
+
+
+def test_an_instance_is_refused_in_place_of_its_class():
+    with pytest.raises(af.InvalidConfig, match="give the class itself"):
+        af.workload("echo", Echo())
+
+
+# --- the result ---------------------------------------------------------------------------------------------
+
+
+def test_the_tables_agree_with_the_history_and_the_trace(gossip):
+    operations, messages, [summary] = gossip.operations(), gossip.messages(), gossip.summary().itertuples()
+    assert summary.operations == len(operations) == len(gossip.history) / 2
+    assert gossip.latency().ok[["add", "read"]].sum() == (operations.outcome == "ok").sum()
+    assert messages["count"].sum() == sum(record.kind == "send" for record in gossip.sim.trace)
+    assert messages.query("between == 'servers'").per_op.sum() == pytest.approx(summary.messages_per_op)
+    assert json.loads(json.dumps(gossip.to_dict()))["stable_ms_max"] == summary.stable_ms_max > 0
+
+
+def test_the_pictures_shade_each_fault(gossip):
+    for picture in (gossip.plot.latency(), gossip.plot.messages(width=360)):
+        shaded = ElementTree.fromstring(picture.svg()).findall(".//*[@class='zone']")
+        assert len(shaded) == len(gossip.setup.faults) > 0
+
+
+def test_the_view_draws_the_cycle_and_the_report_adds_the_messages(tmp_path):
+    result = af.workload("txn-list-append", SnapshotDatabase, seconds=3, latency=30, rate=99)
+    assert "transactions' " in result._repr_mimebundle_()["text/html"]
+    assert "messages between" in result.report(tmp_path / "report.html").read_text(encoding="utf-8")
+
+
+def test_the_view_escapes_what_servers_say():
+    result = af.workload("echo", replying(lambda *_: {"type": "<script>"}), seconds=0.2)
+    html = result._repr_mimebundle_()["text/html"]
+    assert "&lt;script&gt;" in html
+    assert "<script>" not in html
+
+
+def test_a_run_without_operations_is_unknown_and_can_be_shown(tmp_path):
+    result = af.workload("unique-ids", ClockIds, seconds=0.1, rate=0.001)
+    assert result.verdict.outcome == "unknown"
+    assert not result
+    assert "raise rate or seconds" in result.report(tmp_path / "empty.html").read_text(encoding="utf-8")
+    assert result.operations().empty
+    assert all(each.svg() for each in (result.plot.latency(), result.plot.messages(), result.diagram()))
