@@ -143,7 +143,9 @@ class _Walk:
 
     def _crash_or_restart(self) -> bool:
         space, path, draw = self.space, self.path, self.rng.random
-        if self.recovery < 1 or space.problem.earlier:
+        if (
+            self.recovery < 1 and path.global_state[CRASHES_LEFT] < space.problem.crash
+        ) or space.problem.earlier:
             down = [node for node in space.active if not space.locals.is_up(path.global_state[node])]
             if down and self.recovery and (not path.ready() or draw() < self.recovery):
                 return self._apply(self.rng.choice(down), "restart")

@@ -162,7 +162,8 @@ class Space:
     def next_requests(self, global_state: GlobalState) -> Sequence[int]:
         """Return the requests that may be made next."""
         next_requests = self.requests.next_requests[global_state[self.size]]
-        if not next_requests or not (self.has_crashes or self.has_off):
+        is_plain = not self.has_off and self.problem.earlier is None
+        if not next_requests or (is_plain and global_state[CRASHES_LEFT] == self.problem.crash):
             return next_requests
         users, is_up = self.requests.users, self.locals.is_up
         return [

@@ -141,9 +141,11 @@ def test_users_who_wait_make_their_remaining_requests_while_the_nodes_recover():
     def all_answered(state):
         return len(state.asked) == 2 and all(each.answers for each in state.asked)
 
-    assert af.explore(system(CarefulServer), [CALLS], [all_answered], seconds=0.3).recoveries
-    assert af.explore(system(CarefulServer), [CALLS], [all_answered], seconds=0.3)
-    assert not af.explore(system(CarefulServer), [CALLS], [all_answered], lose=2)
+    nodes, user = {"a": Relay, "b": Relay}, [("a", 1), ("b", 2)]
+    found = af.explore(nodes, [user], [all_answered], seconds=0.3)
+    assert found
+    assert found.recoveries
+    assert not af.explore(nodes, [user], [all_answered], lose=1)
 
 
 # --- results --------------------------------------------------------------------------------------------
@@ -185,14 +187,14 @@ def test_a_goal_is_reached_by_a_shortest_path_and_nothing_is_said_to_hold():
     assert (bool(found), found.reached, found.is_complete) == (True, True, False)
     assert str(found).splitlines()[0] == "goal 'has counted' reached, after 2 steps:"
     assert found.sim.node("b").count == 1
-    assert "paused at the goal" in found._repr_html_()
+    assert "paused at the goal" in found._repr_mimebundle_()["text/html"]
 
 
 def test_a_goal_that_is_missed_is_false_and_no_start():
     found = af.explore(PAIR, TWICE, goal=counted(3))
     assert (bool(found), found.reached, found.is_complete, bool(found.verdict)) == (False, False, True, False)
     assert found.explanation.startswith("goal 'has counted' not reached: it is false in all ")
-    assert "✓" not in found._repr_html_()
+    assert "✓" not in found._repr_mimebundle_()["text/html"]
     with pytest.raises(af.InvalidConfig, match="not reached"):
         af.explore(start=found)
     assert "Not a proof" in af.explore(PAIR, TWICE, goal=counted(3), depth=1).explanation
