@@ -114,6 +114,13 @@ TOLD = {
         "8 steps to this: .* b is leader but lacks some of",
         "6 steps to this: one leader a term",
     ],
+    "12_transactions": [
+        "G1a · .* aborted",
+        "G1b · .* intermediate write",
+        r"ok: list-append \(read-committed\)",
+        r"ok: list-append \(snapshot-isolation\)",
+        r"ok: list-append \(serializable\)",
+    ],
 }
 """What the texts speak of, as the cells print it: a lesson whose numbers have changed is no lesson."""
 
@@ -193,6 +200,15 @@ CLAIMS = {
         'without("leaders of the past': r"\|x/1\|y/2\|y/2\|x/1\|",
         "Random(6)": r"\|leader 2\|leader 2\|",
         "Random(2)": r"\|leader 1\|candidate 1\|leader 1\|",
+    },
+    "12_transactions": {
+        "on_call = ": r"G2 \(forbidden\).*read bob: \[\]",
+        'anomaly="G0"': r"ww: write-write\|ww: write-write",
+        'anomaly="G1c"': "wr: write-read",
+        "class ReadCommitted": r"G-single \(forbidden\)",
+        "class Snapshot": r"G2 \(forbidden\)",
+        "class StaleReads": r"G-single-realtime \(forbidden\).*real time",
+        "def row": r"NoIsolation +G0 .*Committed +✓ +✓ +G.*Snapshot( +✓){3} +G2.*Reads( +✓){4}.*Serializable +✓ +\d+%",
     },
 }
 """What the text says of single cells: a part of the cell's code, and a pattern for its output and its picture's words."""

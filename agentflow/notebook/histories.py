@@ -21,14 +21,15 @@ def history_html(verdict: HistoryVerdict) -> str:
     if not verdict.is_violated:
         head = f"<h4 class='good'>✓ valid: {name}</h4>" if verdict else f"<h4>? unknown: {name}</h4>"
         return block(head, _paragraphs(verdict.explanation), _kinds(verdict))
-    first = verdict.found[0]
-    words = _paragraphs(f"{first.name}: {first.explanation}")
-    cycle = next(
-        (each for each in verdict.found if each.cycle and each.name in verdict.facts["anomalies"]), None
+    first, forbidden = verdict.found[0], verdict.facts["anomalies"]
+    shown = next((each for each in verdict.found if each.cycle and each.name in forbidden), first)
+    words = dict.fromkeys(_paragraphs(f"{each.name}: {each.explanation}") for each in (first, shown))
+    return block(
+        f"<h4 class='bad'>✗ violated: {name}</h4>",
+        *words,
+        _picture(verdict, shown).html() if shown.cycle else "",
+        _kinds(verdict) if len(verdict.found) > 1 else "",
     )
-    picture = "" if cycle is None else _picture(verdict, cycle).html()
-    rest = block(_kinds(verdict)) if len(verdict.found) > 1 else ""
-    return block(f"<h4 class='bad'>✗ violated: {name}</h4>", words) + picture + rest
 
 
 def _paragraphs(text: str) -> str:

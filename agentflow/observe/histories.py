@@ -12,7 +12,7 @@ from typing import Any, Final
 from agentflow._util import numeric
 from agentflow._util.garbage import gc_paused
 from agentflow._util.short_tracebacks import ends_at_caller
-from agentflow._util.text import a_kind
+from agentflow._util.text import a_kind, short_repr
 from agentflow.check.jepsen.anomalies import HistoryVerdict
 from agentflow.check.jepsen.models import check_events
 from agentflow.errors import InvalidConfig
@@ -94,7 +94,8 @@ def _read(path: Path) -> list[Any]:
         text = read_text(path, field="history")
     except OSError as error:
         raise InvalidConfig(
-            f"cannot read the history: {error}; give the path of a JSON file", field="history"
+            f"cannot read the history {short_repr(str(path), 200)}: {error.strerror}; give the path of a JSON file",
+            field="history",
         ) from error
     decoder = json.JSONDecoder()
     events: list[Any] = []

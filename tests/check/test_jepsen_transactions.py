@@ -56,7 +56,7 @@ def test_each_anomaly_is_named_and_forbidden_from_its_level_on(name, weakest, tr
 def test_a_cycle_is_explained_edge_by_edge():
     verdict = af.check_history(serial([a("x", 1), a("y", 2)], [r("x"), r("y", 2)]), "list-append")
     assert verdict.explanation.splitlines() == [
-        "G-single: each of 2 transactions must precede the next, in a cycle",
+        "G-single: T1 and T3 form a cycle, in which each must precede the next",
         "  T1 before T3 (wr): T3 read the element 2 that T1 appended to key 'y'.",
         "  T3 before T1 (rw): T3 read key 'x' as [], without the element 1 that T1 appended.",
     ]

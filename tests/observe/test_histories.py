@@ -61,7 +61,7 @@ def test_every_form_of_a_history_gets_the_same_verdict(tmp_path):
     [
         ("missing.json", "bank", None, "no model 'bank'; choose one of list-append"),
         ([], "counter", "serializable", "no consistency 'serializable'; choose one of bounded, eventual"),
-        ("missing.json", "counter", None, "cannot read the history: .*missing.json"),
+        ("missing.json", "counter", None, "cannot read the history 'missing.json"),
         (COUNTER[0], "counter", None, "the history is a dict"),
         ([3], "counter", None, "event 0 is 3"),
         (COUNTER, "mutex", None, "event 0 has f='add'; this model has only acquire, release"),

@@ -159,6 +159,8 @@ def _conclude(inference: Inference, keys: Sequence[Accesses], consistency: str, 
         cycles = [(f"{classify(cycle)}-realtime", cycle) for cycle in find_any_cycles(inference.graph)]
     cycles.sort(key=lambda each: len(each[1]))
     inference.anomalies += [_explained(inference, name, cycle, write) for name, cycle in cycles]
+    # The first anomaly is the one explained, and a nonrepeatable read is usually part of a cycle.
+    inference.anomalies.sort(key=lambda each: each.name == "nonrepeatable-read")
     for accesses in keys:
         inference.find_lost_updates(accesses)
     initial = inference.initial_values
@@ -199,7 +201,9 @@ def _explained(inference: Inference, name: str, cycle: list[Edge], write: str) -
     first = cycle.index(min(cycle, key=lambda edge: edge[0]))
     cycle = cycle[first:] + cycle[:first]
     calls = inference.calls
-    steps, lines = [], [f"each of {len(cycle):,} transactions must precede the next, in a cycle"]
+    *names, last = (inference.name(edge[0]) for edge in cycle[:STEPS_SHOWN])
+    who = f"{', '.join(names)} and {last}" if len(cycle) <= STEPS_SHOWN else f"{len(cycle):,} transactions"
+    steps, lines = [], [f"{who} form a cycle, in which each must precede the next"]
     for source, target, kind, key, old, new in cycle[:STEPS_SHOWN]:
         a, b = inference.name(source), inference.name(target)
         template = "{a} completed before {b} began" if kind == REALTIME else _REASONS[write, kind]

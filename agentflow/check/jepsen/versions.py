@@ -249,6 +249,14 @@ class Inference:
                 self.graph.edges.append((reader, writer, RW, key, value, accesses.written[writer][-1]))
 
 
-def shown(version: Any) -> str:
-    """Format a version as the history has it: with lists for tuples."""
-    return brief(list(version) if isinstance(version, tuple) else version)
+def shown(version: Any, most: int = 8) -> str:
+    """Format a version. Of a long list it keeps the last elements, because versions differ at the end.
+
+    Examples
+    --------
+    >>> shown((1, 2, 3), most=2), shown("x")
+    ('[..., 2, 3]', "'x'")
+    """
+    if not isinstance(version, list | tuple):
+        return brief(version)
+    return f"[{'..., ' * (len(version) > most)}{', '.join(map(brief, version[-most:]))}]"

@@ -31,7 +31,7 @@ def cycle_svg(anomaly: Anomaly, label: str, *, width: float = 640, theme: str = 
     """Return the picture of an anomaly that is a cycle. Of a long one, it shows the first transactions."""
     edges = anomaly.cycle
     omitted = len(anomaly.calls) - len(edges)
-    parts = [svg.text(16, 24, label, "t b", 13, width=width - 32)]
+    parts = [svg.text(16, 24, label, "t b", 13, width=0.85 * width)]
     ends = []
     for at, edge in enumerate(edges):
         entering = None if omitted and at == 0 else edges[at - 1]
@@ -109,5 +109,5 @@ def _step_text(call: Call, step: Sequence[Any]) -> str:
     f, key, value = step
     name = key if isinstance(key, str) else shown(key)
     if f == "r":
-        return f"read {name}: {shown(value) if call.outcome == 'ok' else '?'}"
+        return f"read {name}: {shown(value, most=2) if call.outcome == 'ok' else '?'}"
     return f"append {shown(value)} to {name}" if f == "append" else f"write {name} = {shown(value)}"
