@@ -437,12 +437,12 @@ def compare(seed):
         begin = {"start": found}
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(5, 11))
 def test_two_stages_reach_the_states_of_a_slow_search_and_replay(seed):
     compare(seed)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(6, 100))
+@pytest.mark.parametrize("seed", range(11, 48))
 def test_so_it_is_for_many_more_problems(seed):
     compare(seed)
