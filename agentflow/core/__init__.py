@@ -28,6 +28,7 @@ The modules beside them:
 - `callback_errors` reports an exception in such a callback, and `callback_guard` lets a driver interrupt one.
 - `stable` computes the changes to a node's `self.stable`, with the copies that `value_copies` makes.
 - `topology` says which custom nodes are neighbours, and `fixed_draws` replays their random draws.
+- `system_model` runs custom nodes in synchronous rounds, and Byzantine ones as twins.
 - `snapshots` records the current value of a mutable object, and `references` detects whether an object is shared.
 - `policy` has the constants for task priorities and worker load.
 - `record` is one entry of the trace, and `origin` the git commit of a workflow.

@@ -19,6 +19,7 @@ from agentflow.core.callbacks import CallbackMachine, callbacks
 from agentflow.core.context import Context
 from agentflow.core.fixed_draws import FixedDraws
 from agentflow.core.machine import Machine
+from agentflow.core.system_model import ASYNCHRONOUS
 from agentflow.core.topology import Topology, named_nodes, neighbours, weights_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
@@ -54,6 +55,8 @@ class CustomNodes:
         The factory of each node.
     topology : str or mapping
         Which nodes can send to which.
+    system : SystemModel
+        The rounds and the Byzantine nodes of a simulation.
     common : dict
         For each class, the state that its instances share.
     observer : callable or None
@@ -69,6 +72,7 @@ class CustomNodes:
         self._draws: dict[NodeId, deque[float]] = {}
         self.factories: dict[NodeId, NodeFactory] = {}
         self.topology: Topology = "complete"
+        self.system = ASYNCHRONOUS
         self.common: dict[type, SharedState] = {}
         self.observer: Callable[[CallbackMachine], None] | None = None
         self.guard = CallbackGuard(is_live=True)
@@ -122,7 +126,12 @@ class CustomNodes:
 
     def _make(self, node_id: NodeId, stored: Any, incarnation: int, now: float) -> Machine:
         factory = callbacks(
-            self.factories[node_id], self.peers(node_id), self._seed, self.guard, self._context
+            self.factories[node_id],
+            self.peers(node_id),
+            self._seed,
+            self.guard,
+            self._context,
+            self.system.build,
         )
         self._watch_shared_state(self.factories[node_id])
         machine = factory(node_id, stored, incarnation, now)

@@ -20,7 +20,7 @@ journal together determine the run, so any moment of it can be recomputed.
 The modules:
 
 - The simulation: `simulation` (the public class), `backend`, `spec` (its settings), `world`, `simulated_host`, `requests`
-  (from clients), and `ports` (the protocols between them).
+  (from clients), `ports` (the protocols between them), and `model_driver` (rounds and Byzantine nodes).
 - Agents: `agents` (their bus) and `agent_loop` (asyncio in virtual time).
 - The user's actions: `journal`; `recording` and `script` write them as Python; `recipe` makes a run a picklable value.
 - The past: `timeline`, `replay`, `quiet` (no output during a replay), `moment` (a snapshot) and `determinism` (comparing

@@ -211,6 +211,7 @@ class VirtualBackend(Backend):
         )
 
     def add_node(self, node_id: NodeId, make: NodeFactory) -> None:  # noqa: D102
+        self.world.spec.system.check_may_add(node_id)
         self.world.spec.guard.inspect_all([*self.world.nodes.values(), make])
         self.world.add_node(node_id, make)
 

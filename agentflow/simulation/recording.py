@@ -121,6 +121,7 @@ def first_lines(spec: Spec) -> list[str]:
     given["codec_check"] = spec.codec_check or None
     given["nodes"] = dict(spec.nodes) or None
     given["topology"] = spec.topology if spec.topology != "complete" else None
+    given |= spec.system.arguments
     if not spec.masters and spec.nodes:
         del given["masters"]
     parts = [f"{key}={source_of(value)}" for key, value in given.items() if value is not None]

@@ -6,7 +6,7 @@ import dataclasses
 import functools
 import math
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
@@ -28,6 +28,7 @@ from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.raft import RaftConfig
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.core.system_model import checked_system
 from agentflow.core.topology import checked_topology
 from agentflow.deploy.checks import check_has_masters, checked_masters, checked_seed, worker_specs
 from agentflow.deploy.custom_nodes import NodeFactory, checked_nodes
@@ -113,6 +114,12 @@ class Simulation(ClusterAPI):
     topology : str, graph or mapping
         Which custom nodes are neighbours: `complete`, `ring`, `line`, `star`, `tree`, `grid`, or a networkx graph of the
         node names. A node can send only to its neighbours, which are its `ctx.peers`.
+    rounds : int, optional
+        Run the custom nodes in this many synchronous rounds of one second each. A node gets the messages of a round in
+        `on_round(self, number, inbox, ctx)`. If it is killed within a round, the seed chooses which of its messages arrive.
+    byzantine : collection of str
+        Custom nodes that run twice under one identity, as the twins `a` and `a'`. The seed chooses who hears which twin.
+        Properties see only the correct nodes.
     judged : bool
         Check the run continuously, and raise `InvariantViolated` at the first violation.
     properties : iterable of Property
@@ -171,15 +178,18 @@ class Simulation(ClusterAPI):
         | Callable[[], Any]
         | None = None,
         topology: Any = "complete",
+        rounds: int | None = None,
+        byzantine: Collection[NodeId] = (),
         judged: bool = False,
         properties: Iterable[Property | Callable[[State], Any]] = (),
     ) -> None:
         neighbours = checked_topology(topology)
-        custom = checked_nodes(nodes, neighbours)
+        system, custom = checked_system(rounds, byzantine, checked_nodes(nodes, neighbours), neighbours)
         if masters is None:
             masters = 0 if custom else 5
         masters = checked_masters(masters, may_be_none=True)
         specs = worker_specs(workers, max_tasks=max_tasks)
+        system.refuse(masters=masters, workers=specs)
         check_has_masters(masters, specs)
         entries = numeric.whole(compact_after)
         if compact_after is not None and (entries is None or entries < 1):
@@ -211,6 +221,7 @@ class Simulation(ClusterAPI):
             codec_check=codec_check,
             nodes=custom,
             topology=neighbours,
+            system=system,
         )
         spec.guard.inspect_all(custom.values())
         checked = checked_properties(properties)

@@ -8,6 +8,7 @@ from typing import Any
 
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.core.system_model import ASYNCHRONOUS, SystemModel
 from agentflow.core.topology import Topology
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.ids import NodeId
@@ -42,5 +43,6 @@ class Spec:
     codec_check: bool
     nodes: Mapping[NodeId, Callable[[], Any]]
     topology: Topology = "complete"
+    system: SystemModel = ASYNCHRONOUS
     guard: CallbackGuard = dataclasses.field(default_factory=simulation_guard, compare=False, repr=False)
     """Shared by all replays, because it remembers which callbacks did not return."""

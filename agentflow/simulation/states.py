@@ -60,8 +60,9 @@ class StateTracker:
 
     def _up_and_down(self) -> tuple[dict[NodeId, Any], tuple[NodeId, ...]]:
         nodes, down, clients = {}, [], self._world.deployment.client_ids
+        system = self._world.spec.system
         for node_id, seat in self._world.host.hosted.items():
-            if node_id in clients:
+            if node_id in clients or not system.is_correct(node_id):
                 continue
             machine = seat.machine
             if machine is None:
@@ -92,7 +93,7 @@ def describe_faults(world: World) -> str:
     ]
     if active:
         parts.append(f"planned faults are active ({', '.join(active)}): sim.mend()")
-    elif world.network.severed:
+    elif world.network.describe().keys() & {"partition", "cut", "isolated"}:  # a topology is not a fault
         parts.append("the network is cut: sim.heal()")
     held = sum(arrives == math.inf for arrives, _ in driver.pending())
     if held:

@@ -33,6 +33,7 @@ from agentflow.runtime.trace import Trace
 from agentflow.runtime.virtual import BatchOutcome
 from agentflow.simulation.agents import VirtualBus
 from agentflow.simulation.journal import Journal, noted
+from agentflow.simulation.model_driver import ModelDriver
 from agentflow.simulation.ports import Owner
 from agentflow.simulation.requests import ClientRequests
 from agentflow.simulation.simulated_host import (
@@ -105,7 +106,11 @@ class World:
         )
         host.journal = journal
         self.host = host
-        self.driver = SimulatedDriver(host, spec.seed, disk_ms=spec.disk_ms)
+        self.driver = (
+            ModelDriver(spec.system, host, spec.seed, disk_ms=spec.disk_ms)
+            if spec.system
+            else SimulatedDriver(host, spec.seed, disk_ms=spec.disk_ms)
+        )
         self.driver.journal = journal
         self.driver.world = self
         self.use_runner(runner or CallRunner(MemoryStore()))
@@ -119,6 +124,7 @@ class World:
         )
         self.deployment.journal = journal
         self.deployment.custom.topology = spec.topology
+        self.deployment.custom.system = spec.system
         self.deployment.custom.guard = spec.guard
         self.injector = Injector(self.driver, self.deployment.leader, self.groups, f"{spec.seed}")
         if spec.masters:
@@ -225,6 +231,7 @@ class World:
     @noted("world")
     def add_agent(self, name: NodeId, settings: Mapping[str, Any]) -> AgentCommunication:
         """Add an agent."""
+        self.spec.system.check_may_add(name)
         self.start_nodes()
         return AgentCommunication(name, bus=self.ensure_bus(), **settings)
 
@@ -398,7 +405,7 @@ def expire(machine: Machine, now: float, name: str = "") -> None:
         chosen = name or min(timers, key=lambda each: (timers[each], str(each)), default="")
         if chosen not in timers:
             known = ", ".join(sorted(map(str, timers))) or "none"
-            raise Refused(f"{machine.ctx.id} has no timer {chosen!r}; it has: {known}")
+            raise Refused(f"{machine.name} has no timer {chosen!r}; it has: {known}")
         timers[chosen] = now
     elif isinstance(machine, Master | RaftMachine):
         raft = machine.raft if isinstance(machine, Master) else machine

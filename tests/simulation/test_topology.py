@@ -78,3 +78,14 @@ def test_a_node_without_a_place_in_the_topology_is_refused():
     sim.run_for(1)
     with pytest.raises(af.InvalidConfig, match="no place in the topology"):
         sim.add_node("b", Flood)
+
+
+def test_a_topology_does_not_excuse_an_eventually_that_never_becomes_true():
+    class Idle:
+        pass
+
+    sim = af.Simulation(nodes=3 * [Idle], topology="line").run_for(5)
+    never_true = af.eventually(lambda state: False, within=1)
+    assert sim.check(never_true).is_violated
+    sim.cut("n1", "n2")
+    assert "the network is cut" in sim.run_for(5).check(never_true).explanation

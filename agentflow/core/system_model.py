@@ -1,0 +1,235 @@
+"""Synchronous rounds and Byzantine nodes, as a node experiences them.
+
+In rounds (Lynch, Distributed Algorithms, chapter 2), a node gets all messages of a round at once, in `on_round`.
+
+A Byzantine node `a` runs twice, as the twins `a` and `a'` (Bano et al., Twins: BFT Systems Made Robust, 2020). The host and
+the model checker treat them as two ordinary nodes, and only `ModelMachine` translates between their names and their one
+identity. Which messages arrive is up to the simulator's seed or the model checker's search.
+
+Invariant: no callback can observe the name of a second twin, or the order in which the messages of a round arrived.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from agentflow._util import validate
+from agentflow._util.late_annotations import signature_of
+from agentflow.core.callback_guard import Guard
+from agentflow.core.callbacks import Build, CallbackMachine
+from agentflow.core.context import Context, plain_copy
+from agentflow.core.machine import Answer, Effect, Event, Note, Received, Send
+from agentflow.core.stable import Stable
+from agentflow.core.topology import Topology
+from agentflow.errors import InvalidConfig
+from agentflow.ids import NodeId
+
+__all__ = ["ASYNCHRONOUS", "ModelMachine", "RoundEnd", "SystemModel", "checked_system"]
+
+TWIN: Final = "'"
+"""The suffix in the name of a second twin."""
+
+_ON_ROUND: Final = "on_round(self, number, inbox, ctx)"
+
+
+class SystemModel(msgspec.Struct, frozen=True):
+    """The number of synchronous rounds, or 0 without rounds, and the identities that are Byzantine.
+
+    Examples
+    --------
+    >>> system = SystemModel(byzantine=("a",))
+    >>> system.identity("a'"), system.is_correct("a'"), system.receivers("b", "a"), system.receivers("a'", "a")
+    ('a', False, ('a', "a'"), ("a'",))
+    """
+
+    rounds: int = 0
+    byzantine: tuple[NodeId, ...] = ()
+
+    def __bool__(self) -> bool:
+        """Return whether the model differs from the asynchronous one with only correct nodes."""
+        return bool(self.rounds or self.byzantine)
+
+    def __str__(self) -> str:
+        return " and ".join(f"{name}=" for name in self.arguments)
+
+    @property
+    def arguments(self) -> dict[str, Any]:
+        """The arguments of `Simulation` and `explore` that select this model."""
+        given = {"rounds": self.rounds, "byzantine": list(self.byzantine)}
+        return {name: value for name, value in given.items() if value}
+
+    @property
+    def build(self) -> Build:
+        """The constructor of a node's state machine."""
+        return functools.partial(ModelMachine, self) if self else CallbackMachine
+
+    def identity(self, name: NodeId) -> NodeId:
+        """Return the name by which the other nodes know a node."""
+        first = name.removesuffix(TWIN)
+        return first if first in self.byzantine else name
+
+    def is_correct(self, name: NodeId) -> bool:
+        """Return whether a node is not a twin."""
+        return self.identity(name) not in self.byzantine
+
+    def receivers(self, source: NodeId, to: NodeId) -> tuple[NodeId, ...]:
+        """Return the nodes that get a copy of a message to the identity `to`."""
+        if to not in self.byzantine:
+            return (to,)
+        return (source,) if self.identity(source) == to else (to, to + TWIN)
+
+    def is_reliable(self, source: NodeId, to: NodeId) -> bool:
+        """Return whether the messages from one node to another are out of the adversary's control."""
+        return source == to or (self.is_correct(source) and self.is_correct(to))
+
+    def refuse(self, **given: Any) -> None:
+        """Raise if any of these arguments is set, because this model cannot be combined with it."""
+        for name, value in given.items():
+            if value and self:
+                raise InvalidConfig(f"{name}= cannot be combined with {self}; leave one out", field=name)
+
+    def check_may_add(self, name: NodeId) -> None:
+        """Raise unless a node may join a running simulation."""
+        if self:
+            raise InvalidConfig(
+                f"{name!r} cannot be added: with rounds= or byzantine=, nodes= must name all nodes",
+                field="node_id",
+            )
+
+
+ASYNCHRONOUS: Final = SystemModel()
+
+
+class RoundEnd(str):
+    """The name of the timer that ends a round. Its class distinguishes it from a node's own timers."""
+
+    __slots__ = ()
+
+    @classmethod
+    def of(cls, number: int) -> RoundEnd:
+        """Return the timer for the round with this number, counted from 1."""
+        return cls(f"round {number}")
+
+    @property
+    def number(self) -> int:
+        """The number of the round."""
+        return int(self.removeprefix("round "))
+
+
+class ModelMachine(CallbackMachine):
+    """The state machine of a node that runs in rounds or among twins.
+
+    The inbox of the current round is an attribute of `ctx`, which the model checker saves with the node.
+    """
+
+    def __init__(self, system: SystemModel, node: Any, ctx: Context, disk: Stable, guard: Guard) -> None:
+        super().__init__(node, ctx, disk, guard)
+        self._system = system
+        if system.byzantine:
+            ctx.id = system.identity(self.name)
+            ctx.peers = tuple(each for each in ctx.peers if ctx.id != each == system.identity(each))
+        if system.rounds:
+            vars(ctx)["rounds"] = system.rounds
+
+    def handle(self, event: Event, now: float) -> None:
+        """Dispatch one event. In rounds, a message waits for the end of its round."""
+        if type(event) is not Received:
+            super().handle(event, now)
+        elif self._system.rounds:
+            vars(self.ctx).setdefault("_inbox", []).append((event.source, event.message))
+        else:
+            super().handle(replace(event, source=self._system.identity(event.source)), now)
+
+    def fire(self, name: str, now: float) -> None:
+        """Call `on_round` for the end of a round, and `on_timer` for any other timer."""
+        if not isinstance(name, RoundEnd):
+            super().fire(name, now)
+            return
+        arrived = sorted(vars(self.ctx).pop("_inbox", ()), key=lambda each: each[0])
+        inbox = [(self._system.identity(source), plain_copy(message)) for source, message in arrived]
+        handler = self._named_handler("on_round", "the end of a round")
+        self._call(
+            "on_timer", functools.wraps(handler)(lambda _, ctx: handler(name.number, inbox, ctx)), name
+        )
+
+    def ready(self) -> list[Effect]:
+        """Return the effects, with a copy of a message for each twin. A twin's decisions and replies do not count."""
+        effects: list[Effect] = []
+        for effect in super().ready():
+            if type(effect) is Send:
+                if effect.call and self._system.rounds:
+                    raise InvalidConfig(
+                        f"{self.name} uses ctx.call, and with rounds= no reply can arrive while it waits; use ctx.send, "
+                        f"and read the reply in {_ON_ROUND}",
+                        field="rounds",
+                    )
+                receivers = self._system.receivers(self.name, effect.to)
+                effects += [replace(effect, to=to) for to in receivers]
+            elif self._system.is_correct(self.name) or not _is_result(effect):
+                effects.append(effect)
+        return effects
+
+
+def _is_result(effect: Effect) -> bool:
+    return type(effect) is Answer or (type(effect) is Note and effect.kind == "decide")
+
+
+def checked_system(
+    rounds: Any, byzantine: Any, nodes: Mapping[NodeId, Callable[[], Any]], topology: Topology
+) -> tuple[SystemModel, dict[NodeId, Callable[[], Any]]]:
+    """Validate `rounds=` and `byzantine=`. Return the model, and the nodes with each second twin after the first.
+
+    Examples
+    --------
+    >>> system, nodes = checked_system(None, "a", {"a": dict, "b": dict}, "complete")
+    >>> system, list(nodes)
+    (SystemModel(rounds=0, byzantine=('a',)), ['a', "a'", 'b'])
+    """
+    count = 0 if rounds is None else validate.integer("rounds", rounds, minimum=1)
+    system = SystemModel(count, _checked_names(byzantine, nodes))
+    if system and not nodes:
+        raise InvalidConfig("rounds= is for custom nodes; pass nodes=", field="rounds")
+    if system.byzantine:
+        system.refuse(topology=topology != "complete")
+    for make in nodes.values() if count else ():
+        if isinstance(kind := getattr(make, "func", make), type):
+            _check_round_class(kind)
+    twins = {}
+    for name, make in nodes.items():
+        twins[name] = make
+        if name in system.byzantine:
+            twins[name + TWIN] = nodes.get(name + TWIN, make)
+    return system, twins
+
+
+def _checked_names(given: Any, nodes: Mapping[NodeId, Any]) -> tuple[NodeId, ...]:
+    names = list(given) if isinstance(given, Iterable) and not isinstance(given, str) else [given]
+    for name in names:
+        if not isinstance(name, str) or name not in nodes or name.endswith(TWIN):
+            known = ", ".join(each for each in map(str, nodes) if not each.endswith(TWIN)) or "none"
+            raise InvalidConfig(
+                f"byzantine= takes a list of the names in nodes=, not {name!r}; there are: {known}",
+                field="byzantine",
+            )
+    if names and all(name in names or str(name).endswith(TWIN) for name in nodes):
+        raise InvalidConfig(
+            "byzantine= names every node, so there is nothing to check; leave a correct one",
+            field="byzantine",
+        )
+    return tuple(name for name in nodes if name in names)
+
+
+def _check_round_class(kind: type) -> None:
+    """Raise unless the instances of a class can run in rounds."""
+    try:
+        signature_of(kind.on_round).bind("self", "number", "inbox", "ctx")  # type: ignore[attr-defined]
+    except (AttributeError, TypeError):
+        raise InvalidConfig(
+            f"with rounds=, a node gets its messages at the end of each round; give {kind.__name__} the callback {_ON_ROUND}",
+            field="rounds",
+        ) from None
