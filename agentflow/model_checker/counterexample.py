@@ -34,13 +34,13 @@ class Step(msgspec.Struct, frozen=True):
     ----------
     kind : str
         `tell`, `deliver`, `duplicate`, `lose`, `timer` or `wait`; `crash` if a node crashes and restarts
-        immediately, `stop` if it stays down, and `restart` when it comes back.
+        immediately, `stop` if it stays down, and `restart` when it comes back; `round` at the end of a round.
     node : str
         The node at which the event happens.
     source : str
         The sender of a message.
     what : Any
-        The request, the message, the timer's name or the number of seconds. For a crash between two
+        The request, the message, the timer's name, or the number of seconds or of the round. For a crash between two
         sends, the nodes whose messages were not sent.
     """
 
@@ -59,6 +59,8 @@ class Step(msgspec.Struct, frozen=True):
             return f"{self.node} crashes{when} and {'starts again' if self.kind == 'crash' else 'stays down'}"
         if self.kind == "restart":
             return f"{self.node} starts again"
+        if self.kind == "round":
+            return f"round {self.what} ends"
         if self.kind == "wait":
             return f"{self.what:.4g} s pass"
         if self.kind == "lose":
@@ -101,6 +103,7 @@ def new_simulation(
             topology=problem.topology,
             network=network,
             properties=map(while_up, own) if space.has_crashes else own,
+            **problem.system.arguments,
         )
 
 

@@ -7,14 +7,17 @@ from __future__ import annotations
 
 import math
 import random
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from agentflow.check.decisions import DECISIONS
+from agentflow.check.properties import Property
 from agentflow.check.verdict import Verdict
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.model_checker.counterexample import new_simulation, simulated
 from agentflow.model_checker.invariants import first_violation
 from agentflow.model_checker.random_walks import random_walk
+from agentflow.model_checker.round_runs import random_rounds
 from agentflow.model_checker.space import Space
 from agentflow.simulation.quiet import quietly
 from agentflow.simulation.simulation import Simulation, world_of
@@ -26,14 +29,21 @@ RUNS: Final = 5
 EVENTS: Final = 100
 
 
-def cross_check(space: Space) -> tuple[Simulation, Verdict] | None:
-    """Return a simulation that violates a property, with its verdict, or None if `RUNS` runs find none."""
+def cross_check(
+    space: Space, eventually: Sequence[Property] = (), runs: Iterable[int] = range(RUNS)
+) -> tuple[Simulation, Verdict] | None:
+    """Return a simulation that violates a property, with its verdict, or None if the runs find none.
+
+    The `eventually` properties are checked only in rounds, where every run has an end.
+    """
     problem = space.problem
     decisions = [name for name, each in DECISIONS.items() if each in problem.properties]
     with quietly():
-        for run in range(RUNS):
+        for run in runs:
             seed = problem.seed + run
-            if problem.earlier is not None or problem.prune or problem.off or problem.waiting:
+            if problem.system.rounds:
+                sim = random_rounds(space, seed, eventually)
+            elif problem.earlier is not None or problem.prune or problem.off or problem.waiting:
                 # A simulation that runs freely would leave the space that was searched.
                 sim = simulated(space, random_walk(space, f"{seed}/cross-check", length=EVENTS).events)
             else:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Self
 
 import msgspec
@@ -60,6 +60,7 @@ class Exploration(Viewable):
     def __init__(self, space: Space, seed: int, call: ExploreCall) -> None:
         self._space, self.seed, self._call = space, seed, call
         self._events: Sequence[Event] = ()
+        self._steps: tuple[Step, ...] = ()
         self._violation = ""
         self._after: Callable[[Sequence[Event]], Simulation] | None = None
         self.states = self.depth = self.walks = self.recoveries = 0
@@ -73,14 +74,15 @@ class Exploration(Viewable):
         after: Callable[[Sequence[Event]], Simulation] | None = None,
         *,
         space: Space | None = None,
+        steps: Iterable[Step] = (),
     ) -> None:
         """Record the violation that `events` lead to in `space`; `complaint` may be `GOAL`, and an empty one clears it.
 
-        `after`, if given, builds the simulation that shows the violation.
+        `after`, if given, builds the simulation that shows the violation. A search without events gives its `steps`.
         """
         self.reached = complaint == GOAL
         self._events, self._violation, self._after = events, "" if self.reached else complaint, after
-        self._space, self.is_complete = space or self._space, False
+        self._space, self._steps, self.is_complete = space or self._space, tuple(steps), False
 
     @property
     def has_path(self) -> bool:
@@ -89,6 +91,7 @@ class Exploration(Viewable):
 
     def continued(self) -> tuple[Problem, Model]:
         """Return this search's problem, with its steps as the earlier stages, and the model that they need."""
+        self._space.problem.system.refuse(start=True)
         space, path = self._space, follow(self._space, self._events)
         is_state = path.violation == space.invariants.violation(path.global_state, path.in_flight, path.now)
         if not (self.has_path and path.violation and is_state):
@@ -107,7 +110,7 @@ class Exploration(Viewable):
     def steps(self) -> tuple[Step, ...]:
         """The steps that lead to the violation or the goal, from the beginning of the first stage."""
         earlier = self._call.start.steps if self._call.start is not None and self.has_path else ()
-        return (*earlier, *(steps_of(self._space, self._events) if self._events else ()))
+        return (*earlier, *(steps_of(self._space, self._events) if self._events else self._steps))
 
     @property
     def explanation(self) -> str:
@@ -131,10 +134,11 @@ class Exploration(Viewable):
             where += scope
             if goal:
                 return f"{goal} not reached: it is false in {where}"
-            if not self._call.has_eventually:
+            if problem.system.rounds or not self._call.has_eventually:
                 return f"holds in {where}"
             return f"no violation in {where}; `eventually` is not proved, but held after {recoveries}"
         tried = [f"{plural(self.states, 'state')} up to depth {self.depth}"] if self.depth else []
+        tried += [plural(self.states, "state")] if problem.system.rounds else []
         tried += [plural(self.walks, "random order")] if self.walks else []
         tried += [recoveries] if self.recoveries else []
         why = "; ".join(self.obstacles[:OBSTACLES_SHOWN]) or "there are more states"

@@ -14,6 +14,7 @@ from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow.check.decisions import DECISIONS, checked_decisions
 from agentflow.check.properties import Property, property_of
 from agentflow.check.state import State
+from agentflow.core.system_model import checked_system
 from agentflow.core.topology import checked_topology
 from agentflow.deploy.checks import checked_seed
 from agentflow.deploy.custom_nodes import checked_nodes
@@ -59,6 +60,8 @@ def explore(
     start: Exploration | None = None,
     prune: Callable[[State], Any] | None = None,
     off: Mapping[str, Collection[Any]] | None = None,
+    rounds: int | None = None,
+    byzantine: Collection[NodeId] = (),
 ) -> Exploration:
     """Search for an order of messages, timers and crashes that breaks an algorithm.
 
@@ -113,6 +116,13 @@ def explore(
     off : mapping, optional
         What takes no steps, as in `{"nodes": ["a"], "links": [("a", "b")], "timers": ["b", ("c", "ping")]}`.
         A link is one-way, and its messages stay in flight.
+    rounds : int, optional
+        Search this many synchronous rounds, as in `Simulation`. The requests come before the first round. A node that
+        crashes stays down, and any subset of its messages of that round arrives. An `eventually` must be true by the
+        end of the last round, and is proved too.
+    byzantine : collection of str
+        Nodes that run twice under one identity, as in `Simulation`; `do` gives each twin its own requests. Any message
+        from or to a twin may fail to arrive.
 
     Returns
     -------
@@ -163,6 +173,7 @@ def explore(
         raise InvalidConfig(
             f"nodes must be names with classes, as in {{'a': Echo}}, not {nodes!r}", field="nodes"
         )
+    system, chosen = checked_system(rounds, byzantine, chosen, links)
     users = [_user(each, chosen) for each in do]
     tells, waiting = _numbered(users, before)
     switched_off = checked_off(off, chosen)
@@ -188,6 +199,7 @@ def explore(
         "goal": goal,
         "prune": prune,
         "off": off,
+        **system.arguments,
     }
     asked += [DECISIONS[name] for name in checked_decisions(decisions)]
     budgets = {"duplicate": duplicate, "crash": crash, "lose": lose, "partition": partition}
@@ -206,6 +218,19 @@ def explore(
         )
     if not isinstance(downtime, bool):
         raise InvalidConfig(f"downtime must be True or False, not {downtime!r}", field="downtime")
+    system.refuse(latency=most, symmetric=symmetric, start=start is not None)
+    if system.rounds:
+        system.refuse(
+            lose=lose,
+            duplicate=duplicate,
+            partition=partition,
+            downtime=not downtime,
+            goal=goal,
+            prune=prune,
+            off=off,
+        )
+        system.refuse(depth=depth is not None, timeouts=timeouts is not None)
+        _check_rounds(system.rounds, asked, waiting)
     symmetric_nodes = _symmetric_nodes(symmetric, chosen, tells, links, switched_off) if symmetric else []
     safety = [each for each in asked if each.kind != "eventually"]
     problem = Problem(
@@ -223,6 +248,7 @@ def explore(
         prune=_predicate("prune", prune),
         off=switched_off,
         earlier=before.earlier,
+        system=system,
         **budgets,
     )
     model = Model(
@@ -272,6 +298,22 @@ def _continued(start: Any, **settings: Any) -> tuple[Problem, Model]:
                 field=name,
             )
     return problem, model
+
+
+def _check_rounds(rounds: int, properties: Sequence[Property], waiting: Sequence[range]) -> None:
+    """Raise for users and deadlines that a search of rounds would not honour."""
+    if waiting:
+        raise InvalidConfig(
+            "do: with rounds=, all requests come before the first round, so a user cannot wait; pass single requests",
+            field="do",
+        )
+    for each in properties:
+        if each.within < rounds:
+            raise InvalidConfig(
+                f"{each.name!r} is due before the last round, with within={each.within:g} and a second for each round; "
+                f"give it within={rounds} or more",
+                field="properties",
+            )
 
 
 def _symmetric_nodes(

@@ -6,6 +6,7 @@ Invariant: the counterexample that is found does not depend on the number of pro
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
 import sys
 import time
@@ -17,17 +18,20 @@ import msgspec
 
 from agentflow._util.views import Viewable, find
 from agentflow.check.properties import Property
-from agentflow.errors import Refused
+from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId
 from agentflow.model_checker.audit import Audit
 from agentflow.model_checker.counterexample import shortened
-from agentflow.model_checker.cross_check import cross_check
+from agentflow.model_checker.cross_check import RUNS, cross_check
 from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.invariants import GOAL
 from agentflow.model_checker.liveness import Liveness
+from agentflow.model_checker.output_search import OutputSearch
 from agentflow.model_checker.path import Path
 from agentflow.model_checker.problem import Model, Refine
 from agentflow.model_checker.random_walks import learn_spans, random_walk
+from agentflow.model_checker.round_runs import replayed_rounds, round_steps
+from agentflow.model_checker.round_search import RoundSearch
 from agentflow.model_checker.search import Limits, SearchResult, search
 from agentflow.model_checker.space import Space
 from agentflow.model_checker.symmetry import Symmetry
@@ -103,6 +107,12 @@ class Explorer:
     def _restart(self, model: Model) -> None:
         """Switch to a richer model, and discard what was found under the old one."""
         self.space.observer.forget()
+        system = self.space.problem.system
+        if system and (need := model.messages or (model.time if system.rounds else "")):
+            raise InvalidConfig(
+                f"{need}, which a search with {system} does not keep track of; use a Simulation, or do without it",
+                field=next(iter(system.arguments)),
+            )
         # With concrete draws a callback has other branches, so the earlier events would select other results.
         if model.draws != self.space.model.draws and self.space.problem.earlier is not None:
             unchecked = self._new_space(properties=(), goal=None, prune=None)
@@ -130,6 +140,9 @@ class Explorer:
             result.obstacles = (f"{model.time}, and not every timing can be tried",)
         elif model.draws:
             result.obstacles = (f"{model.draws}, and not every value can be tried",)
+        if self.space.problem.system.rounds:
+            self._explore_rounds()
+            return
         search_space, is_finished = self._new_space(), False
         for number, (walks, recoveries, early, states, share) in enumerate(ROUNDS):
             if self._walk(walks, early * (0.7 if self.options.eventually else 1)) or self._recover(
@@ -142,6 +155,8 @@ class Explorer:
             is_finished = is_finished or self._search(
                 search_space, states, share * (0.7 if model.time else 1)
             )
+            if not (number or is_finished or result.has_path):
+                is_finished = self._search_by_outputs()
             if result.has_path:
                 return
             if is_finished and not model.time and not model.draws:
@@ -198,6 +213,36 @@ class Explorer:
             self._prove(space)
         return searched.complete or searched.depth == options.depth
 
+    def _search_by_outputs(self) -> bool:
+        """Try the search that copes with the many states of twins; return whether it has finished."""
+        if self.options.depth is not None or not OutputSearch.applies_to(self.space):
+            return False
+        space = self._new_space()
+        searched = OutputSearch(space, self._limits(sys.maxsize, 0.7)).run()
+        if searched.complete:
+            self.result.states = searched.states
+            self._prove(space)
+        return searched.complete
+
+    def _explore_rounds(self) -> None:
+        """Search the rounds. If that cannot cover every run, try random simulations for the rest of the time."""
+        space, result, eventually = self.space, self.result, self.options.eventually
+        rounds = RoundSearch(space, eventually, self._limits(sys.maxsize, 0.7))
+        searched = rounds.run()
+        result.states = searched.states
+        if searched.violation:
+            replay = functools.partial(
+                replayed_rounds, space, rounds.stages, eventually if rounds.is_late else ()
+            )
+            steps = round_steps(space, rounds.stages)
+            result.blame((), searched.violation, lambda events: replay(), space=space, steps=steps)
+        elif searched.complete and not result.obstacles:
+            self._prove(space)
+        else:
+            while self._cross_check(space, [result.walks]) and not self._is_over(1.0):
+                result.walks += 1
+                self.progress.update(lambda: f"{result.walks:,} random orders")
+
     def _prove(self, space: Space) -> None:
         """Mark a finished search as a proof, unless the audit or the cross-check contradicts it."""
         ends = max(self.begun + 1.2 * self.options.seconds, self.clock() + 2)
@@ -207,11 +252,14 @@ class Explorer:
         if audit.violation:
             self.result.blame((), audit.violation, space=space)
         elif not self.result.obstacles:
-            found = cross_check(space)
-            if found is None:
-                self.result.is_complete = True
-            else:
-                self.result.blame((), found[1].explanation, lambda events: found[0], space=space)
+            self.result.is_complete = self._cross_check(space, range(RUNS))
+
+    def _cross_check(self, space: Space, runs: Iterable[int]) -> bool:
+        """Run simulations, and report a violation; return whether there was none."""
+        found = cross_check(space, self.options.eventually, runs)
+        if found is not None:
+            self.result.blame((), found[1].explanation, lambda events: found[0], space=space)
+        return found is None
 
     def _check_sharing(self) -> None:
         """Report state that the nodes share and change, which also invalidates any counterexample."""

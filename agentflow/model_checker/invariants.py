@@ -53,6 +53,9 @@ class Invariants:
         self.node_properties = [
             each for each in properties if each not in (*self._decision_properties, *self._history_properties)
         ]
+        self._correct = {
+            name: node for node, name in enumerate(local.names) if problem.system.is_correct(name)
+        }
         self._known: dict[Any, str] = {}
         self._ends = {end: each for end, each in ((GOAL, problem.goal), (PRUNED, problem.prune)) if each}
         self._known_ends: dict[tuple[int, ...], str] = {}
@@ -152,12 +155,12 @@ class _ObservedState(State):
         self.has_order, self.is_reversed = "", False
         local = of._local
         self._nodes = {
-            name: local.node(state)
-            for name, state in zip(local.names, global_state, strict=False)
-            if local.is_up(state)
+            name: local.node(global_state[node])
+            for name, node in of._correct.items()
+            if local.is_up(global_state[node])
         }
-        is_whole = len(self._nodes) == of._size
-        self.down = () if is_whole else tuple(name for name in local.names if name not in self._nodes)
+        is_whole = len(self._nodes) == len(of._correct)
+        self.down = () if is_whole else tuple(name for name in of._correct if name not in self._nodes)
 
     @property
     def now(self) -> float:  # type: ignore[override]

@@ -17,6 +17,7 @@ from typing import Any, NoReturn
 import msgspec
 
 from agentflow.check.properties import Property
+from agentflow.core.system_model import ASYNCHRONOUS, SystemModel
 from agentflow.core.topology import Topology
 from agentflow.ids import NodeId
 from agentflow.model_checker.off import Off
@@ -55,6 +56,7 @@ class Problem(msgspec.Struct, frozen=True):
     prune: Property | None = None
     off: Off = Off()
     earlier: tuple[Any, ...] | None = None
+    system: SystemModel = ASYNCHRONOUS
 
 
 class Model(msgspec.Struct, frozen=True):

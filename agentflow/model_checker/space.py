@@ -92,7 +92,7 @@ class Space:
         ]
         self.observer = Observer(self.model, clock)
         shared = {address: value for shared in self.shared_state for address, value in shared.objects.items()}
-        runner = NodeRunner(problem, self.observer, shared, self.guard)
+        runner = NodeRunner(problem, self.observer, shared, self.guard, problem.system.build)
         self.locals = LocalStates(problem, runner)
         self.names, self.size = runner.names, len(runner.names)
         self.requests = RequestHistories(
