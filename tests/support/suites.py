@@ -111,6 +111,7 @@ EXTENDED = {
     "model_checker/test_against_the_simulator.py",
     "model_checker/test_explore.py",
     "model_checker/test_stages.py",
+    "model_checker/test_system_models.py",
     "monitoring/test_alerts.py",
     "monitoring/test_traces.py",
     "notebook/live/test_home.py",

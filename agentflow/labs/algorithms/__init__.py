@@ -22,12 +22,16 @@ from typing import TYPE_CHECKING
 
 from agentflow.labs.algorithms.algorithm import Algorithm, Lesson
 from agentflow.labs.algorithms.textbook.abd_register import abd_register
+from agentflow.labs.algorithms.textbook.bellman_ford import bellman_ford
+from agentflow.labs.algorithms.textbook.bracha import bracha
 from agentflow.labs.algorithms.textbook.bully import bully
 from agentflow.labs.algorithms.textbook.causal_broadcast import causal_broadcast
 from agentflow.labs.algorithms.textbook.chandy_lamport import chandy_lamport
 from agentflow.labs.algorithms.textbook.chang_roberts import chang_roberts
+from agentflow.labs.algorithms.textbook.flood_set import flood_set
 from agentflow.labs.algorithms.textbook.lamport_clock import lamport_clock
 from agentflow.labs.algorithms.textbook.or_set import or_set
+from agentflow.labs.algorithms.textbook.oral_messages import oral_messages
 from agentflow.labs.algorithms.textbook.paxos import paxos
 from agentflow.labs.algorithms.textbook.raft import raft
 from agentflow.labs.algorithms.textbook.ricart_agrawala import ricart_agrawala
@@ -43,12 +47,16 @@ __all__ = [
     "Algorithm",
     "Lesson",
     "abd_register",
+    "bellman_ford",
+    "bracha",
     "bully",
     "causal_broadcast",
     "chandy_lamport",
     "chang_roberts",
+    "flood_set",
     "lamport_clock",
     "or_set",
+    "oral_messages",
     "overview",
     "paxos",
     "raft",
@@ -76,7 +84,7 @@ def overview() -> pd.DataFrame:
             "nodes": len(each.names),
             "rules": len(each.rules),
             "assumes": ", ".join(assumed.name for assumed in each.assumes),
-            "survives": ", ".join(each.survives),
+            "survives": ", ".join([*each.survives, *["byzantine"] * bool(each.byzantine)]),
             "source": str(each.source),
         }
         for name, each in globals().items()

@@ -6,6 +6,7 @@ An algorithm's node class contains no switches for lessons. Each omitted rule is
 from __future__ import annotations
 
 import inspect
+import math
 import random
 import textwrap
 from collections.abc import Callable, Mapping, Sequence
@@ -14,7 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 
 from agentflow._util.views import Viewable
-from agentflow.check.properties import Property
+from agentflow.check.properties import Property, validity
+from agentflow.core.system_model import TWIN
 from agentflow.errors import InvalidConfig
 
 if TYPE_CHECKING:
@@ -112,6 +114,8 @@ class Experiment(Viewable):
         The maximum delay of a message in seconds, for algorithms that rely on one.
     seconds : float
         The length of a simulated run.
+    topology, rounds, byzantine
+        As for `Simulation`. A request in `do` for a second twin, such as `a'`, is made only if `a` is Byzantine.
     """
 
     def __init__(
@@ -126,6 +130,9 @@ class Experiment(Viewable):
         ordered: bool,
         latency: float | None,
         seconds: float,
+        topology: Any = "complete",
+        rounds: int | None = None,
+        byzantine: Sequence[str] = (),
     ) -> None:
         self.name = name
         self.node = node
@@ -136,6 +143,9 @@ class Experiment(Viewable):
         self.ordered = ordered
         self.latency = latency
         self.seconds = seconds
+        self.topology = topology
+        self.rounds = rounds
+        self.byzantine = tuple(byzantine)
 
     @property
     def nodes(self) -> dict[str, type]:
@@ -172,12 +182,18 @@ class Experiment(Viewable):
             duplicate=FAULT_PROBABILITY if faults.get("duplicate") else 0.0,
             reorder=0.0 if self.ordered else FAULT_PROBABILITY,
         )
-        sim = Simulation(seed=seed, nodes=self.nodes, network=network, properties=self.asked(faults))
-        for kind, seconds in (("crash", 0.0), ("partition", PARTITION_SECS)):
+        sim = Simulation(
+            seed=seed, nodes=self.nodes, network=network, properties=self.asked(faults), **self._system()
+        )
+        # In rounds, the requests come first, a crash is permanent, and a partition lasts for a round.
+        faults_until, requests_until = (self.rounds, 0.0) if self.rounds else (ACTIVE_SECS, ACTIVE_SECS)
+        durations = (math.inf, 1.0) if self.rounds else (0.0, PARTITION_SECS)
+        for kind, seconds in zip(("crash", "partition"), durations, strict=True):
             for _ in range(faults.get(kind, 0)):
-                sim.fault(kind, rng.choice(self.names), at=rng.uniform(0, ACTIVE_SECS), seconds=seconds)
-        times = sorted(rng.uniform(0, ACTIVE_SECS) for _ in self.do)
-        for at, (node, message) in zip(times, self.do, strict=True):
+                sim.fault(kind, rng.choice(self.names), at=rng.uniform(0, faults_until), seconds=seconds)
+        requests = self._requests(self.byzantine)
+        times = sorted(rng.uniform(0, requests_until) for _ in requests)
+        for at, (node, message) in zip(times, requests, strict=True):
             sim.run_to(at)
             sim.tell(node, message)
         return sim.run_to(self.seconds)
@@ -192,7 +208,11 @@ class Experiment(Viewable):
         """
         from agentflow.model_checker.explore import explore
 
-        options = {"do": self.do, "fifo": self.ordered, **self.faults, **options}
+        options = {"fifo": self.ordered, **self._system(), **self.faults, **options}
+        options.setdefault("do", self._requests(options["byzantine"]))
+        if self.byzantine and validity not in self.properties:
+            # Against a silent traitor, the nodes may have to decide a default that nobody proposed.
+            options.setdefault("decisions", ["agreement"])
         if self.latency is not None:
             options.setdefault("latency", self.latency)
         options.setdefault("properties", self.asked(options))
@@ -201,6 +221,13 @@ class Experiment(Viewable):
     def asked(self, faults: Mapping[str, Any]) -> tuple[Property, ...]:
         """Return the properties to check under these faults."""
         return self.properties
+
+    def _system(self) -> dict[str, Any]:
+        return {"topology": self.topology, "rounds": self.rounds, "byzantine": self.byzantine}
+
+    def _requests(self, byzantine: Sequence[str]) -> list[tuple[str, Any]]:
+        absent = {name + TWIN for name in self.names if name not in byzantine}
+        return [each for each in self.do if each[0] not in absent]
 
 
 _Node = TypeVar("_Node", bound=type)
@@ -217,7 +244,7 @@ class Algorithm(Experiment):
         The node class.
     source : Source
         Where it was published.
-    do, properties, names, latency, seconds
+    do, properties, names, latency, seconds, topology, rounds, byzantine
         See `Experiment`.
     assumes : sequence of Assumption
         The conditions that its properties depend on.
@@ -249,6 +276,9 @@ class Algorithm(Experiment):
         names: Sequence[str] = ("a", "b", "c"),
         latency: float | None = None,
         seconds: float = 1.0,
+        topology: Any = "complete",
+        rounds: int | None = None,
+        byzantine: Sequence[str] = (),
     ) -> None:
         super().__init__(
             name,
@@ -260,6 +290,9 @@ class Algorithm(Experiment):
             ordered=FIFO in assumes,
             latency=latency,
             seconds=seconds,
+            topology=topology,
+            rounds=rounds,
+            byzantine=byzantine,
         )
         self.source = source
         self.assumes = tuple(assumes)
@@ -278,11 +311,11 @@ class Algorithm(Experiment):
     def asked(self, faults: Mapping[str, Any]) -> tuple[Property, ...]:
         """Return the properties to check under these faults.
 
-        Faults may prevent progress, so only safety is checked.
+        Faults may prevent progress, so only safety is checked, unless the algorithm runs in rounds.
         """
         return (
             safety_properties(self.properties)
-            if any(faults.get(kind) for kind in FAULTS)
+            if any(faults.get(kind) for kind in FAULTS) and not self.rounds
             else self.properties
         )
 
@@ -365,7 +398,18 @@ class Lesson(Experiment):
         return f"<Lesson {self.name}>"
 
 
-_SETTING = ("names", "do", "properties", "faults", "ordered", "latency", "seconds")
+_SETTING = (
+    "names",
+    "do",
+    "properties",
+    "faults",
+    "ordered",
+    "latency",
+    "seconds",
+    "topology",
+    "rounds",
+    "byzantine",
+)
 
 
 def safety_properties(properties: Sequence[Property]) -> tuple[Property, ...]:

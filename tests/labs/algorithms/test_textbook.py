@@ -10,6 +10,11 @@ from agentflow.labs.algorithms.textbook import raft
 ALL = {name: each for name, each in vars(algorithms).items() if isinstance(each, algorithms.Algorithm)}
 MISSING = [(name, rule) for name, each in ALL.items() for rule in each.rules]
 ASSUMED = [
+    ("bellman_ford", "n - 1 rounds"),
+    ("bracha", "n > 3f"),
+    ("flood_set", "f + 1 rounds"),
+    ("oral_messages", "n > 3f"),
+    ("oral_messages", "f + 1 rounds"),
     ("bully", "accurate time-outs"),
     ("chandy_lamport", "fifo channels"),
     ("total_order", "no duplicates"),
