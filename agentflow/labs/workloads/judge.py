@@ -124,7 +124,10 @@ def _check_success(kinds: Iterable[str], ends: Sequence[Op]) -> Verdict:
         return violated(SUCCESS, f"none of {plural(len(ends), 'operation')} succeeded ({_errors(ends)})")
     for f in kinds:
         if f not in succeeded:
-            why = _errors([end for end in ends if end["f"] == f]) or "none was invoked; raise rate or seconds"
+            advice = (
+                "clients commit only what polls return" if f == "commit_offsets" else "raise rate or seconds"
+            )
+            why = _errors([end for end in ends if end["f"] == f]) or f"none was invoked; {advice}"
             return Verdict(SUCCESS, Outcome.UNKNOWN, f"no {f} succeeded ({why})")
     return Verdict(SUCCESS)
 

@@ -9,12 +9,14 @@ from typing import Any, Final
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow.check import Reproduction
 from agentflow.check.custom_nodes import LINKED
+from agentflow.check.verdict import violated
 from agentflow.deploy.custom_nodes import check_factory
 from agentflow.labs.workloads.client import CallingClient
 from agentflow.labs.workloads.judge import judge
 from agentflow.labs.workloads.result import WorkloadResult
 from agentflow.labs.workloads.setup import Setup, prepare
 from agentflow.runtime.nemesis import Fault, Nemesis
+from agentflow.runtime.runaway import Endless
 from agentflow.simulation.script import source_of
 from agentflow.simulation.simulation import Simulation, recorder_of
 
@@ -126,13 +128,19 @@ def simulate(setup: Setup, node: Callable[[], Any]) -> WorkloadResult:
         network=setup.network(),
     )
     sim.inject(setup.faults)
-    sim.run_to(setup.seconds)
-    while not setup.is_done(sim):
-        sim.run_for(STEP_S)
+    stopped = []
+    try:
+        sim.run_to(setup.seconds)
+        while not setup.is_done(sim):
+            sim.run_for(STEP_S)
+    except Endless as error:
+        stopped.append(violated("the run ends", str(error)))
     line = _line(setup, node)
     sim.origin, sim.origin_ends = f"sim = {line}.sim", recorder_of(sim).here
     checked = sim.check(decisions=())
-    result = judge(setup, sim, checks=[each for each in checked.promises() if each.promise != LINKED])
+    result = judge(
+        setup, sim, checks=stopped or [each for each in checked.promises() if each.promise != LINKED]
+    )
     known = Reproduction(
         draw=checked.reproduction.draw if checked.reproduction else None,
         seed=setup.seed,

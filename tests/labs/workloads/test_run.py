@@ -137,6 +137,14 @@ def test_a_server_that_raises_is_the_explanation():
     assert result.verdict.diagram().svg().startswith("<svg")
 
 
+def test_servers_that_never_let_time_pass_get_a_verdict():
+    class Restless:
+        def on_message(self, msg, source, ctx):
+            ctx.send(ctx.id, "again")
+
+    assert "time stands still" in af.workload("echo", Restless, nodes=1).verdict.explanation
+
+
 def test_a_server_must_accept_the_topology():
     class Mute(Flood):
         def on_topology(self, msg, source, ctx):

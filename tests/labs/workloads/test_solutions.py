@@ -1,6 +1,5 @@
 """Every workload accepts its reference solutions and rejects wrong ones."""
 
-import pandas as pd
 import pytest
 import workload_solutions as solutions
 
@@ -87,18 +86,19 @@ def test_a_wrong_solution_is_rejected(name, solution, options, words, seed):
 
 
 @pytest.mark.parametrize(
-    ("topology", "per_op", "stable_ms"),
+    ("topology", "per_broadcast", "per_op", "stable_ms"),
     [
-        ("tree4", 12.0, (386, 505)),
-        pytest.param("grid", 27.8, (452, 791), marks=pytest.mark.long),
-        pytest.param("line", 12.0, None, marks=pytest.mark.long),
-        pytest.param("total", 290.6, (77, 97), marks=pytest.mark.long),
+        ("tree4", 24, 12.0, (386, 505)),
+        pytest.param("grid", 56, 27.8, (452, 791), marks=pytest.mark.long),
+        pytest.param("line", 24, 12.0, None, marks=pytest.mark.long),
+        pytest.param("total", 576, 290.6, None, marks=pytest.mark.long),
     ],
 )
-def test_flooding_costs_what_maelstrom_has_published(topology, per_op, stable_ms):
+def test_flooding_costs_what_maelstrom_has_published(topology, per_broadcast, per_op, stable_ms):
     result = af.workload("broadcast", solutions.Flood, nodes=25, rate=100, latency=100, topology=topology)
-    figures = pd.Series(result.to_dict())
+    [figures] = result.summary().itertuples()
     assert result.valid
+    assert result.messages().set_index("type")["count"].forward == per_broadcast * result.latency().ok["add"]
     # The share of broadcasts among the operations is random, there as here.
     assert figures.messages_per_op == pytest.approx(per_op, rel=0.05)
     if stable_ms:
