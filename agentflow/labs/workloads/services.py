@@ -20,6 +20,9 @@ from agentflow.labs.workloads.protocol import (
     error,
 )
 
+CATCH_UP: Final = 0.5
+"""The probability that a caller of `seq-kv` moves on to a random later state."""
+
 REPLICAS: Final = 5
 GOSSIP_S: Final = 0.02
 CLOCK_ERROR_S: Final = 0.05
@@ -62,7 +65,9 @@ class SeqKV:
 
     def _execute(self, request: Body, source: str, ctx: Context) -> Body:
         versions = self.versions.setdefault(_encoded(request["key"]), [(0, None)])
-        state = ctx.random.randint(self.seen.get(source, 0), self.latest)
+        state = self.seen.get(source, 0)
+        if ctx.random.random() < CATCH_UP:
+            state = ctx.random.randint(state, self.latest)
         _, before = versions[bisect.bisect_right(versions, state, key=lambda each: each[0]) - 1]
         after, reply = _apply(request, before)
         if after != before:

@@ -198,7 +198,9 @@ def _count(field: str, given: Any, most: int) -> int:
 def _plan(faults: Any, setup: Setup) -> list[Fault]:
     """Return the faults of the run. They affect only servers, and end with the main phase."""
     seconds = setup.seconds
-    listed = [faults] if isinstance(faults, str | Fault) or not isinstance(faults, Iterable) else list(faults)
+    listed: list[Any] = (
+        [*faults] if isinstance(faults, Iterable) and not isinstance(faults, str) else [faults]
+    )
     if all(isinstance(each, Fault) for each in listed):
         for fault in listed:
             _one_of("faults", fault.kind, FAULTS)
