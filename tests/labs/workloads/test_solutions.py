@@ -73,6 +73,10 @@ def test_every_workload_has_a_right_and_a_wrong_solution():
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("name", "solution", "options"), RIGHT, ids=named(RIGHT))
 def test_a_reference_solution_is_valid(name, solution, options, seed):
+    if (
+        options.get("faults") == "all"
+    ):  # a short run draws few of all kinds, so partitions get their own seeds
+        options = options | {"faults": ("partition", "all", "partition,kill")[seed % 3]}
     result = run(name, solution, options, seed)
     assert result.valid, str(result)
 
