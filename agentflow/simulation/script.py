@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import math
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, NamedTuple
@@ -105,6 +106,8 @@ def source_of(value: Any) -> str:
     """
     if isinstance(value, Network):
         return _network(value)
+    if isinstance(value, float) and not math.isfinite(value):
+        return f"float('{value}')"
     if isinstance(value, StrEnum):
         return repr(str(value))
     if isinstance(value, set | frozenset):

@@ -51,7 +51,7 @@ def heralds(seed):
 
 
 def generals(seed):
-    return algorithms.oral_messages.simulation(seed)
+    return algorithms.oral_messages.simulation(seed, crash=1)
 
 
 @pytest.mark.parametrize("latency_ms", [0, (1, 10), 5000])
