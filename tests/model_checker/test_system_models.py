@@ -10,6 +10,7 @@ import agentflow as af
 from agentflow.labs import algorithms
 from agentflow.model_checker.output_search import OutputSearch
 from agentflow.model_checker.search import Limits, search
+from agentflow.model_checker.space import Space
 
 flood_set, oral_messages, bracha = algorithms.flood_set, algorithms.oral_messages, algorithms.bracha
 
@@ -153,6 +154,25 @@ def test_rounds_reach_exactly_the_enumerated_states_and_each_replays(salt, round
         assert final(found.sim.state, rounds) == target
 
 
+def test_a_twin_can_pretend_not_to_have_heard_a_correct_node():
+    class Witness:
+        told = None
+
+        def on_start(self, ctx):
+            ctx.broadcast("hello")
+
+        def on_round(self, number, inbox, ctx):
+            self.told = inbox
+            ctx.broadcast(bool(inbox))
+
+    def is_contradicted(state):
+        return state["b"].told == [("a", True), ("a", False)]
+
+    found = af.explore(dict.fromkeys("ab", Witness), never=is_contradicted, rounds=2, byzantine=["a"])
+    assert "'hello' from b to a' is lost" in str(found)
+    assert is_contradicted(found.sim.state)
+
+
 def test_random_draws_in_rounds_are_branches_and_replay():
     class Die:
         def on_round(self, number, inbox, ctx):
@@ -214,6 +234,26 @@ def test_the_search_by_outputs_proves_what_the_ordinary_search_proves(salts):
         assert OutputSearch(space, Limits()).run().complete == ordinary.complete, salt
         verdicts.add(ordinary.complete)
     assert verdicts == {True, False}
+
+
+def test_the_search_by_outputs_tells_decisions_apart_that_send_nothing():
+    class Gullible:
+        has_decided = False
+
+        def on_start(self, ctx):
+            if ctx.id == "a":
+                ctx.broadcast(0)
+                ctx.broadcast(1)
+
+        def on_message(self, value, source, ctx):
+            if not self.has_decided:
+                self.has_decided = True
+                ctx.decide(value)
+
+    for names, is_proved in (("ab", True), ("abc", False)):
+        space = af.explore(dict.fromkeys(names, Gullible), byzantine=["a"], seconds=1e-6)._space
+        fresh = Space(space.problem)
+        assert OutputSearch(fresh, Limits()).run().complete is is_proved
 
 
 def test_a_search_does_not_show_twins_to_properties():
