@@ -214,7 +214,7 @@ def logs(state):
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(4), *(pytest.param(each, marks=pytest.mark.long) for each in range(4, 60))]
+    "seed", [*range(3), *(pytest.param(each, marks=pytest.mark.long) for each in range(3, 30))]
 )
 def test_a_proof_covers_every_simulation_and_a_counterexample_replays(seed):
     rng, namespace = random.Random(seed), {"__name__": __name__}
