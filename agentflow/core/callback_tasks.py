@@ -154,11 +154,11 @@ class Tasks:
                     return
                 self._step(*self._runnable.popleft())
             # The oldest coroutine of the callback is the same wherever the limit has cut the loop.
-            oldest = next((task for task in self._live if task.invocation is self.invocation), None)
+            own = (task.coroutine for task in self._live if task.invocation is self.invocation)
             raise RuntimeError(
                 f"the callback was resumed {MAX_STEPS:,} times without waiting for a reply or a timer (an endless "
                 "loop?); await ctx.sleep in it, so that time can pass"
-            ).with_traceback(oldest and _traceback(_suspended_at(oldest.coroutine)))
+            ).with_traceback(_traceback(_suspended_at(next(own, None))))
         finally:
             self._ctx.request = self._state.source = None
 

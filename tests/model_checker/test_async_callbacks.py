@@ -72,9 +72,12 @@ class PlainAdder(Store):
 
 def reachable(nodes, tells, shown, **options):
     seen = set()
-    found = af.explore(
-        nodes, tells, always=lambda state: seen.add(shown(state)) or True, seconds=60, **options
-    )
+    # The simulations that follow a search would add the states that it has missed.
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("agentflow.model_checker.cross_check.RUNS", 0)
+        found = af.explore(
+            nodes, tells, always=lambda state: seen.add(shown(state)) or True, seconds=60, **options
+        )
     assert found.is_complete, found
     return seen
 
@@ -126,6 +129,27 @@ def test_a_reply_from_before_a_crash_resumes_no_later_call():
     assert af.explore(
         {"a": Echo, "b": Echo}, [("a", 1), ("a", 2), ("a", 3)], always=is_echoed, crash=2
     ).is_complete
+
+
+class Remembers(Echo):
+    """Two of its states differ only in a local variable of a suspended callback."""
+
+    result = None
+
+    async def on_local(self, n, ctx):
+        drawn = ctx.random.randint(0, 2)
+        self.result = drawn + await ctx.call("b", n)
+
+
+def test_states_that_differ_only_in_a_local_variable_are_kept_apart():
+    nodes = {"a": Remembers, "b": Remembers}
+    assert reachable(nodes, [("a", 10)], lambda state: state["a"].result) == {None, 10, 11, 12}
+
+
+def test_a_search_can_start_where_a_callback_is_suspended():
+    first = af.explore({"a": Echo, "b": Echo}, [("a", 1)], goal=lambda state: bool(state.messages))
+    second = af.explore(start=first, goal=lambda state: state.asked[0].answers == (1,))
+    assert second.sim.state.asked[0].answers == (1,)
 
 
 def test_a_property_does_not_see_the_cleanup_of_a_discarded_copy():
