@@ -1,4 +1,4 @@
-"""Applies planned faults to a host in virtual time, and reverts them when they end.
+"""Applies planned faults to a host, and reverts them when they end.
 
 Faults may overlap. The network is always its fault-free configuration plus the effects of all active
 faults, and a node restarts only when no active fault keeps it down.
@@ -16,6 +16,7 @@ from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
 from agentflow.runtime.nemesis import LEADER, Fault
 from agentflow.runtime.ports import Disk
+from agentflow.runtime.realtime import RealtimeDriver
 from agentflow.runtime.virtual import VirtualDriver
 from agentflow.storage.faulty import DiskFault, FaultyDisk
 from agentflow.transport.network import Network
@@ -32,8 +33,8 @@ class Injector:
 
     Parameters
     ----------
-    driver : VirtualDriver
-        The host's driver.
+    driver : VirtualDriver or RealtimeDriver
+        The host's driver. In real time, call the methods on its loop; a disk cannot be slowed there.
     leader : callable
         Returns the current leader, for `agentflow.runtime.nemesis.LEADER`.
     groups : callable
@@ -45,7 +46,7 @@ class Injector:
 
     def __init__(
         self,
-        driver: VirtualDriver,
+        driver: VirtualDriver | RealtimeDriver,
         leader: Callable[[], NodeId | None],
         groups: Callable[[], Sequence[Sequence[NodeId]]],
         disk_seed: str = "",
@@ -155,6 +156,7 @@ class Injector:
             self._original.setdefault((fault.kind, node), host.rate(node))
             host.skew(node, rate=fault.amount)
         elif fault.kind == "slow_disk":
+            assert isinstance(driver, VirtualDriver)
             self._original.setdefault((fault.kind, node), driver.disk_delay_ms(node))
             driver.slow_disk(node, fault.amount)
         elif fault.kind == "fail_disk":
@@ -186,6 +188,7 @@ class Injector:
         elif fault.kind == "skew":
             host.skew(node, rate=self._original.pop((fault.kind, node)))
         elif fault.kind == "slow_disk":
+            assert isinstance(driver, VirtualDriver)
             driver.slow_disk(node, self._original.pop((fault.kind, node)))
 
     # --- network ------------------------------------------------------------------------------------------

@@ -206,6 +206,10 @@ class RealtimeDriver:
         """Call `fn(*args)` on the loop after `seconds` of real time, unless the driver is closed by then."""
         self._loop.call_later(seconds, lambda: None if self._closed else fn(*args))
 
+    def at(self, time: float, fn: Callable[..., Any], *args: Any) -> None:
+        """Like `after`, at a time of the host or now if that has passed. The speed must be 1 until then."""
+        self.after(max(0.0, time - self.now), fn, *args)
+
     def call_soon(self, fn: Callable[[], None]) -> None:
         """Call `fn` between two turns, after the current one. This must be called on the loop.
 
