@@ -54,6 +54,7 @@ def defined_names():
         "transport",
         "transport.tcp",
         "labs.exercises",
+        "labs.programs",
         "notebook",
         "notebook.live",
         "notebook.pictures",

@@ -129,6 +129,82 @@ def fuzz(
 
 @app.command(rich_help_panel=_LEARN)
 @exits_with_status
+def workload(
+    name: Annotated[
+        str,
+        typer.Argument(
+            metavar="WORKLOAD",
+            help="echo, unique-ids, broadcast, g-set, g-counter, pn-counter, kafka, lin-kv, txn-list-append or "
+            "txn-rw-register.",
+        ),
+    ],
+    command: Annotated[
+        list[str], typer.Argument(metavar="-- COMMAND...", help="The program of a node, with its arguments.")
+    ],
+    nodes: Annotated[int, typer.Option(help="Number of processes.")] = 5,
+    seconds: Annotated[float, typer.Option(help="How long the clients invoke operations.")] = 20,
+    rate: Annotated[float, typer.Option(help="Operations per second of all clients together.")] = 50,
+    concurrency: Annotated[
+        int | None, typer.Option(help="Number of clients; by default one per node.")
+    ] = None,
+    latency: Annotated[
+        str | None,
+        typer.Option(
+            metavar="MS", help="Milliseconds between nodes, such as 100 or 50:150; by default 1:10."
+        ),
+    ] = None,
+    topology: Annotated[
+        str | None,
+        typer.Option(help="For broadcast: grid (the default), line, total, tree2, tree3 or tree4."),
+    ] = None,
+    faults: Annotated[
+        str | None, typer.Option(help="Comma-separated kinds of fault, such as partition,kill,pause,loss.")
+    ] = None,
+    consistency: Annotated[
+        str | None, typer.Option(help="The model for transactions; by default strict-serializable.")
+    ] = None,
+    availability: Annotated[
+        float | None, typer.Option(help="Fraction of the operations that must be served; 1 requires all.")
+    ] = None,
+    timeout: Annotated[
+        float | None,
+        typer.Option(help="Seconds that a client waits for a reply; by default 5, or 1 for lin-kv."),
+    ] = None,
+    recovery: Annotated[float, typer.Option(help="Seconds without faults before the final reads.")] = 10,
+    seed: Annotated[int, typer.Option(help="Seed for the operations, the faults and the latencies.")] = 0,
+    report: Annotated[
+        Path | None, typer.Option(help="Write a self-contained .html report, or .json, to this file.")
+    ] = None,
+    json: Annotated[bool, _JSON] = False,
+) -> int:
+    """Test a program that speaks Maelstrom's protocol, with one process for each node.
+
+    The exit status is 0 if the run is valid, 1 if it violates a property, and 2 if it could not be judged.
+    """
+    from agentflow.cli.workload import run_workload
+
+    return run_workload(
+        name,
+        command,
+        nodes=nodes,
+        seconds=seconds,
+        rate=rate,
+        concurrency=concurrency,
+        latency=latency,
+        topology=topology,
+        faults=faults,
+        consistency=consistency,
+        availability=availability,
+        timeout=timeout,
+        recovery=recovery,
+        seed=seed,
+        report=report,
+        as_json=json,
+    )
+
+
+@app.command(rich_help_panel=_LEARN)
+@exits_with_status
 def grade(
     folder: Annotated[
         Path,

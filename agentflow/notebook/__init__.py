@@ -30,5 +30,6 @@ The other modules: `custom_nodes` displays clusters of custom nodes, `histories`
 """
 
 from agentflow.notebook import histories, reprs, workloads
+from agentflow.notebook.live import programs
 
-__all__ = ["histories", "reprs", "workloads"]
+__all__ = ["histories", "programs", "reprs", "workloads"]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -27,7 +27,7 @@ STEP_S: Final = 0.1
 @ends_at_caller
 def workload(
     name: str,
-    node: Callable[[], Any],
+    node: Callable[[], Any] | Sequence[str],
     *,
     nodes: int = 5,
     seconds: float = 20,
@@ -49,10 +49,11 @@ def workload(
     name : str
         `echo`, `unique-ids`, `broadcast`, `g-set`, `g-counter`, `pn-counter`, `kafka`, `lin-kv`, `txn-list-append` or
         `txn-rw-register`.
-    node : class
+    node : class or list of str
         The servers' class. A request of type `read` arrives in `on_read(self, msg, source, ctx)`, and `ctx.reply`
         answers it. `ctx.peers` has the other servers. The services are the nodes `lin-kv`, `seq-kv`, `lww-kv` and
-        `lin-tso`.
+        `lin-tso`. Or a command, such as `["python", "node.py"]`: each server is then a process that speaks Maelstrom's
+        JSON lines, and the run takes real time.
     nodes : int
         The number of servers, up to 100. They are named `n1`, `n2` and so on.
     seconds : float
@@ -114,6 +115,10 @@ def workload(
         recovery=recovery,
         seed=seed,
     )
+    if isinstance(node, Sequence):
+        from agentflow.labs.programs.run import run_programs
+
+        return run_programs(setup, node)
     check_factory(node, "", "node")
     return simulate(setup, node)
 

@@ -1,0 +1,139 @@
+"""Runs a workload against programs, in real time."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import sys
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+import msgspec
+
+from agentflow._util.cells import current_cell
+from agentflow._util.text import plural, short_repr
+from agentflow.check import Outcome, Verdict
+from agentflow.check.verdict import violated
+from agentflow.cluster.api import backend_of
+from agentflow.cluster.cluster import Cluster
+from agentflow.cluster.run import draw
+from agentflow.core.record import Record
+from agentflow.errors import InvalidConfig, Refused
+from agentflow.labs.programs.supervisor import RunStopped, Supervisor
+from agentflow.labs.workloads.judge import judge
+from agentflow.labs.workloads.result import WorkloadResult
+from agentflow.labs.workloads.setup import Setup
+from agentflow.runtime.injector import Injector
+from agentflow.runtime.realtime import RealtimeDriver
+
+__all__ = ["run_programs"]
+
+RUNNING: Final = "programs keep running"
+SIMULATED_FAULTS: Final = ("skew", "slow_disk")
+"""A program reads the real clock and the real disk, so these faults cannot reach it."""
+
+LAG_SHARE: Final = 0.05
+"""The part of a run for which the harness may be late before the result says so."""
+
+
+def run_programs(setup: Setup, command: Sequence[Any]) -> WorkloadResult:
+    """Run a command as each server of a workload. `agentflow.workload` describes the arguments and the result."""
+    if sys.platform in ("win32", "emscripten"):
+        raise Refused(
+            "programs run only on Linux and macOS; on Windows use WSL, or write the node as a class"
+        )
+    words = _checked_command(command)
+    setup, notes = _without_simulated_faults(setup)
+    cluster = Cluster(masters=0, nodes={}, network=setup.network(), seed=setup.seed, trace_limit=None)
+    driver = backend_of(cluster).deployment.host.driver
+    assert isinstance(driver, RealtimeDriver)
+    supervisor = Supervisor(driver, words, setup.servers)
+    with contextlib.ExitStack() as stack:
+        stack.callback(supervisor.reap)
+        stack.enter_context(cluster)
+        cluster.name = setup.name
+        try:
+            driver.call(_add_others, cluster, setup)
+            supervisor.start()
+            if current_cell() is not None:
+                stack.enter_context(draw("programs", cluster))
+            began = driver.call(_start_clients, driver, setup)
+            supervisor.watch_until(lambda: driver.now > began + setup.seconds and setup.is_done(cluster))
+        except RunStopped as stopped:
+            failure = str(stopped)
+        else:
+            failure = ""
+            notes += supervisor.silences(setup.timeout / 2)[:1]
+            notes += _lag(cluster.records(), began, driver.now)
+    if not failure:
+        return judge(setup, cluster, notes=notes)
+    # The violation keeps `judge` from checking a history that was cut short, which proves nothing either way.
+    result = judge(setup, cluster, checks=[violated(RUNNING, failure)], notes=notes)
+    return replace(result, verdict=Verdict(RUNNING, Outcome.UNKNOWN, failure))
+
+
+def _checked_command(command: Sequence[Any]) -> list[str]:
+    words = [os.fspath(word) if isinstance(word, os.PathLike) else word for word in command]
+    if (
+        not words
+        or isinstance(command, str)
+        or not all(isinstance(word, str) and "\0" not in word for word in words)
+    ):
+        raise InvalidConfig(
+            f"a command is a list of strings, such as ['python', 'node.py'], not {short_repr(command)}",
+            field="node",
+        )
+    program = words[0]
+    if shutil.which(program) is None:
+        if not os.path.isfile(program):
+            why = "there is no such program; check its path, and give each argument as a word of its own"
+        elif os.access(program, os.X_OK):
+            why = f"it is not on the PATH; write ./{program}"
+        else:
+            why = f"it is not executable; use chmod +x, or put its interpreter first, as in: python {program}"
+        raise InvalidConfig(f"{program!r} cannot be started: {why}", field="node")
+    return words
+
+
+def _without_simulated_faults(setup: Setup) -> tuple[Setup, list[str]]:
+    """Return the setup with only the faults that programs can have, and a note if others were planned."""
+    kept = tuple(fault for fault in setup.faults if fault.kind not in SIMULATED_FAULTS)
+    if len(kept) == len(setup.faults):
+        return setup, []
+    why = f"{' and '.join(SIMULATED_FAULTS)} do not affect programs, which use the real clock and disk"
+    if not kept:
+        raise InvalidConfig(f"{why}; choose other faults", field="faults")
+    return replace(setup, faults=kept), [f"Left out {plural(len(setup.faults) - len(kept), 'fault')}: {why}."]
+
+
+def _add_others(cluster: Cluster, setup: Setup) -> None:
+    """Add the clients and the services, and start the services, which a program may call during `init`."""
+    deployment, others = backend_of(cluster).deployment, setup.others()
+    for name, make in others.items():
+        deployment.custom.add(name, make, start=False)
+    for name in [name for name in others if name not in setup.clients]:
+        deployment.host.restart(name)
+
+
+def _start_clients(driver: RealtimeDriver, setup: Setup) -> float:
+    """Start the clients, schedule the faults, and return the time."""
+    began = driver.now
+    for name in setup.clients:
+        driver.host.restart(name)
+    injector = Injector(driver, leader=lambda: None, groups=lambda: [setup.servers])
+    injector.inject(msgspec.structs.replace(fault, at=began + fault.at) for fault in setup.faults)
+    return began
+
+
+def _lag(records: Iterable[Record], began: float, ended: float) -> list[str]:
+    """Return a note if the harness was often late."""
+    stalls = [record.payload for record in records if record.kind == "stall" and record.time > began]
+    if sum(stalls) <= LAG_SHARE * (ended - began):
+        return []
+    return [
+        f"agentflow could not keep up with real time: it was late for {sum(stalls):.1f} s of {ended - began:.1f} s, by "
+        f"up to {1000 * max(stalls):,.0f} ms, which adds to the latencies and may cause timeouts. Lower rate or "
+        "nodes, or use a quieter machine."
+    ]

@@ -1,0 +1,178 @@
+"""Starts the programs of a run, watches them, and leaves no process behind."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import shlex
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
+
+import psutil
+
+from agentflow.errors import InvalidConfig
+from agentflow.labs.programs.lines import ProtocolError, RateLimit
+from agentflow.labs.programs.node import ProgramNode
+from agentflow.labs.programs.process import Process
+from agentflow.runtime.realtime import RealtimeDriver
+
+__all__ = ["RunStopped", "Supervisor"]
+
+TICK_SECS: Final = 0.05
+MAX_TICK_SECS: Final = 0.25
+"""The most that one tick counts towards a timeout. If the machine stalls this process, it stalls the programs too."""
+
+MAX_MESSAGES_PER_S: Final = 15_000
+"""Of all nodes together. When many flood at once, none is read fast enough to exceed its own limit."""
+
+MEMORY_SECS: Final = 0.2
+MAX_NODE_BYTES: Final = 1_000_000_000
+"""The resident memory of a program and its descendants."""
+MAX_GROWTH_BYTES: Final = 2_000_000_000
+"""How much this process may grow during a run. It keeps every message."""
+
+
+class RunStopped(Exception):
+    """The run cannot go on. The message is for the user."""
+
+
+class Supervisor:
+    """Runs one command as each of the servers. Its methods block, so do not call them on the event loop."""
+
+    def __init__(self, driver: RealtimeDriver, command: Sequence[str], servers: Sequence[str]) -> None:
+        self._driver = driver
+        self._command = command
+        self._servers = servers
+        self._latest: dict[str, ProgramNode] = {}
+        self._unreaped: list[ProgramNode] = []
+        self._start_error: OSError | None = None
+        self._own_bytes = psutil.Process().memory_info().rss
+        self._memory_due = 0.0
+        self._message_limit = RateLimit(MAX_MESSAGES_PER_S)
+        self._messages = 0
+
+    def start(self) -> None:
+        """Start the programs, and wait until all have answered `init`."""
+        for name in self._servers:
+            self._driver.call(self._driver.host.add, name, self._make, start=False)
+        for name in self._servers:
+            self._driver.call(self._driver.host.restart, name)
+            self._check_start()
+        self.watch_until(lambda: all(node.is_initialized or node.is_killed for node in self._latest.values()))
+
+    def _make(self, name: str, stored: Any, incarnation: int, now: float) -> ProgramNode:
+        previous = self._latest.get(name)
+        topology = None if previous is None else previous.topology
+        try:
+            node = ProgramNode(self._driver.host, name, self._command, self._servers, topology)
+        except OSError as error:
+            self._start_error = error
+            raise
+        self._latest[name] = node
+        self._unreaped.append(node)
+        return node
+
+    def _check_start(self) -> None:
+        if (error := self._start_error) is not None:
+            advice = (
+                "A script needs a #! line that names an installed interpreter, or the interpreter before it, as in: "
+                "python node.py"
+                if error.errno in (errno.ENOENT, errno.ENOEXEC)
+                else "Check the limits on processes and open files, or lower nodes"
+            )
+            raise InvalidConfig(
+                f"{shlex.join(self._command)} cannot be started ({error.strerror}). {advice}", field="node"
+            )
+
+    def watch_until(self, is_done: Callable[[], bool]) -> None:
+        """Wait for a condition, and raise `RunStopped` as soon as a program fails."""
+        last = time.monotonic()
+        while True:
+            now = time.monotonic()
+            self._check_start()
+            if failure := self._driver.call(self._supervise, min(now - last, MAX_TICK_SECS)):
+                node, error = failure
+                raise RunStopped(_with_stderr(node, str(error)))
+            last = now
+            self.reap()
+            self._check_messages(now)
+            if now >= self._memory_due:
+                self._memory_due = now + MEMORY_SECS
+                self._check_memory()
+            if is_done():
+                return
+            time.sleep(TICK_SECS)
+
+    def _supervise(self, elapsed_s: float) -> tuple[ProgramNode, ProtocolError] | None:
+        for node in self._unreaped:
+            try:
+                if not node.is_killed:
+                    node.supervise(elapsed_s)
+            except ProtocolError as error:
+                self._driver.host.crash(node.name, "error")  # this also collects the rest of its stderr
+                return node, error
+        return None
+
+    def _check_messages(self, now: float) -> None:
+        before, self._messages = self._messages, self._driver.host.performer.next_message
+        if not self._message_limit.admits(self._messages - before, now):
+            busiest = max(self._latest.values(), key=lambda node: node.sent)
+            what = (
+                f"and the other nodes flooded the network with more than {MAX_MESSAGES_PER_S:,} messages a second. "
+                "Look for messages that multiply, such as a value that is passed on each time it arrives, or lower "
+                "rate or nodes"
+            )
+            raise RunStopped(_with_stderr(busiest, what))
+
+    def _check_memory(self) -> None:
+        running = {node.process.pid: node for node in list(self._unreaped) if not node.is_killed}
+        for session, size in _memory_by_session(running).items():
+            if size > MAX_NODE_BYTES:
+                what = f"uses more than {MAX_NODE_BYTES / 1e6:,.0f} MB of memory. Look for data that keeps growing"
+                raise RunStopped(_with_stderr(running[session], what))
+        if psutil.Process().memory_info().rss - self._own_bytes > MAX_GROWTH_BYTES:
+            raise RunStopped(
+                f"the messages of this run take more than {MAX_GROWTH_BYTES / 1e6:,.0f} MB of memory. Send fewer or "
+                "smaller ones, or lower seconds, rate or nodes"
+            )
+
+    def silences(self, least_s: float) -> list[str]:
+        """Describe the programs that have not written a message for `least_s` since they got a request."""
+
+        def look() -> list[str]:
+            running = [node for node in self._latest.values() if not node.is_killed]
+            return [_with_stderr(node, text) for node in running if (text := node.silence(least_s))]
+
+        return self._driver.call(look)
+
+    def reap(self) -> None:
+        """Wait for the processes of the killed nodes. Once the driver is closed, that is all of them."""
+        killed = [node for node in list(self._unreaped) if node.is_killed]
+        if killed:
+            Process.reap([node.process for node in killed])
+        for node in killed:
+            self._driver.call(self._unreaped.remove, node)
+
+
+def _with_stderr(node: ProgramNode, what: str) -> str:
+    tail = node.process.stderr
+    if not tail:
+        return f"{node.name} {what}.\nIt wrote nothing to stderr."
+    return f"{node.name} {what}.\nIts stderr ends with:\n" + "\n".join(
+        f"  | {line}" for line in tail.split("\n")
+    )
+
+
+def _memory_by_session(sessions: Iterable[int]) -> Counter[int]:
+    """Return the resident bytes of all processes in each of the sessions."""
+    assert sys.platform != "win32"
+    sizes = Counter(dict.fromkeys(sessions, 0))
+    for pid in psutil.pids():
+        with contextlib.suppress(psutil.Error, ProcessLookupError, PermissionError):  # it has ended meanwhile
+            if (session := os.getsid(pid)) in sizes:
+                sizes[session] += psutil.Process(pid).memory_info().rss
+    return sizes
