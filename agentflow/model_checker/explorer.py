@@ -164,6 +164,8 @@ class Explorer:
                 if self.options.depth is None and search_space.problem.partition and search_space.sees_losses:
                     break
                 return
+            if self.options.seconds == math.inf and self.options.states <= states:
+                return  # no other limit would end the random walks
         if not self._walk(math.inf, 0.9 if self.options.eventually else 1.0):
             self._recover(math.inf, 1.0)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import math
 import random
 
 import pytest
@@ -446,3 +447,17 @@ def test_two_stages_reach_the_states_of_a_slow_search_and_replay(seed):
 @pytest.mark.parametrize("seed", range(11, 48))
 def test_so_it_is_for_many_more_problems(seed):
     compare(seed)
+
+
+def test_a_search_without_a_time_limit_ends_at_its_limit_of_states():
+    class Ticker:
+        def on_start(self, ctx):
+            self.ticks = 0
+            ctx.set_timer("tick", 1)
+
+        def on_timer(self, name, ctx):
+            self.ticks += 1
+            ctx.set_timer("tick", 1)
+
+    found = af.explore({"a": Ticker}, states=50, seconds=math.inf)
+    assert (found.walks, found.is_complete) == (300, False)
