@@ -25,11 +25,11 @@ seconds, and `labextension/static/keep.js` substitutes it for the widget wheneve
 
 The other modules: `custom_nodes` displays clusters of custom nodes, `histories` the verdicts on histories,
 `graph_layout` positions the boxes of a task graph,
-`workloads` displays the result of a workload,
+`workloads` displays the result of a workload, `exercises` the terms and logs of a failed lab,
 `waiting` shows the progress line of a waiting cell, and `magics` defines the IPython magics.
 """
 
-from agentflow.notebook import histories, reprs, workloads
+from agentflow.notebook import exercises, histories, reprs, workloads
 from agentflow.notebook.live import programs
 
-__all__ = ["histories", "programs", "reprs", "workloads"]
+__all__ = ["exercises", "histories", "programs", "reprs", "workloads"]

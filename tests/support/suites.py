@@ -92,6 +92,7 @@ EXTENDED = {
     "labs/algorithms/test_textbook.py",
     "labs/exercises/test_course.py",
     "labs/exercises/test_grading.py",
+    "labs/exercises/test_labs.py",
     "labs/exercises/test_nbgrader.py",
     "labs/exercises/test_student_notebook.py",
     "labs/programs/test_run.py",

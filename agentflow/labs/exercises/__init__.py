@@ -18,6 +18,8 @@ The modules:
 - `nbgrader`: exports an exercise as an nbgrader assignment, and reports the points of its test cells.
 - `course`: the built-in exercises. Their tests control message delivery through `schedules`, and for
   Paxos `ballots`.
+- `testbed`, `raft_monitor`: the faults, users and checks of the labs that build one system. `reference` has our
+  solutions to the labs that later ones build on.
 """
 
 import lazy_loader as _lazy_loader

@@ -7,6 +7,7 @@ their seeds.
 from __future__ import annotations
 
 import inspect
+import operator
 import os
 import re
 import textwrap
@@ -25,8 +26,11 @@ from agentflow.user_files.text import read_text, trimmed
 if TYPE_CHECKING:
     from agentflow.labs.exercises.report import Report
 
-__all__ = ["NAMES", "Exercise", "Part", "Test", "seeds_in"]
+__all__ = ["LABS", "NAMES", "Exercise", "Part", "Test", "seeds_in"]
 
+
+LABS: Final = ("at_most_once", "primary_backup", "raft", "store", "shards")
+"""The exercises that build one system, in their order."""
 
 NAMES: Final = (
     "lamport_clock",
@@ -37,6 +41,7 @@ NAMES: Final = (
     "paxos",
     "register",
     "lock_service",
+    *LABS,
 )
 """The exercises in `course`, in teaching order."""
 
@@ -134,7 +139,8 @@ class Exercise:
 
     def outcomes(self, grader: Grader, parts: Iterable[Part]) -> list[Outcome]:
         """Run each part on the grader's class, and return the outcomes."""
-        return [grader.outcome(test, seeds, name) for name, test, seeds in parts]
+        solution = f"{__package__}.reference.{self.name}" if self.name in LABS else ""
+        return [grader.outcome(test, seeds, name, solution) for name, test, seeds in parts]
 
     def parts(
         self, tests: Sequence[Test] = (), *, seeds: Iterable[int] | None = None, hidden: Sequence[int] = ()
@@ -158,10 +164,10 @@ class Exercise:
     def replay(self, node: Any, test: str, seed: int) -> Any:
         """Run a test's scenario in this process, without limits, and return its result.
 
-        That is usually a `Simulation`, which you can rewind and inspect.
+        That is usually a `Simulation`, which you can rewind and inspect. The tests of the labs return None if they pass.
         """
         try:
-            return self._chosen(test)[0].scenario(node, seed)
+            return self._chosen(test)[0].scenario(node, operator.index(seed))  # a table has NumPy integers
         except Counterexample as found:
             return found.sim
 

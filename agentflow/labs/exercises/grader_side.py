@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import functools
 import hashlib
 import json
 import os
@@ -30,7 +31,7 @@ from agentflow.executors.packing import pack
 from agentflow.labs.exercises.pickling import contains_opaque, dumps_in_grader, loads_in_grader
 from agentflow.simulation.node_states import NodesGone
 
-__all__ = ["SEEDS", "Limits", "MissingAttribute", "Stopped", "StudentProcess"]
+__all__ = ["SEEDS", "Limits", "MissingAttribute", "Stopped", "StudentProcess", "nested"]
 
 SEEDS: Final = "AGENTFLOW_SEEDS"
 """The environment variable that names a teacher's file of seeds."""
@@ -143,18 +144,26 @@ class StudentProcess:
         name: str = self._request("shared")
         return name
 
-    def node(self) -> Any:
-        """Create a proxy node. Pass this method wherever a node class is expected."""
-        return _ProxyNode(self)
+    def modules(self) -> list[str]:
+        """Return the modules that define the class, the classes nested in it, and their bases."""
+        names: list[str] = self._request("modules")
+        return names
+
+    def node(self, part: str = "") -> Any:
+        """Create a proxy node, of the class or of the nested class `part`. Pass this method in place of a node class."""
+        return _ProxyNode(self, part)
 
     # --- nodes --------------------------------------------------------------------------------------------
 
-    def begin(self, ctx: Context, incarnation: int, stable: dict[Any, Any]) -> tuple[_Checkpoint, Any]:
+    def begin(
+        self, part: str, ctx: Context, incarnation: int, stable: dict[Any, Any]
+    ) -> tuple[_Checkpoint, Any]:
         """Start or restart a node; return its checkpoint and the result of its callback."""
         self._last += 1
         state = state_of(ctx)  # explore would count ctx.now and ctx.random as uses by the node
         event = dumps_in_grader(
             (
+                part,
                 ctx.id,
                 ctx.peers,
                 dict(state.weights),
@@ -258,6 +267,12 @@ class StudentProcess:
         self._watch.join()
 
 
+def nested(node: Any, name: str) -> Any:
+    """Return a nested class, such as `Client`, of the class that a scenario gets."""
+    is_remote = isinstance(getattr(node, "__self__", None), StudentProcess)
+    return functools.partial(node, name) if is_remote else getattr(node, name)
+
+
 def _paths(folder: Path | None) -> list[str]:
     """Return the process's `sys.path`: it includes the student's folder and excludes the teacher's."""
     home = str(Path(agentflow.__file__).resolve().parent.parent)
@@ -303,9 +318,10 @@ class _Checkpoint:
 class _ProxySlots:
     """Keeps a proxy's own fields out of its `__dict__`, which mirrors the student's node."""
 
-    __slots__ = ("_checkpoint", "_process")
+    __slots__ = ("_checkpoint", "_part", "_process")
 
     _process: StudentProcess
+    _part: str
     _checkpoint: _Checkpoint | None
 
 
@@ -317,14 +333,15 @@ class _ProxyNode(_ProxySlots):
     def __getattr__(self, name: str) -> Any:
         raise MissingAttribute(f"the node has no attribute {name!r}, and this test looks at it")
 
-    def __init__(self, process: StudentProcess) -> None:
+    def __init__(self, process: StudentProcess, part: str) -> None:
         self._process = process
+        self._part = part
         self._checkpoint = None
 
     def __deepcopy__(self, memo: dict[int, Any]) -> _ProxyNode:
         clone = object.__new__(type(self))
         memo[id(self)] = clone
-        clone._process, clone._checkpoint = self._process, self._checkpoint
+        clone._process, clone._part, clone._checkpoint = self._process, self._part, self._checkpoint
         if self._checkpoint is not None:
             self._checkpoint.is_shared = True
         vars(clone).update(copy.deepcopy(vars(self), memo))
@@ -339,7 +356,7 @@ class _ProxyNode(_ProxySlots):
         self._begin(ctx, 2)
 
     def _begin(self, ctx: Context, incarnation: int) -> None:
-        self._checkpoint, done = self._process.begin(ctx, incarnation, dict(self.stable.items()))
+        self._checkpoint, done = self._process.begin(self._part, ctx, incarnation, dict(self.stable.items()))
         self._apply(done, ctx)
 
     def on_message(self, msg: Any, source: str, ctx: Context) -> None:

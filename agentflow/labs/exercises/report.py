@@ -9,6 +9,7 @@ from typing import Any
 
 import pandas as pd
 
+from agentflow._util.views import find
 from agentflow.labs.exercises.nbgrader import score_for
 from agentflow.labs.exercises.runner import Outcome
 from agentflow.simulation.node_states import Recorded, changes
@@ -92,7 +93,8 @@ def _row(outcome: Outcome) -> str:
 
 
 def _shown(outcome: Outcome, values: Recorded) -> str:
-    parts = [_picture(outcome.sim, values)]
+    draw = find("html", type(outcome.raft))
+    parts = ["" if draw is None else draw(outcome.raft), _picture(outcome.sim, values)]
     for title, text in (("In full", outcome.details), ("Printed", outcome.printed[-4000:])):
         if text and text.strip() not in outcome.hint:
             parts.append(f"<p>{title}:</p><pre>{html.escape(text)}</pre>")

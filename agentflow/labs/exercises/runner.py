@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 import traceback
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import TracebackType
 from typing import Any, Self
 
@@ -16,7 +16,9 @@ import msgspec
 from agentflow.check import judge_running
 from agentflow.errors import AgentflowError
 from agentflow.labs.exercises.grader_side import Limits, MissingAttribute, Stopped, StudentProcess
+from agentflow.labs.exercises.raft_monitor import RaftMonitor
 from agentflow.labs.exercises.schedules import Counterexample, Schedule
+from agentflow.labs.exercises.testbed import Testbed
 from agentflow.simulation.simulation import Simulation
 
 __all__ = ["Grader", "Outcome", "Test"]
@@ -75,6 +77,8 @@ class Outcome(msgspec.Struct, frozen=True):
         The failed run.
     printed : str
         What the nodes printed during that run.
+    raft : RaftMonitor or None
+        The terms and logs of that run, if it had Raft groups.
     """
 
     test: str
@@ -85,6 +89,7 @@ class Outcome(msgspec.Struct, frozen=True):
     details: str = ""
     sim: Any = None
     printed: str = ""
+    raft: RaftMonitor | None = None
 
     @property
     def passed(self) -> bool:
@@ -96,6 +101,7 @@ class _Failure(msgspec.Struct):
     message: str
     sim: Any = None
     details: str = ""
+    raft: RaftMonitor | None = None
 
 
 class Grader:
@@ -139,12 +145,17 @@ class Grader:
                 raise
         return self._process
 
-    def outcome(self, test: Test, seeds: Iterable[int], name: str) -> Outcome:
-        """Run a test with each seed, and stop at the first failure."""
+    def outcome(self, test: Test, seeds: Iterable[int], name: str, solution: str = "") -> Outcome:
+        """Run a test with each seed, and stop at the first failure.
+
+        `solution` names the module with our own solution, whose classes earn no points.
+        """
         began = False
         for seed in seeds:
             try:
                 process = self.open()
+                if solution and solution in process.modules():
+                    return Outcome(name, test.points, hint=f"the class comes from {solution}; write your own")
             except Stopped as error:
                 return Outcome(name, test.points, 0.0, seed, f"the class cannot be used: {error}")
             if not began:
@@ -156,7 +167,9 @@ class Grader:
                 end = "" if message.endswith((".", "?", "!")) else "."
                 hint = f"{message}{end} {test.hint}" if test.hint else message
                 printed = "".join(process.printed)
-                return Outcome(name, test.points, 0.0, seed, hint, failure.details, failure.sim, printed)
+                return Outcome(
+                    name, test.points, 0.0, seed, hint, failure.details, failure.sim, printed, failure.raft
+                )
         return Outcome(name, test.points, test.points)
 
     def _try(self, test: Test, process: StudentProcess, seed: int) -> _Failure | None:
@@ -168,24 +181,29 @@ class Grader:
             return failure
         except Stopped as error:
             self._end()
-            return _Failure(str(error), _sim_in(error))
+            return _Failure(str(error), _sim_in(error), raft=_raft_in(error))
 
     @staticmethod
     def _run(test: Test, process: StudentProcess, seed: int) -> _Failure | None:
         try:
             return _check_result(test.scenario(process.node, seed), test)
         except Exception as error:
-            sim = _sim_in(error)
-            raised = None if sim is None else judge_running(sim.trace, sim.trace.at)
-            if raised is not None and raised.is_violated:  # the root cause of whatever the test noticed
-                return _Failure(_first_line(raised.explanation), sim, raised.explanation)
-            if isinstance(error.__cause__, MissingAttribute):  # a property read the attribute
-                return _Failure(str(error.__cause__), sim)
-            if isinstance(error, AssertionError | AgentflowError | MissingAttribute):
-                return _Failure(_first_line(str(error)) or "an assertion of the test does not hold", sim)
-            # Either the class lacks something that the test expects, or the test has a bug.
-            text = f"the test could not continue: {type(error).__name__}: {error}"
-            return _Failure(_first_line(text), sim, "".join(traceback.format_exception(error)))
+            return msgspec.structs.replace(_failure_of(error), raft=_raft_in(error))
+
+
+def _failure_of(error: Exception) -> _Failure:
+    """Explain an exception that a scenario raised."""
+    sim = _sim_in(error)
+    raised = None if sim is None else judge_running(sim.trace, sim.trace.at)
+    if raised is not None and raised.is_violated:  # the root cause of whatever the test noticed
+        return _Failure(_first_line(raised.explanation), sim, raised.explanation)
+    if isinstance(error.__cause__, MissingAttribute):  # a property read the attribute
+        return _Failure(str(error.__cause__), sim)
+    if isinstance(error, AssertionError | AgentflowError | MissingAttribute):
+        return _Failure(_first_line(str(error)) or "an assertion of the test does not hold", sim, str(error))
+    # Either the class lacks something that the test expects, or the test has a bug.
+    text = f"the test could not continue: {type(error).__name__}: {error}"
+    return _Failure(_first_line(text), sim, "".join(traceback.format_exception(error)))
 
 
 def _check_result(made: Any, test: Test) -> _Failure | None:
@@ -208,12 +226,21 @@ def _sim_in(error: BaseException) -> Any:
     """Return the simulation that a scenario was running when it raised."""
     if isinstance(error, Counterexample):
         return error.sim
-    for frame, _ in reversed(
-        list(traceback.walk_tb(error.__traceback__))
-    ):  # innermost first: there may be several
-        for value in frame.f_locals.values():
-            if isinstance(value, Simulation):
-                return value
-            if isinstance(value, Schedule):
-                return value.sim
+    for value in _locals_in(error):
+        if isinstance(value, Simulation):
+            return value
+        if isinstance(value, Schedule | Testbed):
+            return value.sim
     return None
+
+
+def _raft_in(error: BaseException) -> RaftMonitor | None:
+    """Return the terms and logs of the testbed that a scenario was running when it raised."""
+    bed = next((value for value in _locals_in(error) if isinstance(value, Testbed)), None)
+    return bed.raft if bed is not None and bed.raft.groups else None
+
+
+def _locals_in(error: BaseException) -> Iterator[Any]:
+    """Yield the local variables of a traceback, innermost first, because a scenario may have several runs."""
+    for frame, _ in reversed(list(traceback.walk_tb(error.__traceback__))):
+        yield from frame.f_locals.values()

@@ -7,17 +7,19 @@ therefore works with any solution's message format, and depends only on the seed
 from __future__ import annotations
 
 import itertools
+import math
 import random
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from agentflow.check.properties import Property
 from agentflow.core.record import Record
+from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.explore import explore
 from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.simulation.states import waits_of
 
-__all__ = ["Counterexample", "Schedule", "every_order", "slow_links"]
+__all__ = ["Counterexample", "Schedule", "every_order", "slow_links", "stage"]
 
 TICK: Final = 0.0002
 """Seconds between two deliveries: enough to order them in a picture, and too few for a timer to fire."""
@@ -130,7 +132,17 @@ def every_order(
     A violation counts only if a simulation reproduces it: the search replays a node's events, and a node
     that reads the real clock behaves differently each time.
     """
-    found = explore(dict.fromkeys(names, node), do, [holds], seed=seed, **bounds)
-    if not found and not found.sim.check(holds):
+    _confirm(explore(dict.fromkeys(names, node), do, [holds], seed=seed, **bounds), holds)
+
+
+def stage(holds: Property, states: int, **arguments: Any) -> Exploration:
+    """Run one stage of a search, limited by a number of states and not by time; fail as `every_order` does."""
+    found = explore(properties=[holds], states=states, seconds=math.inf, **arguments)
+    _confirm(found, holds)
+    return found
+
+
+def _confirm(found: Exploration, holds: Property) -> None:
+    if found.has_path and not found.reached and not found.sim.check(holds):
         steps = "; ".join(map(str, found.steps))
         raise Counterexample(f"{found.explanation.splitlines()[0]}, after these steps: {steps}", found.sim)

@@ -60,6 +60,11 @@ class Nodes:
             self.shared_state = SharedState(found)
         return wrong
 
+    def modules(self) -> list[str]:
+        """Return the modules that define the class, the classes nested in it, and their bases."""
+        classes = [self.make, *vars(self.make).values()]
+        return [base.__module__ for each in classes if isinstance(each, type) for base in each.__mro__]
+
     def shared(self) -> str:
         """Return the name of a variable that all nodes share and one of them changed, and reset it."""
         self.output.forget()
@@ -83,6 +88,7 @@ class Nodes:
     def _begin(
         self,
         number: int,
+        part: str,
         name: str,
         peers: tuple[str, ...],
         weights: dict[str, Any],
@@ -92,7 +98,8 @@ class Nodes:
         rng_state: Any,
         stable: dict[Any, Any],
     ) -> Any:
-        """Start or restart a node."""
+        """Start or restart a node, of the class or of its nested class `part`."""
+        make = getattr(self.make, part) if part else self.make
         rng = random.Random()
         rng.setstate(rng_state)
         stored: dict[Any, Any] = {}
@@ -100,7 +107,7 @@ class Nodes:
             written(stored, Stable({}).changes(stable))
         context = functools.partial(Context, weights=weights)
         with limited(self.seconds):
-            machine = callbacks(self.make, (name, *peers), rng, context=context)(
+            machine = callbacks(make, (name, *peers), rng, context=context)(
                 name, stored, incarnation, now, calls
             )
         self.machines[number] = machine

@@ -1,0 +1,216 @@
+"""Lab 1: calls that take effect at most once (Birrell and Nelson 1984)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.grader_side import nested
+from agentflow.labs.exercises.schedules import stage
+from agentflow.labs.exercises.testbed import LIMITS, LINEARIZABLE, Testbed, has_replies
+
+STATEMENT = """
+# Lab 1: at-most-once calls
+
+Write `AtMostOnce`: a key-value server and its client. Messages may be lost, duplicated, reordered or delayed for long, and
+both kinds of node may crash and restart. Yet each operation must take effect exactly once, or at most once if its client crashes.
+
+The user of a `Client` sends one operation at a time, and waits for the reply. Keys are integers, and values are strings that begin as `""`.
+
+| Operation | Reply |
+|---|---|
+| `("get", key)` | the value |
+| `("put", key, text)` | anything |
+| `("append", key, text)` | the value with `text` added at its end |
+
+Later labs reuse `Client` and `execute`, so keep to this interface:
+
+* The client sends a dict with `"type": "CALL"`, the operation as `"op"`, and any other fields. It sends it again every 0.05 to
+  0.2 s until it has the result, and then sends nothing. It calls `self.server(op, ctx)` for the receiver of each attempt.
+* `execute(state, client, call)` runs a CALL from the node `client`, and returns the message for that client, or None. `state` is a
+  dict, empty at first, in which it keeps all that it must remember, as plain data. It is deterministic.
+* The size of `state` may grow with the number of keys and clients, but not with the number of operations.
+"""
+
+SKELETON = """
+class AtMostOnce:
+    @staticmethod
+    def execute(state, client, call):
+        raise NotImplementedError("run call['op'] unless it has run before, and return the message with its result")
+
+    class Client:
+        def on_start(self, ctx):
+            raise NotImplementedError("what must a client remember across a crash?")
+
+        def on_local(self, op, ctx):
+            raise NotImplementedError("keep ctx.request, send the CALL and set a timer")
+
+        def on_timer(self, name, ctx):
+            raise NotImplementedError("send the CALL again")
+
+        def on_message(self, msg, source, ctx):
+            raise NotImplementedError("reply to the user if this is the result of the current call")
+
+        def server(self, op, ctx):  # given; later labs replace it
+            return ctx.random.choice([name for name in ctx.peers if name.startswith("s")])
+
+    class Server:  # given
+        def on_start(self, ctx):
+            self.stable = {"state": {}}
+
+        def on_CALL(self, msg, source, ctx):
+            reply = AtMostOnce.execute(self.stable["state"], source, msg)
+            if reply is not None:
+                ctx.reply(reply)
+"""
+
+CLIENTS = ("c1", "c2", "c3")
+
+
+def _nodes(node: Any, clients: int = 3, servers: int = 1) -> dict[str, Any]:
+    named = dict.fromkeys(CLIENTS[:clients], nested(node, "Client"))
+    return named | dict.fromkeys(("s1", "s2")[:servers], nested(node, "Server"))
+
+
+def _basics(node: Any, seed: int) -> None:
+    bed = Testbed(seed, _nodes(node))
+    for function in ("get", "append", "append", "get", "put", "append"):
+        bed.call("c1", function, 0, "x", seconds=0.1)
+        bed.call("c2", "get", bed.rng.randrange(2), seconds=0.1)
+    before = len(bed.sent)
+    bed.run(1)
+    bed.require(len(bed.sent) == before, "a client is still sending, although it has all its results")
+
+
+def _retries(node: Any, seed: int) -> None:
+    bed = Testbed(seed, _nodes(node, servers=2))
+    bed.kill("s1", "s2")
+    bed.begin("c1", "append", 0)
+    bed.run(2)
+    bed.require(bed.waiting, "c1 replied although no server is up")
+    bed.require(9 <= len(bed.sent) <= 42, f"c1 made {len(bed.sent)} attempts in 2 s")
+    bed.restart("s2")
+    bed.finish("c1")
+    for _ in range(10):
+        bed.call("c1", "append", 0)
+
+
+def _unreliable(node: Any, seed: int) -> None:
+    bed = Testbed(seed, _nodes(node))
+    bed.unreliable()
+    bed.keep_busy(CLIENTS, [0, 1])
+    bed.run(6)
+    bed.read_back()
+
+
+def _late_messages(node: Any, seed: int) -> None:
+    bed = Testbed(seed, _nodes(node))
+    for link in (("c1", "s1"), ("s1", "c1")):
+        for function in ("append", "put", "get"):
+            bed.delay(link)
+            bed.begin("c1", function, 0)
+            bed.run(0.5)
+            late = bed.undelay(link)
+            bed.call("c2", "append", 0)
+            bed.finish("c1")
+            bed.call("c1", "append", 0)
+            bed.deliver(late[:1])
+            bed.begin("c1", "get", 0)
+            bed.deliver(late[1:])
+            bed.finish("c1")
+
+
+def _restarts(node: Any, seed: int) -> None:
+    bed = Testbed(seed, _nodes(node))
+    for name in ("s1", "c1", "c1", "s1"):
+        bed.call("c1", "append", 0)
+        bed.sim.cut("s1", "c1")
+        bed.begin("c1", "append", 0)
+        bed.run(0.05)
+        bed.restart(name)
+        bed.split()
+        bed.finish("c1")
+        bed.call("c1", "append", 0)
+        bed.call("c2", "get", 0)
+
+
+def _memory(node: Any, seed: int) -> None:
+    bed, sizes = Testbed(seed, _nodes(node)), []
+    for count in (20, 100):
+        for number in range(count):
+            bed.call("c1", "put" if number % 2 else "get", number // 2 % 10, "x" * 20)
+        sizes.append(len(repr(bed.sim.node("s1").stable)))
+    bed.require(
+        sizes[1] < sizes[0] + 100,
+        f"100 more operations grew the server from {sizes[0]} to {sizes[1]} characters",
+    )
+
+
+def _every_order(node: Any, seed: int) -> None:
+    """Complete an append whose retry is still in flight, and search on from there with two users."""
+
+    def has_stale_call(state: Any) -> bool:
+        return has_replies(1)(state) and any(each.source == "c1" for each in state.messages)
+
+    nodes, first = _nodes(node, clients=2), [("c1", ("append", 0, "x"))]
+    found = stage(
+        LINEARIZABLE, 300, nodes=nodes, do=first, goal=has_stale_call, timeouts=1, duplicate=1, seed=seed
+    )
+    users = [[("c1", ("append", 0, "y")), ("c1", ("get", 0))], [("c2", ("append", 0, "z"))]]
+    begin = {"start": found} if found.reached else {"nodes": nodes}
+    stage(LINEARIZABLE, 5000, do=users, timeouts=1, duplicate=1, **begin)
+
+
+EXERCISE = Exercise(
+    name="at_most_once",
+    statement=STATEMENT,
+    skeleton=SKELETON,
+    limits=LIMITS,
+    tests=[
+        Test(
+            "get, put and append work",
+            _basics,
+            seeds=[0],
+            hint="Equal operations of one client are different calls.",
+        ),
+        Test(
+            "a client retries",
+            _retries,
+            seeds=range(2),
+            hint="Ask self.server for the receiver of each attempt.",
+        ),
+        Test(
+            "messages may be lost or duplicated",
+            _unreliable,
+            points=2,
+            seeds=range(3),
+            hint="Number the calls of each client.",
+        ),
+        Test(
+            "messages may arrive late",
+            _late_messages,
+            points=2,
+            seeds=[0],
+            hint="An old call must not run, and an old result is not the current one.",
+        ),
+        Test(
+            "nodes may restart",
+            _restarts,
+            seeds=[0],
+            hint="A client must not use a number twice, even after a crash.",
+        ),
+        Test(
+            "the server forgets old results",
+            _memory,
+            seeds=[0],
+            hint="A client's next call shows that it has the last result.",
+        ),
+        Test(
+            "other orders of events",
+            _every_order,
+            points=2,
+            seeds=[0],
+            hint="A repeated call gets the result of its first execution.",
+        ),
+    ],
+)

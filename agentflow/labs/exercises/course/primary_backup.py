@@ -1,0 +1,357 @@
+"""Lab 2: primary-backup replication with a view service."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.grader_side import nested
+from agentflow.labs.exercises.schedules import stage
+from agentflow.labs.exercises.testbed import LIMITS, LINEARIZABLE, STOPPED, Testbed, has_replies
+
+STATEMENT = """
+# Lab 2: primary-backup
+
+Write `PrimaryBackup`: the store of lab 1 on a primary and a backup, which a view service chooses. The nodes are the
+`ViewService` `v`, which never fails, the `Server`s `s1`, `s2`, ... and the `Client`s `c1`, `c2`, ... A server may crash, and
+then stays down. Messages may be lost, duplicated, reordered or delayed for long, and a clock may stand still. The operations
+must be linearizable, and take effect once. You choose the messages.
+
+The view service keeps `self.view = (number, primary, backup)`, at first `(0, None, None)`. Each change adds 1 to the number.
+
+* Servers ping it every 0.05 to 0.1 s. It considers a server dead after a silence of 0.3 to 0.6 s, until the next ping.
+* The first server that pings becomes the primary. After that, only the backup can replace a dead primary.
+* A dead backup is removed, and a live idle server fills a vacant place as backup.
+* The view does not change until its primary has acknowledged it. The primary does so once its backup has the whole state.
+
+The primary replies to a call, even to a `get`, only after its backup has accepted it. Without a backup it replies at once. On a
+reliable network, where a message takes 5 ms, a view changes within 2 s of its cause and a call takes at most 10 s. A client asks
+the view service only when it knows no primary or gets no result.
+"""
+
+SKELETON = """
+if "AtMostOnce" not in globals():  # yours, if you define or import it above; or else ours
+    from agentflow.labs.exercises.reference import AtMostOnce
+
+
+class PrimaryBackup:
+    class ViewService:
+        def on_start(self, ctx):
+            self.view = (0, None, None)
+            raise NotImplementedError("set a timer to look for dead servers")
+
+        def on_message(self, msg, source, ctx):
+            raise NotImplementedError("answer pings and queries with the view")
+
+        def on_timer(self, name, ctx):
+            raise NotImplementedError("change the view if it needs a change and allows one")
+
+    class Server:
+        def on_start(self, ctx):
+            self.state = {}  # for AtMostOnce.execute
+            raise NotImplementedError("start to ping")
+
+        def on_CALL(self, msg, source, ctx):
+            raise NotImplementedError("as the primary, forward the call to the backup")
+
+        def on_message(self, msg, source, ctx):
+            raise NotImplementedError("views, forwarded calls, state transfers and their acknowledgements")
+
+        def on_timer(self, name, ctx):
+            raise NotImplementedError("ping, and send again what may be lost")
+
+    class Client(AtMostOnce.Client):
+        def server(self, op, ctx):
+            raise NotImplementedError("return the primary, or any server if none is known; ask for the view on a retry")
+
+        def on_VIEW(self, msg, source, ctx):
+            raise NotImplementedError("remember the primary")
+"""
+
+CLIENTS = ("c1", "c2")
+
+
+def _nodes(node: Any, servers: int) -> dict[str, Any]:
+    named = {f"s{number}": nested(node, "Server") for number in range(1, servers + 1)}
+    return {"v": nested(node, "ViewService"), **named, **dict.fromkeys(CLIENTS, nested(node, "Client"))}
+
+
+class _Service(Testbed):
+    """A view service with servers and clients. Every change of its view is checked."""
+
+    def __init__(self, node: Any, seed: int, servers: int = 3) -> None:
+        self.view: tuple[Any, ...] = (0, None, None)
+        super().__init__(seed, _nodes(node, servers), watch=self._check_view)
+        self.servers = [name for name in self.names if name.startswith("s")]
+
+    def _check_view(self, name: str, node: Any) -> str:
+        if name != "v" or tuple(node.view) == self.view:
+            return ""
+        old, self.view = self.view, tuple(node.view)
+        number, primary, backup = self.view
+        change = f"the view changed from {old} to {self.view}"
+        if number != old[0] + 1 or self.view[1:] == old[1:]:
+            return f"{change}; the next view has the next number, and other servers"
+        if primary in (None, backup) or (old[0] and primary not in old[1:]):
+            return f"{change}; its primary must be the previous primary or backup, and not its own backup"
+        return ""
+
+    def pair(self, *without: str) -> list[str]:
+        """Wait for a settled view with a backup; return its primary, its backup and the other servers."""
+        claim = "no view with a live primary and a live backup came"
+        self.expect(lambda: not {None, *without, *self.down}.intersection(self.view[1:]), 4, claim)
+        self.run(0.5)
+        return [*self.view[1:], *(name for name in self.servers if name not in self.view)]
+
+    def await_backup(self) -> None:
+        """Run until the view has a backup, and no further."""
+        self.expect(lambda: self.view[2], 2, "no server became the backup")
+
+    def stays(self, why: str) -> None:
+        """Fail if the view changes."""
+        view = self.view
+        self.run(2)
+        self.require(self.view == view, f"the view has changed from {view} to {self.view} although {why}")
+
+
+def _views(node: Any, seed: int) -> None:
+    bed = _Service(node, seed)
+    first = bed.rng.choice(bed.servers)
+    bed.isolate(*(name for name in bed.servers if name != first))
+    bed.expect(
+        lambda: bed.view == (1, first, None),
+        2,
+        f"{first}, the only server, did not become the primary of view 1",
+    )
+    bed.call("c1", "put", 0)
+    bed.split()
+    primary, backup, idle = bed.pair()
+    bed.stays("all servers are alive")
+    bed.isolate(idle)
+    bed.run(1)
+    bed.isolate(primary, idle)
+    bed.expect(
+        lambda: bed.view[1:] == (backup, None), 2, f"{backup} did not become the primary, without a backup,"
+    )
+    bed.isolate(idle)
+    bed.pair(idle)
+    bed.isolate(primary, idle)
+    bed.expect(lambda: bed.view[1:] == (backup, None), 2, f"the dead backup {primary} was not removed")
+    bed.run(0.5)
+    bed.isolate(*bed.servers)
+    bed.run(1.5)
+    bed.isolate(backup)
+    bed.stays("no live server has the data")
+
+
+def _acknowledgement(node: Any, seed: int) -> None:
+    bed = _Service(node, seed, 2)
+    bed.isolate("s2")
+    bed.call("c1", "put", 0)
+    bed.split(["s1"], ["s2"])
+    bed.await_backup()
+    bed.run(1)
+    bed.kill("s1")
+    bed.begin("c2", "get", 0)
+    bed.stays("its backup does not have the state, so its primary cannot have acknowledged it")
+
+
+def _failover(node: Any, seed: int) -> None:
+    bed = _Service(node, seed, 4)
+    for _ in range(3):
+        pair = bed.pair()[:2]
+        bed.call("c2", "append", 0)
+        bed.sim.cut(pair[0], "c1")
+        bed.begin("c1", "append", 0)
+        bed.run(0.5)
+        bed.call("c2", "append", 0)
+        bed.isolate("c1", pair[0])
+        primary = bed.pair(pair[0])[0]
+        bed.isolate("c1", pair[0], primary)
+        bed.pair(pair[0], primary)
+        bed.split()
+        bed.finish("c1")
+        bed.call("c1", "get", 0)
+
+
+def _few_queries(node: Any, seed: int) -> None:
+    bed = _Service(node, seed)
+    bed.pair()
+    bed.call("c1", "put", 0)
+    before = len(bed.sent)
+    for _ in range(20):
+        bed.call("c1", "get", 0)
+    count = sum((each.source, each.destination) == ("c1", "v") for each in bed.sent[before:])
+    bed.require(count < 5, f"c1 asked the view service {count} times during 20 calls to a healthy primary")
+
+
+def _deposed(node: Any, seed: int) -> None:
+    for function in ("get", "append"):
+        bed = _Service(node, seed)
+        old, new, _ = bed.pair()
+        bed.call("c1", "put", 0)
+        bed.call("c2", "get", 0)
+        bed.clocks(STOPPED, old)
+        bed.split([old, "c2"], ["v"])
+        bed.pair(old)
+        bed.sim.cut("c1", old)
+        bed.call("c1", "append", 0)
+        bed.begin("c2", function, 0)
+        bed.run(1)
+        bed.require(bed.waiting, f"c2 got a result although it knows only {old}, which {new} has replaced")
+        bed.clocks(1, old)
+        bed.split()
+        bed.finish("c2")
+        bed.call("c1", "get", 0)
+
+
+def _late_messages(node: Any, seed: int) -> None:
+    """Deliver old state transfers and forwarded calls to the backup, and old acknowledgements to the primary."""
+    for link in (("s1", "s2"), ("s2", "s1")):
+        bed = _Service(node, seed, 2)
+        bed.isolate("s2")
+        bed.call("c1", "append", 0)
+        bed.split()
+        late = []
+        for client in CLIENTS:
+            bed.delay(link)
+            bed.await_backup()
+            bed.begin(client, "append", 0)
+            bed.run(0.5)
+            late += bed.undelay(link)
+            bed.finish(client)
+        bed.call("c1", "append", 0)
+        bed.pair()
+        bed.delay(("s1", "s2"))
+        bed.begin("c2", "append", 0)
+        bed.run(0.02)
+        bed.deliver(late)
+        bed.run(0.02)
+        bed.kill("s1")
+        bed.call("c1", "get", 0)
+
+
+def _late_view(node: Any, seed: int) -> None:
+    bed = _Service(node, seed, 2)
+    bed.isolate("s2")
+    bed.call("c1", "append", 0)
+    bed.delay(("v", "s1"))
+    bed.run(0.2)
+    late = bed.undelay(("v", "s1"))
+    bed.split()
+    bed.pair()
+    bed.deliver(late)
+    bed.sim.cut("v", "s1")
+    bed.call("c1", "append", 0)
+    bed.kill("s1")
+    bed.call("c1", "get", 0)
+
+
+def _churn(node: Any, seed: int) -> None:
+    bed = _Service(node, seed)
+    bed.keep_busy(CLIENTS, [0])
+    for _ in range(4):
+        bed.unreliable()
+        bed.run(1.5)
+        bed.isolate(bed.rng.choice([bed.view[1], bed.view[1], bed.view[2]]) or "s1")
+        bed.run(1.5)
+        bed.repair()
+    bed.read_back()
+
+
+def _every_order(node: Any, seed: int) -> None:
+    """Steer a search through a failover, stage by stage, and look for a stale read at the old primary."""
+
+    def view(state: Any) -> tuple[Any, ...]:
+        return tuple(state["v"].view)
+
+    def after(number: int) -> Any:
+        return lambda state: view(state)[0] > number
+
+    quiet = [("v", "s1"), ("v", "s2"), ("s1", "s2"), ("s2", "s1")]
+    stale = [("v", "s1"), ("v", "c2"), ("c2", "v")]
+    calm = {"timers": ["v"]}
+    stages: list[dict[str, Any]] = [
+        {"goal": after(0), "off": {"nodes": ["s2"]}},
+        {"goal": lambda state: view(state) == (2, "s1", "s2"), "prune": after(1)},
+        {"do": [("c2", ("put", 0, "first"))], "goal": has_replies(1), "off": calm},
+        {"goal": lambda state: "first" in repr(vars(state["s2"])), "off": calm},
+        # The primary knows of its backup, so its next reply shows that the transfer is complete.
+        {"do": [("c2", ("append", 0, "x"))], "goal": has_replies(2), "off": calm},
+        {
+            "goal": lambda state: view(state)[1] == "s2",
+            "prune": after(2),
+            "off": {"nodes": CLIENTS, "links": quiet},
+        },
+        {"do": [("c1", ("append", 0, "y"))], "goal": has_replies(3), "off": {"nodes": ["s1", "c2"], **calm}},
+        {"do": [[("c2", ("get", 0)), ("c1", ("get", 0))]], "off": {"links": stale, **calm}},
+    ]
+    begin: dict[str, Any] = {"nodes": _nodes(node, 2), "seed": seed}
+    for each in stages:
+        found = stage(LINEARIZABLE, 3000, timeouts=6, **begin, **each)
+        if not found.reached:  # a solution that measures time may not get further without time passing
+            return
+        begin = {"start": found}
+
+
+EXERCISE = Exercise(
+    name="primary_backup",
+    statement=STATEMENT,
+    skeleton=SKELETON,
+    limits=LIMITS,
+    tests=[
+        Test(
+            "views follow the live servers",
+            _views,
+            points=2,
+            seeds=range(2),
+            hint="Only a live server gets a role.",
+        ),
+        Test(
+            "a view waits for its acknowledgement",
+            _acknowledgement,
+            seeds=[0],
+            hint="A backup without the state must never take over.",
+        ),
+        Test(
+            "clients remember the primary", _few_queries, seeds=[0], hint="Ask for the view only on a retry."
+        ),
+        Test(
+            "a call survives two failovers",
+            _failover,
+            points=2,
+            seeds=[0],
+            hint="A state transfer includes the results of past calls.",
+        ),
+        Test(
+            "a deposed primary does not reply",
+            _deposed,
+            points=2,
+            seeds=[0],
+            hint="Forward reads too, and have the backup check the view.",
+        ),
+        Test(
+            "messages may arrive late",
+            _late_messages,
+            points=2,
+            seeds=[0],
+            hint="Install a state once, and match acknowledgements to what they acknowledge.",
+        ),
+        Test(
+            "views may arrive late", _late_view, seeds=[0], hint="Ignore a view that is older than your own."
+        ),
+        Test(
+            "random faults",
+            _churn,
+            points=2,
+            seeds=range(5),
+            hint="The backup must run the calls in the primary's order.",
+        ),
+        Test(
+            "other orders of events",
+            _every_order,
+            seeds=[0],
+            hint="A primary cannot know by itself that it still is one.",
+        ),
+    ],
+)

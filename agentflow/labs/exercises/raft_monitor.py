@@ -1,0 +1,190 @@
+"""Checks the safety rules of Raft on a student's nodes, and records their terms and logs for a picture.
+
+It reads only the attributes that the statement of the Raft lab names. A rule fails as soon as a committed entry could
+be lost, so a test need not also produce the election that would lose it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from agentflow._util.text import short_repr
+
+__all__ = ["RaftMonitor", "Replica"]
+
+Entry: TypeAlias = tuple[int, Any]
+
+_ROLES: Final = ("follower", "candidate", "leader")
+_INTERFACE: Final = (
+    'self.role must be "follower", "candidate" or "leader"; self.commit, self.stable["term"] and self.stable["base"] '
+    'must be integers; and self.stable["log"] must be a list of (term, command)'
+)
+
+
+class Replica(msgspec.Struct, frozen=True):
+    """The state of a Raft node. While its role is "down", the rest is its state at the crash."""
+
+    role: str = "down"
+    term: int = 0
+    base: int = 0
+    log: tuple[Entry, ...] = ()
+    commit: int = 0
+
+    @property
+    def last(self) -> int:
+        """The index of the last entry."""
+        return self.base + len(self.log)
+
+    def entry(self, index: int) -> Entry | None:
+        """Return an entry, or None if it is in the snapshot or beyond the log."""
+        return self.log[index - self.base - 1] if self.base < index <= self.last else None
+
+
+class RaftMonitor:
+    """Follows the nodes of one or more Raft groups.
+
+    Attributes
+    ----------
+    groups : list of _Group
+        What is known of each group.
+    replicas : dict
+        The latest state of each node.
+    changes : dict
+        For each node, the (time, term, role) of every change of its term or role.
+    now : float
+        The time of the latest event.
+    """
+
+    def __init__(self, groups: Iterable[Sequence[str]]) -> None:
+        self.replicas: dict[str, Replica] = {}
+        self.groups = [_Group(names, self.replicas) for names in groups]
+        self._group_of = {name: group for group in self.groups for name in group.names}
+        self.replicas.update(dict.fromkeys(self._group_of, Replica()))
+        self.changes: dict[str, list[tuple[float, int, str]]] = {name: [] for name in self.replicas}
+        self.now = 0.0
+
+    def leader(self, names: Iterable[str]) -> str:
+        """Return the leader among these nodes, or "" if the latest of their terms has none."""
+        up = {name: self.replicas[name] for name in names if self.replicas[name].role != "down"}
+        term = max((each.term for each in up.values()), default=0)
+        return next((name for name, each in up.items() if (each.role, each.term) == ("leader", term)), "")
+
+    def see(self, name: str, node: Any, now: float) -> str:
+        """Record a node's state after an event, with None for a crash. Return the rule that it breaks, or ""."""
+        self.now = now
+        if name not in self.replicas:
+            return ""
+        old = self.replicas[name]
+        new = msgspec.structs.replace(old, role="down") if node is None else _read(node)
+        if new is None:
+            return f"{name} does not have the attributes of the statement: {_INTERFACE}"
+        if new == old:
+            return ""
+        self.replicas[name] = new
+        if (new.term, new.role) != (old.term, old.role):
+            self.changes[name].append((now, new.term, new.role))
+        return next(self._group_of[name].violations(name, old, new), "")
+
+
+def _read(node: Any) -> Replica | None:
+    role, commit = getattr(node, "role", None), getattr(node, "commit", None)
+    term, base, log = map(node.stable.get, ("term", "base", "log"))
+    if not (role in _ROLES and type(commit) is type(term) is type(base) is int and isinstance(log, list)):
+        return None
+    if not all(isinstance(each, tuple | list) and len(each) == 2 and type(each[0]) is int for each in log):
+        return None
+    return Replica(_ROLES[_ROLES.index(role)], term, base, tuple(map(tuple, log)), max(commit, base))
+
+
+class _Group:
+    """The leaders and the committed entries of one group."""
+
+    def __init__(self, names: Sequence[str], replicas: dict[str, Replica]) -> None:
+        self.names = list(names)
+        self.committed: list[Entry] = []
+        self._replicas = replicas
+        self._majority = len(names) // 2 + 1
+        self._leaders: dict[int, str] = {}
+        self._committed_in = 0
+        """The term in which the last committed entry was committed."""
+
+    def violations(self, name: str, old: Replica, new: Replica) -> Iterator[str]:
+        """Yield what is wrong with a node's step from `old` to `new`. Only the first item is meaningful."""
+        if new.term < old.term:
+            yield f"the term of {name} went back from {old.term} to {new.term}"
+        if new.role == "leader":
+            yield from self._election(name, new)
+        if old.role != "down" and new.commit < old.commit:
+            yield f"the commit index of {name} went back from {old.commit} to {new.commit}"
+        if new.commit > new.last:
+            yield f"the commit index of {name} is {new.commit}, but its log ends at {new.last}"
+        if (new.base, new.log) != (old.base, old.log):
+            yield from self._log(name, old, new)
+        for index in range(min(new.base, len(self.committed)) + 1, new.commit + 1):
+            entry = new.entry(index) or old.entry(index)
+            if entry is None:
+                yield f"the snapshot of {name} covers entry {index}, which was never committed"
+            elif index > len(self.committed):
+                self.committed.append(entry)
+                self._committed_in = new.term
+            elif entry != self.committed[index - 1]:
+                yield f"{name} has committed {short_repr(entry)} at index {index}, where {short_repr(self.committed[index - 1])} was committed"
+        if self.committed:
+            yield from self._durability()
+
+    def _election(self, name: str, new: Replica) -> Iterator[str]:
+        if (first := self._leaders.setdefault(new.term, name)) != name:
+            yield f"{first} and {name} were both leader in term {new.term}"
+        if sum(self._replicas[each].term >= new.term for each in self.names) < self._majority:
+            yield f"{name} is leader of term {new.term}, but no majority has reached that term, so none has voted in it"
+
+    def _log(self, name: str, old: Replica, new: Replica) -> Iterator[str]:
+        leader = self._leaders.get(new.term, name)
+        kept = old if leader == name else self._replicas[leader]
+        is_current = new.term in self._leaders and kept.term == new.term
+        for index in range(max(old.base, new.base) + 1, old.last + 1):
+            entry = old.entry(index)
+            if entry != new.entry(index):
+                if old.role == "down":
+                    yield f"{name} lost entry {index} in a crash"
+                if is_current and entry == kept.entry(index):
+                    yield f"{name} deleted entry {index}, which does not conflict with the log of its leader {leader}"
+        if (
+            new.log
+            and 0 < new.base <= len(self.committed)
+            and new.log[0][0] < self.committed[new.base - 1][0]
+        ):
+            yield f"{name} has kept entries that conflict with its snapshot"
+        for other in self.names:
+            theirs, matched = self._replicas[other], 0
+            for index in range(min(new.last, theirs.last), max(new.base, theirs.base), -1):
+                mine, its = new.log[index - new.base - 1], theirs.log[index - theirs.base - 1]
+                matched = matched or index * (mine[0] == its[0])
+                if matched and mine != its:
+                    yield f"the logs of {name} and {other} have the same term at index {matched}, but differ at index {index}"
+
+    def _durability(self) -> Iterator[str]:
+        index, entry = len(self.committed), self.committed[-1]
+        replicas = {name: self._replicas[name] for name in self.names}
+        lacking = [
+            name for name, each in replicas.items() if each.base < index and each.entry(index) != entry
+        ]
+        if len(replicas) - len(lacking) < self._majority:
+            yield f"entry {index} is committed, but no majority has it: {', '.join(lacking)} do not"
+        for name in lacking:
+            replica = replicas[name]
+            if replica.role == "leader" and replica.term > self._committed_in:
+                yield f"{name} is leader of term {replica.term} without the committed entry {index}"
+            if sum(self._rank(replica) >= self._rank(each) for each in replicas.values()) >= self._majority:
+                yield (
+                    f"entry {index} of term {entry[0]} is committed, but {name} lacks it and could still win an "
+                    "election and overwrite it (figure 8 of the paper)"
+                )
+
+    def _rank(self, replica: Replica) -> tuple[int, int]:
+        """Return what an election compares: the term and the index of the last entry."""
+        entries = replica.log or self.committed[: replica.base]
+        return entries[-1][0] if entries else 0, replica.last

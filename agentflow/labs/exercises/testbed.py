@@ -1,0 +1,302 @@
+"""A simulation with the faults, users and checks that the tests of the labs share.
+
+A testbed inspects each node after each of its events, so a run stops at the first mistake. It identifies messages only
+by sender and receiver, and all its limits are in virtual time or in events.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from agentflow._util.text import short_repr
+from agentflow.check import Operation, State, check_linearizable, linearizable
+from agentflow.check.models import ANY
+from agentflow.core.record import Record
+from agentflow.labs.exercises.grader_side import Limits
+from agentflow.labs.exercises.raft_monitor import RaftMonitor
+from agentflow.labs.exercises.schedules import Counterexample
+from agentflow.simulation.simulation import Simulation
+from agentflow.transport.network import Network
+
+__all__ = ["LIMITS", "LINEARIZABLE", "STOPPED", "Testbed", "has_replies"]
+
+LIMITS: Final = Limits(seconds=600)
+"""`MESSAGES` ends a run long before this much real time has passed, so points do not depend on the machine."""
+
+MESSAGES: Final = 20_000
+"""The most messages in one run: several times what a solution needs."""
+
+LATENCY_MS: Final = 5.0
+STOPPED: Final = 1e-6
+"""A clock rate at which no timer fires during a test."""
+
+_FOREVER_MS: Final = 1e9
+_ROUNDING: Final = 1e-9
+
+
+class _Strings:
+    """The sequential specification of one key of the labs' store."""
+
+    initial = ""
+    reads = frozenset({"get"})
+
+    def apply(self, state: str, function: str, argument: Any) -> tuple[Any, str]:
+        """Return the result and the new value."""
+        if function == "put":
+            return ANY, argument
+        value = state + argument if function == "append" else state
+        return value, value
+
+
+LINEARIZABLE: Final = linearizable(_Strings)
+
+
+def has_replies(count: int) -> Callable[[State], bool]:
+    """Return the goal that the users have this many replies."""
+    return lambda state: sum(bool(each.answers) for each in state.asked) >= count
+
+
+class Testbed:
+    """Runs a student's nodes under faults, and raises `Counterexample` when they break the statement.
+
+    Parameters
+    ----------
+    seed : int
+        Determines the run, and `rng`.
+    nodes : mapping
+        The node classes by name.
+    groups : iterable of sequences of str
+        The Raft groups, which `raft` monitors.
+    watch : callable, optional
+        Called with a node's name and the node after each of its events. It returns what is wrong, or "".
+    """
+
+    __test__ = False  # not one of pytest's
+
+    def __init__(
+        self,
+        seed: int,
+        nodes: Mapping[str, Any],
+        groups: Iterable[Sequence[str]] = (),
+        watch: Callable[[str, Any], str] = lambda name, node: "",
+    ) -> None:
+        # Messages may overtake each other, which `delay` needs; with a constant latency no others do.
+        self.sim = Simulation(seed=seed, nodes=nodes, network=Network(LATENCY_MS, reorder=1, reorder_ms=0))
+        self.rng = random.Random(seed)
+        self.names = list(nodes)
+        self.raft = RaftMonitor(groups)
+        self.down: list[str] = []
+        self.sent: list[Record] = []
+        self.history: list[Operation] = []
+        self.waiting: dict[str, int] = {}
+        """For each client with an operation in progress, the position of that operation in `history`."""
+        self._watch = watch
+        self._seen = 0
+        self._delayed: dict[tuple[str, str], list[Record]] = {}
+        self._due: dict[str, float] = {}
+        self._keys: Sequence[int] = ()
+        self.sim.run_for(0)
+        self._look()
+
+    # --- time ---------------------------------------------------------------------------------------------
+
+    def until(self, holds: Callable[[], Any], seconds: float) -> bool:
+        """Run until a condition holds, for at most `seconds`, and return whether it does."""
+        end = self.sim.now + seconds
+        while True:
+            for client, due in list(self._due.items()):
+                if due <= self.sim.now + _ROUNDING and client not in self.waiting:
+                    function = self.rng.choice(["get", "get", "append", "append", "append", "put"])
+                    self.begin(client, function, self.rng.choice(self._keys))
+            if holds() or self.sim.now >= end - _ROUNDING:
+                return bool(holds())
+            stop = min([end, *(due for client, due in self._due.items() if client not in self.waiting)])
+            self.sim.run_until(lambda _: self._look() or holds(), max(0.0, stop - self.sim.now))
+
+    def run(self, seconds: float) -> None:
+        """Let time pass."""
+        self.until(lambda: False, seconds)
+
+    def expect(self, holds: Callable[[], Any], seconds: float, claim: str) -> None:
+        """Run until a condition holds; fail with `claim` if that takes more than `seconds`."""
+        self.require(self.until(holds, seconds), f"{claim} within {seconds:g} s")
+
+    def elect(self, names: Sequence[str] = ()) -> list[str]:
+        """Run until some nodes have a leader, and no further. Return their names, the leader's first."""
+        names = names or self.names
+        self.expect(lambda: self.raft.leader(names), 5, f"{', '.join(names)} did not elect a leader")
+        return sorted(names, key=lambda name: self.raft.leader(names) != name)
+
+    def require(self, holds: Any, claim: str) -> None:
+        """Fail with `claim` unless a condition holds."""
+        if not holds:
+            raise Counterexample(f"at t={self.sim.now:.3f} s, {claim}", self.sim)
+
+    def _look(self) -> bool:
+        """Check the events since the last call, and return whether a user got a reply."""
+        records, self._seen = self.sim.trace.since(self._seen), self.sim.trace.next
+        self.require(all(each.kind != "error" for each in records), "a node raised an exception")
+        for name in dict.fromkeys(each.node for each in records if each.node):
+            node = self.sim.node(name)
+            wrong = self.raft.see(name, node, self.sim.now) or (node is not None and self._watch(name, node))
+            self.require(not wrong, str(wrong))
+        has_reply = False
+        for each in records:
+            if each.kind == "send":
+                self.sent.append(each)
+                self._delayed.get((each.source, each.destination), []).append(each)
+            elif each.kind == "answer" and self.history:
+                self._finish(each)
+                has_reply = True
+        self.require(len(self.sent) < MESSAGES, f"the nodes have sent {MESSAGES:,} messages, far too many")
+        return has_reply
+
+    # --- faults -------------------------------------------------------------------------------------------
+
+    def split(self, *sides: Iterable[str]) -> None:
+        """Repair all links, then cut those between the sides. A node on no side keeps all its links."""
+        self.sim.heal()
+        if sides:
+            self.sim.partition(*map(set, sides))
+
+    def isolate(self, *names: str) -> None:
+        """Repair all links, then cut each of these nodes off from all others."""
+        self.split(*([name] for name in names), *filter(None, [self.without(*names)]))
+
+    def without(self, *names: str) -> list[str]:
+        """Return the names of all other nodes."""
+        return [name for name in self.names if name not in names]
+
+    def unreliable(self, is_on: bool = True) -> None:
+        """Start or stop losing, duplicating and reordering messages."""
+        network = self.sim.network
+        network.loss, network.duplicate, network.reorder_ms = (0.1, 0.1, 60) if is_on else (0, 0, 0)
+
+    def delay(self, *links: tuple[str, str]) -> None:
+        """Keep the messages that are sent on these links from here on in flight, until `undelay` returns them."""
+        for source, destination in links:
+            self.sim.network.slow(source, _FOREVER_MS, to=destination)
+            self._delayed[source, destination] = []
+
+    def undelay(self, *links: tuple[str, str]) -> list[Record]:
+        """Let later messages pass again, and return the delayed ones, which arrive only through `deliver`."""
+        for source, destination in links:
+            self.sim.network.slow(source, 0, to=destination)
+        return [each for link in links for each in self._delayed.pop(link)]
+
+    def deliver(self, messages: Iterable[Record]) -> None:
+        """Deliver delayed messages, except those that the network has lost."""
+        lost = {each.message for each in self.sim.trace if each.kind == "drop"}
+        for each in messages:
+            if each.message not in lost:
+                self.sim.deliver(each)
+                self._look()
+
+    def clocks(self, rate: float, *names: str) -> None:
+        """Set the rate of the nodes' clocks."""
+        for name in names:
+            self.sim.skew(name, rate=rate)
+
+    def kill(self, *names: str) -> None:
+        """Crash nodes. The outcome of a client's operation in progress stays unknown."""
+        for name in names:
+            if name not in self.down:
+                self.down.append(name)
+                self.waiting.pop(name, None)
+                self.sim.kill(name)
+        self._look()
+
+    def restart(self, *names: str) -> None:
+        """Start nodes again, after crashing those that are up."""
+        self.kill(*names)
+        for name in names:
+            self.down.remove(name)
+            self.sim.restart(name)
+            self._look()
+
+    def churn(self, servers: Sequence[str], seconds: float) -> None:
+        """Split the servers in two, crash or restart one, or repair all links; then let time pass."""
+        draw, victim = self.rng.random(), self.raft.leader(servers) or self.rng.choice(servers)
+        if draw < 0.4:
+            side = {victim, *self.rng.sample(servers, len(servers) // 2 - 1)}
+            self.split(side, set(servers) - side)
+        elif draw < 0.6:
+            self.restart(*self.down)
+            self.kill(victim)
+        elif draw < 0.8:
+            self.restart(*self.rng.sample(servers, self.rng.choice([1, len(servers)])))
+        else:
+            self.split()
+        self.run(seconds)
+
+    def repair(self) -> None:
+        """End partitions and unreliability, and start the nodes that are down."""
+        self.split()
+        self.unreliable(False)
+        self.restart(*self.down)
+
+    # --- users --------------------------------------------------------------------------------------------
+
+    def tell(self, name: str, message: Any) -> Any:
+        """Give a node a request of its user, and return the reply if it comes at once."""
+        request = self.sim.tell(name, message)
+        self._look()
+        return request.result if request.done else None
+
+    def begin(self, client: str, function: str, key: int, value: str = "") -> None:
+        """Start an operation on the store. By default it writes a value that no other operation does."""
+        written = () if function == "get" else (value or f"{len(self.history)};",)
+        self.waiting[client] = len(self.history)
+        self.history.append(Operation(client, function, *written, invoked=self.sim.now, key=key))
+        self.tell(client, (function, key, *written))
+
+    def finish(self, *clients: str, seconds: float = 10) -> None:
+        """Wait for the replies to the clients' operations."""
+        if not self.until(lambda: self.waiting.keys().isdisjoint(clients), seconds):
+            late = next(self.history[self.waiting[each]] for each in clients if each in self.waiting)
+            self.require(
+                False,
+                f"the {late.function} of key {late.key} by {late.process} got no reply in {seconds:g} s",
+            )
+
+    def call(self, client: str, function: str, key: int, value: str = "", *, seconds: float = 10) -> None:
+        """Run an operation to its end."""
+        self.begin(client, function, key, value)
+        self.finish(client, seconds=seconds)
+        self.run(0.001)  # so that the next operation does not overlap this one
+
+    def keep_busy(self, clients: Iterable[str], keys: Sequence[int]) -> None:
+        """Have clients run random operations, one after the other, while time passes."""
+        self._due, self._keys = dict.fromkeys(clients, self.sim.now), keys
+
+    def read_back(self) -> None:
+        """Let the busy clients finish, and have them read each key."""
+        clients, self._due = list(self._due), {}
+        self.finish(*clients)
+        for client, key in zip(itertools.cycle(clients), self._keys):
+            self.call(client, "get", key)
+
+    def _finish(self, answer: Record) -> None:
+        client, result = answer.node, answer.payload
+        if all(each.process != client for each in self.history):
+            return
+        self.require(client in self.waiting, f"{client} replied to its user, who was not waiting for a reply")
+        place = self.waiting.pop(client)
+        operation = self.history[place]
+        is_put = operation.function == "put"
+        self.require(
+            is_put or isinstance(result, str),
+            f"a {operation.function} of {client} returned {short_repr(result)}, not a string",
+        )
+        self.history[place] = msgspec.structs.replace(
+            operation, result=None if is_put else result, returned=answer.time
+        )
+        verdict = check_linearizable([each for each in self.history if each.key == operation.key], _Strings)
+        self.require(verdict, f"the history is not linearizable: {verdict.explanation}")
+        if client in self._due:
+            self._due[client] = answer.time + self.rng.uniform(0.001, 0.3)
