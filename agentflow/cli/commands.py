@@ -139,7 +139,8 @@ def workload(
         ),
     ],
     command: Annotated[
-        list[str], typer.Argument(metavar="-- COMMAND...", help="The program of a node, with its arguments.")
+        list[str],
+        typer.Argument(metavar="COMMAND", help="After --, the program of a node and its arguments."),
     ],
     nodes: Annotated[int, typer.Option(help="Number of processes.")] = 5,
     seconds: Annotated[float, typer.Option(help="How long the clients invoke operations.")] = 20,

@@ -73,7 +73,14 @@ def is_running(pid):
         return False
 
 
-@pytest.mark.parametrize(("name", "status"), [("SIGINT", 130), ("SIGTERM", -15), ("SIGKILL", -9)])
+@pytest.mark.parametrize(
+    ("name", "status"),
+    [
+        pytest.param("SIGINT", 130, marks=pytest.mark.long),
+        pytest.param("SIGTERM", -15, marks=pytest.mark.long),
+        ("SIGKILL", -9),
+    ],
+)
 def test_no_descendant_survives_a_signal_to_agentflow(name, status, tmp_path):
     command = [sys.executable, "-m", "agentflow", "workload", "echo", "--nodes", "2", "--seconds", "600"]
     with subprocess.Popen([*command, *PROGRAM, "correct", tmp_path], stderr=subprocess.PIPE) as process:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import math
 import os
 import shlex
 import sys
@@ -14,6 +15,7 @@ from typing import Any, Final
 
 import psutil
 
+from agentflow.core.machine import Effect, Event, Machine
 from agentflow.errors import InvalidConfig
 from agentflow.labs.programs.lines import ProtocolError, RateLimit
 from agentflow.labs.programs.node import ProgramNode
@@ -40,6 +42,19 @@ class RunStopped(Exception):
     """The run cannot go on. The message is for the user."""
 
 
+class _NotStarted:
+    """The machine of a program that could not be started. If its factory raised, the host would log a traceback."""
+
+    deadline = math.inf
+
+    def handle(self, event: Event, now: float) -> None:
+        """Drop the event."""
+
+    def ready(self) -> Sequence[Effect]:
+        """Return no effects."""
+        return ()
+
+
 class Supervisor:
     """Runs one command as each of the servers. Its methods block, so do not call them on the event loop."""
 
@@ -64,14 +79,14 @@ class Supervisor:
             self._check_start()
         self.watch_until(lambda: all(node.is_initialized or node.is_killed for node in self._latest.values()))
 
-    def _make(self, name: str, stored: Any, incarnation: int, now: float) -> ProgramNode:
+    def _make(self, name: str, stored: Any, incarnation: int, now: float) -> Machine:
         previous = self._latest.get(name)
         topology = None if previous is None else previous.topology
         try:
             node = ProgramNode(self._driver.host, name, self._command, self._servers, topology)
         except OSError as error:
             self._start_error = error
-            raise
+            return _NotStarted()
         self._latest[name] = node
         self._unreaped.append(node)
         return node
@@ -99,6 +114,7 @@ class Supervisor:
                 raise RunStopped(_with_stderr(node, str(error)))
             last = now
             self.reap()
+            self._check_others()
             self._check_messages(now)
             if now >= self._memory_due:
                 self._memory_due = now + MEMORY_SECS
@@ -116,6 +132,13 @@ class Supervisor:
                 self._driver.host.crash(node.name, "error")  # this also collects the rest of its stderr
                 return node, error
         return None
+
+    def _check_others(self) -> None:
+        """Stop the run if a client or a service has crashed, because it would never finish."""
+        host = self._driver.host
+        for name in host.nodes:
+            if error := host.raised(name):
+                raise RunStopped(f"agentflow's node {name} crashed with {error}. The log has the traceback")
 
     def _check_messages(self, now: float) -> None:
         before, self._messages = self._messages, self._driver.host.performer.next_message

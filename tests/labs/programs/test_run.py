@@ -12,6 +12,7 @@ from polling import until
 import agentflow as af
 from agentflow.core.record import Record
 from agentflow.labs.programs import lines, node, run, supervisor
+from agentflow.labs.workloads.client import Client
 
 pytestmark = [pytest.mark.real_time, pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX")]
 
@@ -65,6 +66,7 @@ def test_a_killed_program_starts_again_with_init_and_its_topology(tmp_path):
     assert processes(tmp_path) == []
 
 
+@pytest.mark.long
 def test_a_killed_program_loses_its_memory():
     kill = af.Fault("crash", at=0.5, seconds=0, nodes=("n1",))
     options = {"seconds": 1.5, "timeout": 0.5}
@@ -165,7 +167,13 @@ def test_a_run_stops_when_its_messages_fill_the_memory(monkeypatch):
     assert "the messages of this run take more than" in result.verdict.explanation
 
 
-def test_a_command_that_cannot_be_started_is_refused(tmp_path):
+def test_a_run_stops_when_a_client_crashes(monkeypatch):
+    monkeypatch.setattr(Client, "on_message", lambda *_: 1 / 0)
+    result = af.workload("echo", program("correct"), nodes=1)
+    assert "c1 crashed with ZeroDivisionError" in result.verdict.explanation
+
+
+def test_a_command_that_cannot_be_started_is_refused(tmp_path, caplog):
     script = tmp_path / "node.py"
     script.write_text("print()\n")
     for command, text in [
@@ -180,6 +188,7 @@ def test_a_command_that_cannot_be_started_is_refused(tmp_path):
     script.chmod(0o755)
     with pytest.raises(af.InvalidConfig, match=r"Exec format error.*#! line"):
         af.workload("echo", [script])
+    assert caplog.text == ""
 
 
 def test_faults_of_clocks_and_disks_are_left_out_with_a_note_or_refused():
@@ -200,6 +209,7 @@ def test_only_lag_during_a_good_part_of_the_run_is_reported():
     assert "late for 0.7 s of 10.0 s, by up to 400 ms" in note
 
 
+@pytest.mark.long
 def test_windows_can_import_the_package_and_is_refused():
     code = """if True:
         import os, signal, sys, psutil
