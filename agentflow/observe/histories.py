@@ -16,7 +16,7 @@ from agentflow._util.text import a_kind, short_repr
 from agentflow.check.jepsen.anomalies import HistoryVerdict
 from agentflow.check.jepsen.models import check_events
 from agentflow.errors import InvalidConfig
-from agentflow.user_files.text import read_text, syntax_advice
+from agentflow.user_files.text import decode, syntax_advice
 
 _TOKEN: Final = re.compile(r"\S")
 
@@ -91,7 +91,7 @@ def _restored(row: Mapping[str, Any]) -> dict[str, Any]:
 
 def _read(path: Path) -> list[Any]:
     try:
-        text = read_text(path, field="history")
+        text = decode(path.read_bytes(), str(path), field="history")
     except OSError as error:
         raise InvalidConfig(
             f"cannot read the history {short_repr(str(path), 200)}: {error.strerror}; give the path of a JSON file",

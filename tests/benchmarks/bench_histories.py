@@ -5,8 +5,10 @@
 Each history is read from a JSON file and checked for strict serializability. Times are CPU times.
 
 * serializable, snapshot-isolation, read-committed: 10 clients on a store with that isolation level.
+* crowd: 500 clients under snapshot isolation, whose write skews join into large components.
 * ring: one cycle through all transactions.
 * tangle: reads of random versions, which put nearly all transactions into one strongly connected component.
+* stale tangle: the same with reads of old versions only, so that every cycle has an rw edge.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from functools import partial
 from pathlib import Path
 
 import agentflow as af
+from agentflow._util.garbage import gc_paused
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
 
@@ -36,14 +39,18 @@ def main() -> None:
         for model in ("list-append", "rw-register")
         for level in ("serializable", "snapshot-isolation", "read-committed")
     ]
+    crowd = partial(run_store, 1, count, isolation="snapshot-isolation", clients=500, keys=2000, writes=8)
     cases += [
+        ("list-append", "crowd", crowd),
         ("list-append", "ring", partial(ring, count)),
         ("list-append", "tangle", partial(tangle, 1, count)),
+        ("list-append", "stale tangle", partial(tangle, 1, count, is_ordered=True)),
     ]
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "history.json")
         for model, name, generate in cases:
-            path.write_text(json.dumps(generate()), encoding="utf-8")
+            with gc_paused():
+                path.write_text(json.dumps(generate()), encoding="utf-8")
             begun = time.process_time()
             verdict = af.check_history(path, model, consistency="strict-serializable")
             spent = time.process_time() - begun

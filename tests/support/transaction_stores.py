@@ -85,21 +85,25 @@ def ring(count):
     return serial(*([["r", at, []], ["append", (at + 1) % count, 1]] for at in range(count)))
 
 
-def tangle(seed, count):
-    """Return a history whose transactions read random versions, so that nearly all are in one component."""
+def tangle(seed, count, *, is_ordered=False):
+    """Return a history whose transactions read random versions, so that nearly all are in one component.
+
+    If `is_ordered`, they append in order and read only earlier appends, so every cycle has an rw edge.
+    """
     rng = random.Random(seed)
     keys = [[rng.randrange(count // 8) for _ in range(2)] for _ in range(count)]
     lists = {}
-    for at in rng.sample(range(2 * count), 2 * count):
+    for at in range(2 * count) if is_ordered else rng.sample(range(2 * count), 2 * count):
         lists.setdefault(keys[at // 2][at % 2], []).append(at)
 
-    def read():
+    def read(at):
         key = rng.choice(keys)[0]
-        return ["r", key, lists[key][: rng.randint(0, len(lists[key]))]]
+        version = lists[key][: rng.randint(0, len(lists[key]))]
+        return ["r", key, [each for each in version if each < 2 * at or not is_ordered]]
 
     return serial(
         *(
-            [read(), read(), ["append", a, 2 * at], ["append", b, 2 * at + 1]]
+            [read(at), read(at), ["append", a, 2 * at], ["append", b, 2 * at + 1]]
             for at, (a, b) in enumerate(keys)
         )
     )

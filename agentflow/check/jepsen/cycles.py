@@ -6,8 +6,9 @@ connected components. Only the choice of a short example in each component has a
 
 from __future__ import annotations
 
+from array import array
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import count
 from typing import Any, Final
 
@@ -43,24 +44,36 @@ def find_cycles(graph: Graph) -> Iterator[list[Edge]]:
 
     If there is a G0, a G1c, a cycle without adjacent rw edges, or any cycle, then one of that or an earlier class is found.
     """
-    edges = [edge for component in _components(graph.edges, graph.size) for edge in component]
-    for name, kind, kinds in (("G0", WW, (WW,)), ("G1c", WR, (WW, WR))):
-        for component in _components([edge for edge in edges if edge[2] in kinds], graph.size):
-            yield from _shortest(graph, component, [edge for edge in component if edge[2] == kind], name)
-    for component in _components(_without_adjacent_rw(edges, graph.size), 2 * graph.size):
-        starts = [edge for edge in component if edge[2] == RW]
-        single = _shortest(graph, [edge for edge in component if edge[2] != RW], starts, "G-single")
-        yield from single or _shortest(graph, component, starts, "G-single", "G-nonadjacent")
-    for component in _components(edges, graph.size):
-        entered = {edge[1] for edge in component if edge[2] in (RW, ONWARD)}
-        yield from _shortest(graph, component, [e for e in component if e[2] == RW and e[0] in entered], "G2")
+    size = graph.size
+    components = _components(graph.edges, size)
+    flows = _components([edge for each in components for edge in each if edge[2] in (WW, WR)], size)
+    for component in _components([edge for each in flows for edge in each if edge[2] == WW], size):
+        yield from _Search(graph, component).shortest(component)
+    for component in flows:
+        yield from _Search(graph, component).shortest([edge for edge in component if edge[2] == WR])
+    in_flows = {component[0][0] for component in flows}
+    undecided: list[Edge] = []
+    for component in components:
+        search, starts = _Search(graph, component), [edge for edge in component if edge[2] == RW]
+        after_flow = {edge[1] for edge in component if edge[2] in (WW, WR)}
+        apart = [edge for edge in starts if edge[0] in after_flow]
+        found = search.shortest(apart, "G-single") or search.shortest(apart, "G-nonadjacent")
+        yield from found
+        after_rw = {edge[1] for edge in component if edge[2] in (RW, ONWARD)}
+        yield from search.shortest([edge for edge in starts if edge[0] in after_rw], "G2")
+        if not found and in_flows.isdisjoint(search.leaving):
+            undecided += component
+    # The most expensive step, so it is left to the components that snapshot isolation might still allow.
+    for component in _components(_without_adjacent_rw(undecided, size), 2 * size):
+        search, starts = _Search(graph, component), [edge for edge in component if edge[2] == RW]
+        yield from search.shortest(starts, "G-single") or search.shortest(starts)
 
 
 def find_any_cycles(graph: Graph) -> Iterator[list[Edge]]:
     """Yield one cycle from each component."""
     for component in _components(graph.edges, graph.size):
         # Real time alone has no cycle, so every cycle has one of these edges.
-        yield from _shortest(graph, component, [edge for edge in component if edge[2] in (WW, WR, RW)])
+        yield from _Search(graph, component).shortest([edge for edge in component if edge[2] in (WW, WR, RW)])
 
 
 def classify(cycle: Sequence[Edge]) -> str:
@@ -106,7 +119,8 @@ def _components(edges: Sequence[Edge], size: int) -> list[list[Edge]]:
     for edge in edges:
         successors[edge[0]].append(edge[1])
     # `low` is 0 before a node is visited. Once its component is complete, it is above `size` and names the component.
-    low, clock = [0] * size, count(1)
+    # An array keeps these numbers in the processor's cache.
+    low, clock = array("i", [0]) * size, count(1)
     unassigned: list[int] = []
     for root in range(size):
         if low[root] or not successors[root]:
@@ -116,12 +130,12 @@ def _components(edges: Sequence[Edge], size: int) -> list[list[Edge]]:
         while path:
             node, number, rest, height = path[-1]
             for successor in rest:
-                if not low[successor]:
+                if not (reached := low[successor]):
                     low[successor] = next(clock)
                     path.append((successor, low[successor], iter(successors[successor]), len(unassigned)))
                     break
-                if low[successor] < low[node]:
-                    low[node] = low[successor]
+                if reached < low[node]:
+                    low[node] = reached
             else:
                 path.pop()
                 unassigned.append(node)
@@ -132,51 +146,61 @@ def _components(edges: Sequence[Edge], size: int) -> list[list[Edge]]:
                     low[path[-1][0]] = low[node]
     inside: dict[int, list[Edge]] = defaultdict(list)
     for edge in edges:
-        if low[edge[0]] == low[edge[1]]:
-            inside[low[edge[0]]].append(edge)
+        if (component := low[edge[0]]) == low[edge[1]]:
+            inside[component].append(edge)
     return list(inside.values())
 
 
-def _shortest(graph: Graph, edges: Sequence[Edge], starts: Sequence[Edge], *names: str) -> list[list[Edge]]:
-    """Return the shortest cycle found that leaves by one of `starts` and returns along `edges`, in a list, or none.
+class _Search:
+    """Breadth-first searches for short cycles within one component."""
 
-    With `names`, it must be of one of those classes. The first start is always searched to the end.
-    """
-    if not starts:
-        return []
-    leaving: dict[int, list[Edge]] = defaultdict(list)
-    for edge in edges:
-        leaving[edge[0]].append(edge)
-    best: list[Edge] = []
-    budget = 500 + len(edges) // 2
-    for start in starts:
-        walk, visited = _way_back(start, leaving, lambda node: node % graph.size >= graph.transactions)
-        cycle = _simple(_joined(walk, graph.size))
-        if cycle and (not names or classify(cycle) in names) and (not best or len(cycle) < len(best)):
-            best = cycle
-        budget -= visited
-        if len(best) == 2 or budget < 0:
-            break
-    return [best] if best else []
-
-
-def _way_back(
-    start: Edge, leaving: dict[int, list[Edge]], is_junction: Callable[[int], bool]
-) -> tuple[list[Edge], int]:
-    """Return a closed walk from `start` through the fewest transactions, if any, and how many edges were examined."""
-    reached_by = {start[1]: start}
-    queue, work = deque([start[1]]), 1
-    while queue and start[0] not in reached_by:
-        edges = leaving[queue.popleft()]
-        work += len(edges)
+    def __init__(self, graph: Graph, edges: Sequence[Edge]) -> None:
+        self._graph = graph
+        self._budget = 500 + len(edges) // 8
+        self.leaving: dict[int, list[Edge]] = defaultdict(list)
         for edge in edges:
-            if edge[1] not in reached_by:
-                reached_by[edge[1]] = edge
-                (queue.appendleft if is_junction(edge[1]) else queue.append)(edge[1])
-    walk = [reached_by[start[0]]] if start[0] in reached_by else []
-    while walk and walk[-1] is not start:
-        walk.append(reached_by[walk[-1][0]])
-    return walk[::-1], work
+            self.leaving[edge[0]].append(edge)
+
+    def shortest(self, starts: Sequence[Edge], name: str = "") -> list[list[Edge]]:
+        """Return a list of the shortest cycle found that begins with one of `starts`, or an empty list.
+
+        With a `name`, it must be of that class. The first start is always searched to the end, and the others while the
+        budget lasts.
+        """
+        best: list[Edge] = []
+        budget = self._budget
+        for start in starts:
+            walk, work = self._way_back(start, name)
+            cycle = _simple(_joined(walk, self._graph.size))
+            if cycle and name in ("", classify(cycle)) and (not best or len(cycle) < len(best)):
+                best = cycle
+            budget -= work
+            if len(best) == 2 or budget < 0:
+                break
+        return [best] if best else []
+
+    def _way_back(self, start: Edge, name: str) -> tuple[list[Edge], int]:
+        """Return a closed walk through the fewest transactions, if any, and how many edges were examined."""
+        size, transactions = self._graph.size, self._graph.transactions
+        allows_rw = name not in ("G-single", "G-nonadjacent")
+        reached_by = {start[1]: start}
+        queue, work = deque([start[1]]), 1
+        while queue and start[0] not in reached_by:
+            node = queue.popleft()
+            edges = self.leaving[node]
+            allows_rw_inside = name == "G-nonadjacent" and reached_by[node][2] not in (RW, ONWARD)
+            work += len(edges)
+            for edge in edges:
+                if (target := edge[1]) not in reached_by and (
+                    edge[2] != RW or allows_rw or (allows_rw_inside and target != start[0])
+                ):
+                    reached_by[target] = edge
+                    is_junction = target % size >= transactions
+                    (queue.appendleft if is_junction else queue.append)(target)
+        walk = [reached_by[start[0]]] if start[0] in reached_by else []
+        while walk and walk[-1] is not start:
+            walk.append(reached_by[walk[-1][0]])
+        return walk[::-1], work
 
 
 def _joined(walk: Sequence[Edge], size: int) -> list[Edge]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import accumulate, pairwise
 from typing import Any, NamedTuple
 
@@ -163,7 +164,7 @@ def _check_commits(log: _Log) -> _Found:
         (each for each in log.commits if each[0].outcome == "ok"), key=lambda each: each[0].completed
     )
     ends = [commit.completed for commit, _ in done]
-    floors = list(accumulate(done, lambda best, each: each if each[1] > best[1] else best))
+    floors: list[tuple[Call, int]] = list(accumulate(done, partial(max, key=lambda each: each[1])))
     for listing, offset in log.listings:
         seen = f"{listing} returned {'no offset' if offset is None else f'offset {offset}'}"
         begun, finished = bisect_left(starts, listing.completed), bisect_left(ends, listing.invoked)

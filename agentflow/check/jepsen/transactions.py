@@ -76,7 +76,7 @@ def _collect(calls: Sequence[Call], consistency: str, write: str) -> tuple[Infer
             key = name if type(name) is int else frozen(name)
             accesses = keys.get(key) or keys.setdefault(key, Accesses(key))
             if f == write:
-                _add_write(inference, accesses, number, frozen(value))
+                _add_write(inference, accesses, number, value if type(value) is int else frozen(value))
             elif call.outcome == "ok":
                 _add_read(inference, accesses, number, value, versions, write)
     return inference, list(keys.values())
@@ -95,14 +95,14 @@ def _validated(call: Call, steps: Any, write: str) -> Any:
 
 def _repeats(steps: Any, call: Call, write: str) -> bool:
     """Return whether a reply has the micro-operations of its request."""
-    asked = _validated(call, call.argument, write)
-    if len(asked) != len(steps):
-        return False
-    for one, other in zip(asked, steps, strict=True):
-        end = 2 if one[0] == "r" else 3
-        if one[:end] != other[:end] and frozen(one[:end]) != frozen(other[:end]):
-            return False
-    return True
+    expected = _without_results(steps)
+    return bool(expected == call.argument) or frozen(expected) == frozen(
+        _without_results(_validated(call, call.argument, write))
+    )
+
+
+def _without_results(steps: Any) -> list[list[Any]]:
+    return [[f, key, None if f == "r" else value] for f, key, value in steps]
 
 
 def _add_write(inference: Inference, accesses: Accesses, number: int, value: Hashable) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Hashable, Mapping, Sequence
+from functools import partial
 from itertools import accumulate, pairwise
 from typing import Any
 
@@ -236,9 +237,9 @@ class Inference:
         calls, key = self.calls, accesses.key
         writers = [number for number in accesses.written if self.is_committed[number]]
         starts = [calls[number].invoked for number in writers]
-        earliest = [
-            *accumulate(reversed(writers), lambda a, b: a if calls[a].completed < calls[b].completed else b)
-        ]
+        earliest: list[int] = list(
+            accumulate(reversed(writers), partial(min, key=lambda each: calls[each].completed))
+        )
         existed = {value: calls[number].completed for value, number in accesses.writer.items()}
         reads = [read for read in accesses.reads if read[1] in existed]
         for reader, value, _ in reads:
