@@ -91,6 +91,7 @@ EXTENDED = {
     "git/test_workflows.py",
     "labs/algorithms/test_textbook.py",
     "labs/exercises/test_course.py",
+    "labs/exercises/test_glomers.py",
     "labs/exercises/test_grading.py",
     "labs/exercises/test_labs.py",
     "labs/exercises/test_nbgrader.py",

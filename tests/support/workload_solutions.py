@@ -112,6 +112,16 @@ class Gossip:
         self.acknowledged[source] = msg["length"]
 
 
+class Star(Gossip):
+    """Gossips through n1, so that every message arrives in two hops."""
+
+    period = 0.15
+
+    def on_topology(self, msg, source, ctx):
+        self.stable["neighbours"] = list(ctx.peers) if ctx.id == "n1" else ["n1"]
+        ctx.reply(ok(msg))
+
+
 class InventiveGossip(Gossip):
     def on_read(self, msg, source, ctx):
         ctx.reply(ok(msg, messages=[*self.stable["log"], -1]))
@@ -254,6 +264,29 @@ class Logs:
     async def on_list_committed_offsets(self, msg, source, ctx):
         found = {key: await self.get(["committed", key], None, ctx) for key in msg["keys"]}
         ctx.reply(ok(msg, offsets={key: offset for key, offset in found.items() if offset is not None}))
+
+
+class LogsAtOneServer(Logs):
+    """Keeps the logs in the memory of n1, to which the others forward their requests."""
+
+    def on_start(self, ctx):
+        self.values = {}
+
+    async def get(self, key, default, ctx):
+        return self.values.get(tuple(key), default)
+
+    async def update(self, key, default, change, ctx):
+        old = self.values.get(tuple(key), default)
+        self.values[tuple(key)] = change(old)
+        return old
+
+    async def on_message(self, msg, source, ctx):
+        if ctx.id == "n1":
+            await getattr(Logs, f"on_{msg['type']}")(self, msg, source, ctx)
+        else:
+            ctx.reply(await ctx.call("n1", msg))
+
+    on_send = on_poll = on_commit_offsets = on_list_committed_offsets = on_message
 
 
 class LogsInLww(Logs):

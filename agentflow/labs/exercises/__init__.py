@@ -18,6 +18,7 @@ The modules:
 - `nbgrader`: exports an exercise as an nbgrader assignment, and reports the points of its test cells.
 - `course`: the built-in exercises. Their tests control message delivery through `schedules`, and for
   Paxos `ballots`.
+- `challenges`: runs a workload as a test, for the exercises after Gossip Glomers.
 - `testbed`, `raft_monitor`: the faults, users and checks of the labs that build one system. `reference` has our
   solutions to the labs that later ones build on.
 """

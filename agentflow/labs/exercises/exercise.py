@@ -26,11 +26,16 @@ from agentflow.user_files.text import read_text, trimmed
 if TYPE_CHECKING:
     from agentflow.labs.exercises.report import Report
 
-__all__ = ["LABS", "NAMES", "Exercise", "Part", "Test", "seeds_in"]
+__all__ = ["GLOMERS", "LABS", "NAMES", "Exercise", "Part", "Test", "seeds_in"]
 
 
 LABS: Final = ("at_most_once", "primary_backup", "raft", "store", "shards")
 """The exercises that build one system, in their order."""
+
+GLOMERS: Final = tuple(
+    f"glomers_{name}" for name in ("echo", "ids", "broadcast", "counter", "log", "transactions")
+)
+"""The challenges of Gossip Glomers, in their order."""
 
 NAMES: Final = (
     "lamport_clock",
@@ -41,6 +46,7 @@ NAMES: Final = (
     "paxos",
     "register",
     "lock_service",
+    *GLOMERS,
     *LABS,
 )
 """The exercises in `course`, in teaching order."""

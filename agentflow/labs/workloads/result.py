@@ -77,6 +77,11 @@ class WorkloadResult(Viewable):
         return bool(self.verdict)
 
     @property
+    def explanation(self) -> str:
+        """Why the run is not valid, or "". If a test of an exercise returns the result, its first line is the hint."""
+        return self.verdict.explanation
+
+    @property
     def seed(self) -> int:
         """The seed of the run."""
         return self.setup.seed

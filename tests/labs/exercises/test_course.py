@@ -9,11 +9,11 @@ from exercise_search import violation
 from source_mutants import class_of, edited, mutants
 
 from agentflow.labs.exercises.course import get, names
-from agentflow.labs.exercises.exercise import LABS
+from agentflow.labs.exercises.exercise import GLOMERS, LABS
 from agentflow.labs.exercises.grader_side import Limits
 from agentflow.labs.exercises.runner import Grader
 
-NAMES = [name for name in names() if name not in LABS]  # test_labs.py has those
+NAMES = [name for name in names() if name not in LABS + GLOMERS]  # those have their own test files
 SOLUTIONS = Path(__file__).parent / "solutions"
 WRONG = [
     pytest.param(name, wrong, hint, id=f"{name}-{wrong.__name__}")

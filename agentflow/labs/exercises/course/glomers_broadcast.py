@@ -1,0 +1,122 @@
+"""Exercise: challenge 3 of Gossip Glomers, broadcast."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from agentflow.labs.exercises.challenges import (
+    LIMITS,
+    PROTOCOL,
+    Scenario,
+    challenge,
+    graded,
+    messages_under,
+    one_after_another,
+)
+from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.workloads.result import WorkloadResult
+from agentflow.labs.workloads.run import workload
+
+STATEMENT = """
+# Broadcast
+
+Write `Broadcast`. A number that a client gives to one server must reach all of them.
+
+| Request | Fields of the reply |
+|---|---|
+| `topology`: `topology` maps each server to its suggested neighbours, on a grid | none |
+| `broadcast`: `message` is a unique integer | none |
+| `read` | `messages`: a list of all that this server has, in any order |
+
+Every request must be served. You may ignore the topology, since every server can reach every other. Servers may send
+each other what they like, but may not call a service.
+
+* **3a.** There is one server.
+* **3b.** There are five.
+* **3c.** Partitions drop messages between them. Ten seconds after the last partition, all must have every number.
+* **3d.** There are 25 servers, a message takes 100 ms, and clients make 100 requests per second for 20 s. Send fewer than
+  30 messages between servers per operation, with a median stable latency under 400 ms and a worst under 600 ms.
+* **3e.** In the same setting, send fewer than 20, with a median under 1 s and a worst under 2 s.
+
+Half of the operations are reads. The *stable latency* of a number lasts from its acknowledgement to the last read that
+lacks it. 3d and 3e also require that 25 servers lose nothing under partitions. One class can meet both targets.
+"""
+
+SKELETON = """
+class Broadcast:
+    def on_start(self, ctx):
+        self.messages = set()
+
+    def on_topology(self, msg, source, ctx):
+        self.neighbours = msg["topology"][ctx.id]
+        ctx.reply({"type": "topology_ok"})
+
+    def on_broadcast(self, msg, source, ctx):
+        raise NotImplementedError("keep the number, reply, and see that the others get it")
+
+    def on_read(self, msg, source, ctx):
+        raise NotImplementedError("reply with a list of all numbers")
+"""
+
+LARGE: Final[dict[str, Any]] = {"nodes": 25, "latency": 100}
+
+HOPELESS: Final = 100
+"""The messages per operation in a trial of one second above which the full run, of minutes, is not made."""
+
+
+def _efficient(messages: int, median_ms: int, worst_ms: int) -> Scenario:
+    def trial(node: Any, seed: int) -> WorkloadResult:
+        result = workload("broadcast", node, seconds=1, rate=100, timeout=1, recovery=0, seed=seed, **LARGE)
+        cost = sum(each.between != "clients" and each.time < 1 for each in result.sent) / 100
+        if cost <= HOPELESS:
+            return full(node, seed)
+        return graded(
+            result, f"{cost:.0f} messages per operation in the first second; the target is under {messages}"
+        )
+
+    def is_fast(result: WorkloadResult) -> str:
+        figures = result.to_dict()
+        return ", and ".join(
+            f"the {word} stable latency is {figures[name]:,.0f} ms; the target is under {target:,} ms"
+            for word, name, target in (
+                ("median", "stable_ms_median", median_ms),
+                ("worst", "stable_ms_max", worst_ms),
+            )
+            if figures[name] >= target
+        )
+
+    full = challenge("broadcast", messages_under(messages), is_fast, seconds=20, rate=100, **LARGE)
+    return one_after_another(trial, challenge("broadcast", seconds=5, rate=10, faults="partition", **LARGE))
+
+
+EXERCISE = Exercise(
+    name="glomers_broadcast",
+    statement=STATEMENT + PROTOCOL,
+    skeleton=SKELETON,
+    limits=LIMITS,
+    tests=[
+        Test("3a: one server", challenge("broadcast", nodes=1, seconds=20, rate=10), seeds=[0]),
+        Test("3b: five servers", challenge("broadcast", nodes=5, seconds=20, rate=10), seeds=range(2)),
+        Test(
+            "3c: partitions",
+            challenge("broadcast", nodes=5, seconds=20, rate=10, faults="partition"),
+            points=2,
+            seeds=range(2),
+            hint="A partition drops messages. Send a number again until the receiver has acknowledged it.",
+        ),
+        Test(
+            "3d: low latency",
+            _efficient(messages=30, median_ms=400, worst_ms=600),
+            points=2,
+            seeds=[0],
+            hint="Each hop takes 100 ms, and each link costs messages. Which topology has few of both?",
+        ),
+        Test(
+            "3e: few messages",
+            _efficient(messages=20, median_ms=1000, worst_ms=2000),
+            points=2,
+            seeds=[1],
+            hint="One message can carry many numbers, and one acknowledgement can cover them all.",
+        ),
+    ],
+)

@@ -1,0 +1,65 @@
+"""Exercise: challenge 4 of Gossip Glomers, a grow-only counter in a sequentially consistent store."""
+
+from __future__ import annotations
+
+from agentflow.labs.exercises.challenges import LIMITS, PROTOCOL, challenge, services_called
+from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.workloads.result import WorkloadResult
+
+STATEMENT = """
+# Grow-only counter
+
+Write `Counter`. Three servers share one counter, which they keep in the service `seq-kv`. A request `add` has a `delta`
+that is not negative, and the reply to `read` has the counter as its `value`. Every request must be served, also under
+partitions between the servers. Reads may lag, but ten seconds after the last `add` each server must return the sum.
+
+In an `async def` handler, `await ctx.call("seq-kv", request)` returns the reply of the store:
+
+| Request | Reply |
+|---|---|
+| `{"type": "read", "key": k}` | `read_ok` with `value`, or `error` with `code` 20 if the key does not exist |
+| `{"type": "write", "key": k, "value": v}` | `write_ok` |
+| `{"type": "cas", "key": k, "from": old, "to": new, "create_if_not_exists": True}` | `cas_ok`, or `error` with `code` 22 |
+
+The store is *sequentially* consistent. All requests appear to happen in one order, which agrees with the order of each
+server's own requests, but not with real time.
+"""
+
+SKELETON = """
+class Counter:
+    async def on_add(self, msg, source, ctx):
+        raise NotImplementedError("add msg['delta'] in seq-kv, while other servers do the same")
+
+    async def on_read(self, msg, source, ctx):
+        raise NotImplementedError("reply with the sum")
+"""
+
+
+def _uses_the_store(result: WorkloadResult) -> str:
+    return "" if services_called(result) else "no server calls seq-kv, where the counter should be"
+
+
+EXERCISE = Exercise(
+    name="glomers_counter",
+    statement=STATEMENT + PROTOCOL,
+    skeleton=SKELETON,
+    limits=LIMITS,
+    tests=[
+        Test(
+            "4: a counter in seq-kv",
+            challenge(
+                "g-counter",
+                _uses_the_store,
+                services=("seq-kv",),
+                nodes=3,
+                seconds=20,
+                rate=100,
+                faults="partition",
+            ),
+            points=4,
+            seeds=range(2),
+            hint="A write can overwrite another server's addition, and a read can return any state since the "
+            "caller's last request that changed the store.",
+        )
+    ],
+)
