@@ -114,6 +114,7 @@ TOLD = {
         "8 steps to this: .* b is leader but lacks some of",
         "6 steps to this: one leader a term",
     ],
+    "11_broadcast": ["lost: .* does not have it", "under the partition: ok"],
     "12_transactions": [
         "G1a · .* aborted",
         "G1b · .* intermediate write",
@@ -200,6 +201,14 @@ CLAIMS = {
         'without("leaders of the past': r"\|x/1\|y/2\|y/2\|x/1\|",
         "Random(6)": r"\|leader 2\|leader 2\|",
         "Random(2)": r"\|leader 1\|candidate 1\|leader 1\|",
+    },
+    "11_broadcast": {
+        "class Flood": "broadcast: valid",
+        "broken = ": r"lost.*used n5.*n5 is cut off",
+        "class Retry": r"broadcast: valid.*availability 100%.*stable latency: .* max 2,\d\d\d ms",
+        "class Tree": r"grid .* False +False\ntree +(2\d\.\d) .* True +False\nstar +\1 .* True +False",
+        "class Batch": r"every 0\.1 s[ \d.]+True +True\nevery 0\.2 s[ \d.]+False +True",
+        "final = ": r"20 seconds[ \d.]+True +True",
     },
     "12_transactions": {
         "on_call = ": r"G2 \(forbidden\).*read bob: \[\]",
