@@ -1,7 +1,8 @@
 """The ten workloads: which operations clients invoke, how they are sent, and which checker applies.
 
 Clients share no state. Values are unique because each client draws from its own residue class, and all clients move
-on to fresh keys together because the keys depend on the time.
+on to fresh keys together because the keys depend on the time. A client that falls behind the rate stays with its keys
+for longer, or no two operations would have a key in common.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ ACTIVE_KEYS: Final = 4
 """The number of keys that transactions and logs use at one time."""
 
 MAX_FINAL_POLLS: Final = 100
+"""How often one group of keys is polled at the end, in case a log never ends."""
 
 Invocation: TypeAlias = tuple[str, Any]
 """The `f` and the `value` of an operation."""
@@ -35,7 +37,7 @@ class Turn(NamedTuple):
     fresh : callable
         Returns an integer that no client has used.
     progress : int
-        The number of operations that all clients together were due to invoke so far.
+        The number of operations that all clients together were due to invoke so far, or fewer if this one is behind.
     last : dict or None
         Its previous completed operation in this phase of the run.
     memory : dict
@@ -98,7 +100,11 @@ def _set(request: str, element: str, elements: str) -> Workload:
     return Workload(
         {
             "add": Rpc(request, lambda value: {element: value}),
-            "read": Rpc("read", answer=Field(elements, list[int], "a list of integers"), result=_answer),
+            "read": Rpc(
+                "read",
+                answer=Field(elements, list[int] | None, "a list of integers"),
+                result=lambda _, found: found or [],
+            ),
         },
         lambda turn: ("add", turn.fresh()) if turn.rng.random() < 0.5 else ("read", None),
         "set-full",
@@ -165,12 +171,21 @@ def _log_operation(turn: Turn) -> Invocation:
 
 
 def _final_poll(turn: Turn) -> Invocation | None:
-    """Read every log from its start to its end."""
-    turn.memory["polls"] = turn.memory.get("polls", 0) + 1
-    if turn.last is None:
-        return "poll", dict.fromkeys(map(str, range(turn.progress // OPS_PER_KEY + ACTIVE_KEYS)), 0)
-    rest = {key: offset + 1 for key, offset in _last_offsets(turn.last).items()}
-    return ("poll", rest) if rest and turn.memory["polls"] <= MAX_FINAL_POLLS else None
+    """Read every log from its start to its end, a few at a time so that a poll does not time out."""
+    memory = turn.memory
+    polled = {} if turn.last is None else _last_offsets(turn.last)
+    if polled and memory["polls"] < MAX_FINAL_POLLS:
+        memory["polls"] += 1
+        memory["positions"] = {key: polled.get(key, at - 1) + 1 for key, at in memory["positions"].items()}
+    else:
+        first = memory["first"] = memory.get("first", -ACTIVE_KEYS) + ACTIVE_KEYS
+        if first >= turn.progress // OPS_PER_KEY + ACTIVE_KEYS:
+            return None
+        memory["polls"], memory["positions"] = (
+            1,
+            dict.fromkeys(map(str, range(first, first + ACTIVE_KEYS)), 0),
+        )
+    return "poll", memory["positions"]
 
 
 def _last_offsets(poll: Op) -> dict[str, int]:
@@ -187,8 +202,10 @@ _LOG_RPCS: Final = {
     "poll": Rpc(
         "poll",
         lambda offsets: {"offsets": offsets},
-        Field("msgs", dict[str, list[tuple[int, int]]], "a dict from keys to lists of [offset, message]"),
-        lambda _, logs: {key: [list(pair) for pair in pairs] for key, pairs in logs.items()},
+        Field(
+            "msgs", dict[str, list[tuple[int, int]] | None], "a dict from keys to lists of [offset, message]"
+        ),
+        lambda _, logs: {key: [list(pair) for pair in pairs or ()] for key, pairs in logs.items()},
     ),
     "commit_offsets": Rpc("commit_offsets", lambda offsets: {"offsets": offsets}),
     "list_committed_offsets": Rpc(

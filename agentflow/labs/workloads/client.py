@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from agentflow._util.text import short_repr
 from agentflow.core.context import Context
-from agentflow.labs.workloads.catalog import WORKLOADS, Invocation, Turn
+from agentflow.labs.workloads.catalog import OPS_PER_KEY, WORKLOADS, Invocation, Turn
 from agentflow.labs.workloads.protocol import Body, MalformedReply, Op, Rpc, completion
 
 FINAL_TRIES: Final = 3
@@ -53,6 +53,11 @@ class Assignment:
     is_first: bool
     topology: dict[str, list[str]] | None
 
+    @property
+    def recovered(self) -> float:
+        """The time of the final operations, when no operation of the main phase is pending any more."""
+        return self.seconds + max(self.recovery, self.timeout)
+
 
 class Client:
     """Sends the topology, then random operations, and after the recovery the final ones."""
@@ -64,6 +69,7 @@ class Client:
         self._needs_topology = assignment.is_first and assignment.topology is not None
         self._began = self._due = 0.0
         self._values = 0
+        self._second = self._ops_in_second = 0
         self._msg_id = 0
         self._pending: Invocation | None = None
         self._last: Op | None = None
@@ -114,9 +120,22 @@ class Client:
         job, workload = self._job, WORKLOADS[self._job.workload]
         if self._needs_topology:
             return "topology", job.topology
-        progress = int(min(ctx.now - self._began, job.seconds) * job.total_rate)
-        turn = Turn(ctx.random, self._fresh, progress, self._last, self._memory)
+        turn = Turn(ctx.random, self._fresh, self._progress(ctx), self._last, self._memory)
         return workload.final(turn) if self._is_final and workload.final else workload.generate(turn)
+
+    def _progress(self, ctx: Context) -> int:
+        """Return `Turn.progress`. At each full second it is the same for all clients, however slow they are."""
+        job = self._job
+        elapsed = min(ctx.now - self._began, job.seconds)
+        due = int(elapsed * job.total_rate)
+        if self._is_final:
+            return due
+        if int(elapsed) > self._second:
+            self._second, self._ops_in_second = int(elapsed), 0
+        self._ops_in_second += 1
+        return min(
+            due, int(self._second * job.total_rate) + OPS_PER_KEY + 2 * job.clients * self._ops_in_second
+        )
 
     def _fresh(self) -> int:
         self._values += 1
@@ -154,7 +173,7 @@ class Client:
         if outcome["type"] == "ok":
             self._needs_topology = False
             self._schedule(ctx)
-        elif ctx.now < self._began + self._job.seconds:
+        elif ctx.now < self._began + self._job.recovered:
             ctx.set_timer("next", 1)
         else:
             ctx.log(
@@ -171,7 +190,7 @@ class Client:
             self._last = op
             self._schedule(ctx)
         elif op["type"] == "ok":
-            self._last = op
+            self._last, self._tries_left = op, FINAL_TRIES
             ctx.set_timer("next", 0)
         elif self._tries_left > 1:
             self._tries_left -= 1
@@ -191,8 +210,7 @@ class Client:
             self.is_done = True
             return
         self._is_final, self._last, self._memory = True, None, {}
-        # No operation of the main phase may still be pending at a final read.
-        ctx.set_timer("next", max(0.0, self._began + job.seconds + max(job.recovery, job.timeout) - ctx.now))
+        ctx.set_timer("next", max(0.0, self._began + job.recovered - ctx.now))
 
     def _record(self, outcome: Op, ctx: Context) -> Op:
         assert self._pending is not None
@@ -207,9 +225,8 @@ class CallingClient(Client):
     """A client of node classes. Its requests are calls, so a `ctx.reply` needs no `in_reply_to`."""
 
     async def _send(self, request: Body, ctx: Context) -> None:
-        try:
-            reply = await ctx.call(self._job.server, request, timeout=self._job.timeout)
-        except TimeoutError:
-            reply = _TIMEOUT
+        # The client's own timer ends the operation. A timeout here would leave a timer behind for each request that
+        # is answered with `in_reply_to`, and every event takes time in proportion to the number of timers.
+        reply = await ctx.call(self._job.server, request)
         if request["msg_id"] == self._msg_id and self._pending is not None:
             self._complete(reply, ctx, self._job.server)

@@ -79,13 +79,12 @@ def _check_protocol(logs: Sequence[Record]) -> Verdict:
 
 def _check_operations(setup: Setup, history: Sequence[Op]) -> list[Verdict]:
     workload = WORKLOADS[setup.name]
-    ends = [end for _, end in measures.pairs(history)]
-    verdicts = [_check_success(workload.rpcs, ends), _check_model(setup, history)]
+    pairs = measures.pairs(history)
+    ends = [end for _, end in pairs]
+    checked = _check_model(setup, history)
+    verdicts = [_check_success(setup, pairs), checked]
     if workload.final is not None:
-        last = {end["node"]: end["type"] for end in ends if end.get("final")}
-        missing = ", ".join(server for server in setup.servers if last.get(server) != "ok")
-        text = f"the final read of {missing} did not succeed, so lost updates cannot be ruled out"
-        verdicts.append(Verdict(FINAL, Outcome.UNKNOWN, text) if missing else Verdict(FINAL))
+        verdicts.append(_check_final_reads(setup, ends, checked.facts.get("unobserved", 0)))
     if setup.availability is not None:
         reached = measures.availability(history)
         unserved = [end for end in ends if not measures.is_served(end)]
@@ -117,12 +116,33 @@ def _check_model(setup: Setup, history: Sequence[Op]) -> Verdict:
     return replace(verdict, explanation=f"{verdict.explanation}\n{where}".rstrip())
 
 
-def _check_success(kinds: Iterable[str], ends: Sequence[Op]) -> Verdict:
+def _check_final_reads(setup: Setup, ends: Sequence[Op], unobserved: int) -> Verdict:
+    last = {end["node"]: end["type"] for end in ends if end.get("final")}
+    if missing := ", ".join(server for server in setup.servers if last.get(server) != "ok"):
+        text = f"the final read of {missing} did not succeed, so lost updates cannot be ruled out"
+    elif unobserved:
+        # The protocol lets polls lag for any length of time, so this is not a violation.
+        text = (
+            f"no poll returned {plural(unobserved, 'acknowledged message')}, not even after the recovery, so lost "
+            "writes cannot be ruled out; raise recovery if the servers need longer"
+        )
+    else:
+        return Verdict(FINAL)
+    return Verdict(FINAL, Outcome.UNKNOWN, text)
+
+
+def _check_success(setup: Setup, pairs: Sequence[tuple[Op, Op]]) -> Verdict:
     """Require a success of each kind of operation, because a checker finds nothing in failures."""
+    ends = [end for _, end in pairs]
     succeeded = {end["f"] for end in ends if end["type"] == "ok"}
     if ends and not succeeded:
-        return violated(SUCCESS, f"none of {plural(len(ends), 'operation')} succeeded ({_errors(ends)})")
-    for f in kinds:
+        text = f"none of {plural(len(ends), 'operation')} succeeded ({_errors(ends)})"
+        if all(_meets_a_fault(setup, call, end) for call, end in pairs):
+            return Verdict(SUCCESS, Outcome.UNKNOWN, f"{text}, but each met a fault; raise seconds")
+        if all(end.get("error") == "timeout" for end in ends):
+            text += f"; a server must send its reply within {setup.timeout:g} s"
+        return violated(SUCCESS, text)
+    for f in WORKLOADS[setup.name].rpcs:
         if f not in succeeded:
             advice = (
                 "clients commit only what polls return" if f == "commit_offsets" else "raise rate or seconds"
@@ -130,6 +150,10 @@ def _check_success(kinds: Iterable[str], ends: Sequence[Op]) -> Verdict:
             why = _errors([end for end in ends if end["f"] == f]) or f"none was invoked; {advice}"
             return Verdict(SUCCESS, Outcome.UNKNOWN, f"no {f} succeeded ({why})")
     return Verdict(SUCCESS)
+
+
+def _meets_a_fault(setup: Setup, call: Op, end: Op) -> bool:
+    return any(call["time"] / 1e9 <= f.at + f.seconds and f.at <= end["time"] / 1e9 for f in setup.faults)
 
 
 def _errors(ends: Iterable[Op]) -> str:

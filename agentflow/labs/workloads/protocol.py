@@ -112,15 +112,16 @@ def completion(rpc: Rpc, value: Any, reply: Any) -> Op:
 
 
 def _read(reply: Body, wanted: Field) -> Any:
-    """Return a field as it would arrive in JSON."""
+    """Return a field as it would arrive in JSON, where the keys of a dict are strings."""
     expected = f"{wanted.name!r} to be {wanted.words}"
     if wanted.name not in reply:
         raise MalformedReply(f"{expected}, but it is missing")
     found = reply[wanted.name]
     try:
-        if wanted.shape is Any:
-            return json.loads(json.dumps(found, allow_nan=False))
-        return msgspec.convert(found, wanted.shape)
+        is_encoded = wanted.shape is Any or isinstance(found, dict)
+        return msgspec.convert(
+            json.loads(json.dumps(found, allow_nan=False)) if is_encoded else found, wanted.shape
+        )
     except (TypeError, ValueError, RecursionError, msgspec.ValidationError):
         raise MalformedReply(f"{expected}, not {short_repr(found)}") from None
 

@@ -161,7 +161,7 @@ def prepare(
         check_history([], workload.model, consistency=consistency)  # it refuses one that it does not know
     latency_ms = None if latency is None else Network(latency).latency_ms
     if timeout is None:
-        timeout = max(workload.timeout_s, 10 * latency_ms[1] / 1000 if latency_ms else 0)
+        timeout = min(MAX_SECONDS, max(workload.timeout_s, 10 * latency_ms[1] / 1000 if latency_ms else 0))
     if availability is not None:
         availability = validate.number("availability", availability, minimum=0, maximum=1)
     setup = Setup(
@@ -210,6 +210,10 @@ def _plan(faults: Any, setup: Setup) -> list[Fault]:
                     field="faults",
                 )
         return [msgspec.structs.replace(f, seconds=min(f.seconds, seconds - f.at)) for f in listed]
+    if any(isinstance(each, Fault) for each in listed):
+        raise InvalidConfig(
+            "faults mixes Fault objects with other things; give only one sort", field="faults"
+        )
     if isinstance(faults, Nemesis):
         for kind in () if faults.kinds == KINDS else faults.kinds:
             _one_of("faults", kind, FAULTS)

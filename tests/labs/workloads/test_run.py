@@ -4,11 +4,25 @@ import json
 from xml.etree import ElementTree
 
 import pytest
-from workload_solutions import ClockIds, Echo, Flood, ForgetfulIds, Gossip, GSet, SnapshotDatabase, error, ok
+from workload_solutions import (
+    ClockIds,
+    Echo,
+    Flood,
+    ForgetfulIds,
+    Gossip,
+    GSet,
+    Logs,
+    SequentialProxy,
+    SnapshotDatabase,
+    error,
+    ok,
+)
 
 import agentflow as af
 from agentflow.labs.workloads.catalog import WORKLOADS
+from agentflow.labs.workloads.protocol import completion
 from agentflow.labs.workloads.setup import links_of, prepare
+from agentflow.simulation.simulation import world_of
 
 
 def replying(answer):
@@ -153,7 +167,51 @@ def test_a_server_must_accept_the_topology():
     assert "never accepted the request 'topology'" in af.workload("broadcast", Mute).verdict.explanation
 
 
+def test_a_reply_is_read_as_it_would_arrive_in_json():
+    rpcs = WORKLOADS["kafka"].rpcs
+    polled = completion(rpcs["poll"], {}, {"type": "poll_ok", "msgs": {1: [(0, 7)], 2: None}})
+    assert polled["value"] == {"1": [[0, 7]], "2": []}
+    assert (
+        completion(WORKLOADS["g-set"].rpcs["read"], None, {"type": "read_ok", "value": None})["value"] == []
+    )
+
+
+def test_replies_by_msg_id_leave_no_timers_behind():
+    class Sender:
+        def on_echo(self, msg, source, ctx):
+            ctx.send(source, ok(msg, echo=msg["echo"], in_reply_to=msg["msg_id"]))
+
+    sim = af.workload("echo", Sender, nodes=1, seconds=0.5).sim
+    assert not world_of(sim).host.machine("c1").timers
+
+
 # --- verdicts -----------------------------------------------------------------------------------------------
+
+
+def test_a_correct_server_that_is_down_for_the_whole_run_is_not_blamed():
+    down = [af.Fault("crash", nodes=("n1",))]
+    assert af.workload("broadcast", Gossip, nodes=2, seconds=1, faults=down).valid
+    verdict = af.workload("echo", Echo, nodes=1, seconds=1, faults=down).verdict
+    assert verdict.outcome == "unknown"
+    assert "each met a fault" in verdict.explanation
+
+
+def test_operations_share_keys_when_the_servers_are_slower_than_the_rate():
+    assert af.workload("lin-kv", SequentialProxy, seconds=5, rate=2000, latency=100).verdict.is_violated
+
+
+def test_the_final_polls_of_many_logs_do_not_time_out():
+    assert af.workload("kafka", Logs, nodes=2, seconds=8, rate=150, latency=100).valid
+
+
+def test_a_log_that_loses_its_end_is_not_valid():
+    class Truncated(Logs):
+        def page(self, entries):
+            return [entry for entry in entries if entry[0] < 2]
+
+    verdict = af.workload("kafka", Truncated, nodes=2, seconds=2).verdict
+    assert verdict.outcome == "unknown"
+    assert "lost writes cannot be ruled out" in verdict.explanation
 
 
 def test_a_kind_of_operation_that_never_succeeds_leaves_the_verdict_unknown():
@@ -262,6 +320,7 @@ def test_a_topology_has_its_shape(topology, degrees):
         ("txn-list-append", {"consistency": "strong"}, "read-committed"),
         ("echo", {"availability": 99}, "from 0 to 1"),
         ("echo", {"faults": "partition,fire"}, "faults must be one of kill"),
+        ("echo", {"faults": ["kill", af.Fault("loss")]}, "mixes Fault objects"),
         ("echo", {"faults": 3}, "faults must be one of kill"),
         ("echo", {"faults": af.Nemesis("fail_disk")}, "not 'fail_disk'"),
         ("echo", {"faults": [af.Fault("crash", nodes=("c1",))]}, "only the servers n1 to n5"),
