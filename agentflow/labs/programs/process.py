@@ -2,6 +2,8 @@
 
 The process has its own session and its own mark (see `agentflow._util.janitor`), so all its descendants are killed
 with it, even if this process is killed first. Except for `reap`, the methods run on the event loop and do not wait.
+
+`run_programs` refuses Windows. The tests of the platform here let the module be imported and type-checked there.
 """
 
 from __future__ import annotations
@@ -74,9 +76,9 @@ class Process:
                 registration.pop_all()
             self._pipes = ours.pop_all()
         self.pid = self._popen.pid
-        assert sys.platform != "win32"
-        for fd in (self._stdin, self._stdout, self._stderr):
-            os.set_blocking(fd, False)
+        if sys.platform != "win32":
+            for fd in (self._stdin, self._stdout, self._stderr):
+                os.set_blocking(fd, False)
         for fd, name, lines_per_s, consume in (
             (self._stdout, "stdout", MAX_STDOUT_LINES_PER_S, self._on_stdout),
             (self._stderr, "stderr", MAX_STDERR_LINES_PER_S, self._on_stderr),
@@ -107,11 +109,12 @@ class Process:
 
     def input_progress(self) -> tuple[int, int]:
         """Return how many bytes the program has read from stdin, and how many it has yet to read."""
-        assert sys.platform != "win32"
-        import fcntl
-        import termios
+        in_pipe = 0
+        if sys.platform != "win32":
+            import fcntl
+            import termios
 
-        in_pipe = int.from_bytes(fcntl.ioctl(self._unread, termios.FIONREAD, bytes(4)), sys.byteorder)
+            in_pipe = int.from_bytes(fcntl.ioctl(self._unread, termios.FIONREAD, bytes(4)), sys.byteorder)
         return self._sent_bytes - in_pipe, in_pipe + len(self._unsent)
 
     # --- stdout and stderr ------------------------------------------------------------------------------
@@ -163,10 +166,10 @@ class Process:
 
     def set_paused(self, is_paused: bool) -> None:
         """Stop or continue the process and its group."""
-        assert sys.platform != "win32"
         if is_paused != self._is_paused and self.status is None:
             self._is_paused = is_paused
-            os.killpg(self.pid, signal.SIGSTOP if is_paused else signal.SIGCONT)
+            if sys.platform != "win32":
+                os.killpg(self.pid, signal.SIGSTOP if is_paused else signal.SIGCONT)
 
     def kill(self) -> None:
         """Kill the process and its group, and close the pipes. Call this once, and then `reap`."""

@@ -192,10 +192,12 @@ def _with_stderr(node: ProgramNode, what: str) -> str:
 
 def _memory_by_session(sessions: Iterable[int]) -> Counter[int]:
     """Return the resident bytes of all processes in each of the sessions."""
-    assert sys.platform != "win32"
     sizes = Counter(dict.fromkeys(sessions, 0))
     for pid in psutil.pids():
         with contextlib.suppress(psutil.Error, ProcessLookupError, PermissionError):  # it has ended meanwhile
-            if (session := os.getsid(pid)) in sizes:
+            session = pid
+            if sys.platform != "win32":
+                session = os.getsid(pid)
+            if session in sizes:
                 sizes[session] += psutil.Process(pid).memory_info().rss
     return sizes
