@@ -23,14 +23,14 @@ from agentflow.simulation.quiet import quietly
 from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.transport.network import Network
 
-__all__ = ["cross_check", "random_simulation"]
+__all__ = ["RUNS", "cross_check", "random_simulation"]
 
 RUNS: Final = 5
 EVENTS: Final = 100
 
 
 def cross_check(
-    space: Space, eventually: Sequence[Property] = (), runs: Iterable[int] = range(RUNS)
+    space: Space, eventually: Sequence[Property], runs: Iterable[int]
 ) -> tuple[Simulation, Verdict] | None:
     """Return a simulation that violates a property, with its verdict, or None if the runs find none.
 

@@ -3,10 +3,12 @@
 import random
 
 import pytest
+from searched_states import searched_states
 
 import agentflow as af
 from agentflow.model_checker.cross_check import random_simulation
 from agentflow.model_checker.problem import Problem
+from agentflow.model_checker.search import Limits, search
 from agentflow.model_checker.space import Space
 
 pytestmark = pytest.mark.real_time
@@ -104,11 +106,7 @@ def shown(state):
 
 def compare(seed):
     nodes, tells, options = generated(seed)
-    searched, simulated = set(), set()
-    found = af.explore(
-        nodes, tells, always=lambda state: searched.add(shown(state)) or True, seconds=60, **options
-    )
-    assert found.is_complete, found
+    searched, simulated = searched_states(nodes, tells, shown, **options), set()
     space = Space(Problem(nodes, tells, **options))
     for run in range(100, 106):
         random_simulation(space, run).check(lambda state: simulated.add(shown(state)) or True)
@@ -124,6 +122,18 @@ def compare(seed):
 @pytest.mark.parametrize("seed", range(len(MEMORIES)))
 def test_a_proof_covers_every_simulation_and_a_counterexample_replays(seed):
     compare(seed)
+
+
+def test_the_comparison_notices_a_search_that_skips_events(monkeypatch):
+    monkeypatch.setattr("agentflow.model_checker.explorer.search", lambda space, limits, _: skipping(space))
+
+    def skipping(space):
+        searched = search(space, Limits(depth=1))
+        searched.complete = True
+        return searched
+
+    with pytest.raises(AssertionError, match="<="):
+        compare(0)
 
 
 @pytest.mark.long

@@ -3,6 +3,7 @@
 import random
 
 import pytest
+from searched_states import searched_states
 
 import agentflow as af
 from agentflow.model_checker.cross_check import random_simulation
@@ -70,18 +71,6 @@ class PlainAdder(Store):
         ctx.reply("timeout", to=self.open.pop(name)[0])
 
 
-def reachable(nodes, tells, shown, **options):
-    seen = set()
-    # The simulations that follow a search would add the states that it has missed.
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("agentflow.model_checker.cross_check.RUNS", 0)
-        found = af.explore(
-            nodes, tells, always=lambda state: seen.add(shown(state)) or True, seconds=60, **options
-        )
-    assert found.is_complete, found
-    return seen
-
-
 def outcome(state):
     value = state["s"].stable["value"] if "s" in state else None
     return value, tuple(sorted((asked.message, asked.answers) for asked in state.asked))
@@ -99,7 +88,8 @@ def outcome(state):
 def test_an_async_class_reaches_the_same_outcomes_as_its_plain_twin(users, faults):
     tells = list(zip(users, (1, 10), strict=False))
     one, other = (
-        reachable(dict.fromkeys(f"{users}s", kind), tells, outcome, **faults) for kind in (Adder, PlainAdder)
+        searched_states(dict.fromkeys(f"{users}s", kind), tells, outcome, **faults)
+        for kind in (Adder, PlainAdder)
     )
     assert one == other
     assert len(one) > 5
@@ -143,7 +133,7 @@ class Remembers(Echo):
 
 def test_states_that_differ_only_in_a_local_variable_are_kept_apart():
     nodes = {"a": Remembers, "b": Remembers}
-    assert reachable(nodes, [("a", 10)], lambda state: state["a"].result) == {None, 10, 11, 12}
+    assert searched_states(nodes, [("a", 10)], lambda state: state["a"].result) == {None, 10, 11, 12}
 
 
 def test_a_search_can_start_where_a_callback_is_suspended():
@@ -163,7 +153,10 @@ def test_a_property_does_not_see_the_cleanup_of_a_discarded_copy():
             finally:
                 self.is_busy = False
 
-    assert reachable({"a": Busy, "b": Busy}, [("a", 1)], lambda state: state["a"].is_busy) == {False, True}
+    assert searched_states({"a": Busy, "b": Busy}, [("a", 1)], lambda state: state["a"].is_busy) == {
+        False,
+        True,
+    }
 
 
 def test_the_order_of_a_set_that_was_made_during_a_wait_prevents_a_proof():
@@ -247,7 +240,7 @@ def test_a_proof_covers_every_simulation_and_a_counterexample_replays(seed):
     nodes = dict.fromkeys("ab", namespace["Node"])
     options = rng.choice([{}, {"crash": 1}, {"duplicate": 1}, {"timeouts": 2}])
     tells = [("a", 1), (rng.choice("ab"), 2)][: 1 if options.keys() & {"crash", "duplicate"} else 2]
-    searched, simulated = reachable(nodes, tells, logs, **options), set()
+    searched, simulated = searched_states(nodes, tells, logs, **options), set()
     for run in range(100, 106):
         random_simulation(Space(Problem(nodes, tells, **options)), run).check(
             lambda state: simulated.add(logs(state)) or True

@@ -1,0 +1,24 @@
+"""The states that the exhaustive search of `explore` visits, to compare with those of a simulation."""
+
+import pytest
+
+import agentflow as af
+from agentflow.model_checker import explorer
+
+
+def searched_states(nodes, tells, shown, **options):
+    """Return `shown(state)` for every state of a complete search.
+
+    The random walks before the search and the simulations after it are off, because they would add states that it
+    has missed.
+    """
+    seen = set()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(explorer, "RUNS", 0)
+        patch.setattr(explorer, "ROUNDS", [(0, *rest) for _, *rest in explorer.ROUNDS])
+        found = af.explore(
+            nodes, tells, always=lambda state: seen.add(shown(state)) or True, seconds=60, **options
+        )
+    assert found.is_complete, found
+    assert not found.walks
+    return seen
