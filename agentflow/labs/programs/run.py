@@ -15,7 +15,6 @@ import msgspec
 from agentflow._util.cells import current_cell
 from agentflow._util.text import plural, short_repr
 from agentflow.check import Outcome, Verdict
-from agentflow.check.verdict import violated
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.cluster import Cluster
 from agentflow.cluster.run import draw
@@ -69,9 +68,8 @@ def run_programs(setup: Setup, command: Sequence[Any]) -> WorkloadResult:
             notes += _lag(cluster.records(), began, driver.now)
     if not failure:
         return judge(setup, cluster, notes=notes)
-    # The violation keeps `judge` from checking a history that was cut short, which proves nothing either way.
-    result = judge(setup, cluster, checks=[violated(RUNNING, failure)], notes=notes)
-    return replace(result, verdict=Verdict(RUNNING, Outcome.UNKNOWN, failure))
+    stop = Verdict(RUNNING, Outcome.UNKNOWN, failure)
+    return replace(judge(setup, cluster, checks=[stop], notes=notes), verdict=stop)
 
 
 def _checked_command(command: Sequence[Any]) -> list[str]:

@@ -40,7 +40,8 @@ def judge(
     world : Simulation or Cluster
         Where it ran. Only its records are read, which must be complete.
     checks : iterable of Verdict
-        The driver's verdicts on the servers themselves, such as that none crashed.
+        The driver's verdicts on the servers themselves, such as that none crashed. Unless all are `ok`, the history is not
+        checked.
     notes : iterable of str
         Remarks to show with the result.
     """
@@ -53,10 +54,10 @@ def judge(
         for index, record in enumerate(each for each in logs if "op" in each.payload)
     ]
     verdicts = list(checks)
-    # A crashed server or a malformed reply explains whatever else went wrong, so the checks stop there.
-    if not any(each.is_violated for each in verdicts):
+    # A crashed server, a run that was cut short or a malformed reply explains whatever else went wrong.
+    if all(verdicts):
         verdicts.append(_check_protocol(logs))
-    if not any(each.is_violated for each in verdicts):
+    if all(verdicts):
         verdicts += _check_operations(setup, history)
     return WorkloadResult(
         setup,

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 from agentflow._util.short_tracebacks import ends_at_caller
-from agentflow.check import Reproduction
+from agentflow.check import Outcome, Reproduction, Verdict
 from agentflow.check.custom_nodes import LINKED
 from agentflow.check.verdict import violated
 from agentflow.deploy.custom_nodes import check_factory
@@ -18,10 +19,15 @@ from agentflow.labs.workloads.setup import Setup, prepare
 from agentflow.runtime.nemesis import Fault, Nemesis
 from agentflow.runtime.runaway import Endless
 from agentflow.simulation.script import source_of
-from agentflow.simulation.simulation import Simulation, recorder_of
+from agentflow.simulation.simulation import Simulation, recorder_of, world_of
 
 STEP_S: Final = 0.1
 """How far the simulation advances between two checks whether the clients have finished."""
+
+MAX_MESSAGES: Final = 2_000_000
+"""The trace keeps every message, and this many take about 1 GB."""
+
+ENDS: Final = "the run ends"
 
 
 @ends_at_caller
@@ -135,11 +141,12 @@ def simulate(setup: Setup, node: Callable[[], Any]) -> WorkloadResult:
     sim.inject(setup.faults)
     stopped = []
     try:
-        sim.run_to(setup.seconds)
-        while not setup.is_done(sim):
+        while not (stopped or setup.is_done(sim)):
             sim.run_for(STEP_S)
+            if world_of(sim).host.performer.next_message > MAX_MESSAGES:
+                stopped.append(_too_many_messages(sim))
     except Endless as error:
-        stopped.append(violated("the run ends", str(error)))
+        stopped.append(violated(ENDS, str(error)))
     line = _line(setup, node)
     sim.origin, sim.origin_ends = f"sim = {line}.sim", recorder_of(sim).here
     checked = sim.check(decisions=())
@@ -154,6 +161,15 @@ def simulate(setup: Setup, node: Callable[[], Any]) -> WorkloadResult:
         fails=lambda fewer: simulate(replace(setup, faults=tuple(fewer)), node).verdict.is_violated,
     )
     return replace(result, verdict=result.verdict.reproducible(known))
+
+
+def _too_many_messages(sim: Simulation) -> Verdict:
+    [(kind, count)] = Counter(each.type for each in sim.records() if each.kind == "send").most_common(1)
+    text = (
+        f"the run was stopped at t={sim.now:.1f} s, after more than {MAX_MESSAGES:,} messages, {count:,} of them "
+        f"{kind!r}; make the servers forward only what is new to them, or lower nodes, rate or seconds"
+    )
+    return Verdict(ENDS, Outcome.UNKNOWN, text)
 
 
 def _line(setup: Setup, node: Callable[[], Any]) -> str:

@@ -159,6 +159,18 @@ def test_servers_that_never_let_time_pass_get_a_verdict():
     assert "time stands still" in af.workload("echo", Restless, nodes=1).verdict.explanation
 
 
+def test_a_run_stops_when_its_messages_pile_up(monkeypatch):
+    class Bouncing(Flood):
+        def on_forward(self, msg, source, ctx):
+            ctx.broadcast({"type": "forward"})
+
+    monkeypatch.setattr("agentflow.labs.workloads.run.MAX_MESSAGES", 1000)
+    result = af.workload("broadcast", Bouncing, nodes=2)
+    assert result.sim.now < 2
+    assert result.verdict.outcome == "unknown"
+    assert "of them 'forward'; make the servers forward only what is new" in str(result)
+
+
 def test_a_server_must_accept_the_topology():
     class Mute(Flood):
         def on_topology(self, msg, source, ctx):
