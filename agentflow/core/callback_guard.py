@@ -33,5 +33,9 @@ class Guard:
         """
         return function(*args)
 
+    def resume(self, step: Callable[[], Any]) -> Any:
+        """Like `call`, for the part of an `async def` callback between two waits."""
+        return self.call(step, ())
+
     def inspect(self, kind: type) -> None:
         """Check the class of a new node for common mistakes. The default does nothing."""

@@ -31,7 +31,7 @@ MAX_STEPS: Final = 100_000
 
 _FOREIGN: Final = (
     "a callback can await only ctx.call, ctx.sleep, ctx.gather and coroutines that use them, because it runs "
-    "without an event loop; replace asyncio.sleep by ctx.sleep, and asyncio.gather by ctx.gather"
+    "without an event loop; replace asyncio.sleep by ctx.sleep, and asyncio.gather and tasks by ctx.gather"
 )
 
 
@@ -161,6 +161,10 @@ class Tasks:
             ).with_traceback(_traceback(_suspended_at(next(own, None))))
         finally:
             self._ctx.request = self._state.source = None
+            # After an exception, Python would warn about each coroutine that has not begun.
+            for task, _, _ in self._runnable:
+                if not getattr(task.coroutine, "cr_suspended", True):
+                    task.coroutine.close()
 
     def _step(self, task: _Task, value: Any, error: Exception | None) -> None:
         """Run a coroutine up to its next wait, or its end."""
@@ -176,13 +180,13 @@ class Tasks:
         step.__name__ = getattr(coroutine, "__name__", invocation.name)
         step.__qualname__ = f"{step.__name__} of {self._ctx.id} at {state.now}"
         try:
-            wait = self._guard.call(step, ())
+            wait = self._guard.resume(step)
         except StopIteration as end:
             value, error = end.value, None
         except CallbackStopped:
             raise
         except Exception as raised:
-            if isinstance(raised, RuntimeError) and "event loop" in str(raised):
+            if _needs_event_loop(raised):
                 raise TypeError(_FOREIGN).with_traceback(_traceback(_raised_at(raised))) from None
             if task.parent is None:
                 raise
@@ -249,6 +253,18 @@ class Tasks:
                 self._settle(gathering.waiter, gathering.results, None)
 
 
+def _needs_event_loop(error: Exception) -> bool:
+    """Return whether an exception means that asyncio has found no event loop."""
+    if not isinstance(error, RuntimeError | AttributeError):
+        return False
+    *_, (innermost, _, _) = _raised_at(error)
+    return _is_in_asyncio(innermost) or (isinstance(error, RuntimeError) and "event loop" in str(error))
+
+
+def _is_in_asyncio(frame: FrameType) -> bool:
+    return frame.f_globals.get("__package__") == "asyncio"
+
+
 def _suspended_at(coroutine: Any) -> Iterator[tuple[FrameType, int, int]]:
     """Yield the frame, instruction and line of a suspended coroutine and of those that it awaits."""
     while (frame := getattr(coroutine, "cr_frame", None)) is not None:
@@ -266,7 +282,7 @@ def _raised_at(error: BaseException) -> Iterator[tuple[FrameType, int, int]]:
 
 def _traceback(places: Iterable[tuple[FrameType, int, int]]) -> TracebackType | None:
     """Return a traceback through some frames, which ends where they enter asyncio."""
-    own = itertools.takewhile(lambda place: place[0].f_globals.get("__package__") != "asyncio", places)
+    own = itertools.takewhile(lambda place: not _is_in_asyncio(place[0]), places)
     entry = None
     for place in reversed(list(own)):
         entry = TracebackType(entry, *place)

@@ -10,6 +10,7 @@ with the same traceback, and a slow one that returned is allowed to take as long
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import functools
 import logging
@@ -193,6 +194,18 @@ class CallbackGuard(Guard):
                     finally:
                         # A reference cycle through this frame would keep the callback's allocations alive.
                         del stopped
+
+    def resume(self, step: Callable[[], Any]) -> Any:
+        """Run a step without the event loop of a notebook or a live cluster, so that asyncio fails everywhere alike.
+
+        Otherwise `asyncio.create_task` would run its coroutine outside the node, in real time.
+        """
+        loop = asyncio._get_running_loop()
+        try:
+            asyncio._set_running_loop(None)
+            return self.call(step, ())
+        finally:
+            asyncio._set_running_loop(loop)
 
     def _wake(self) -> None:
         """Ask the watchdog to watch the call that is about to begin."""

@@ -1,6 +1,7 @@
 """`async def` callbacks wait for replies and timers, in a simulation, on a live cluster and in a student process."""
 
 import asyncio
+import contextlib
 import gc
 import inspect
 import random
@@ -261,6 +262,12 @@ async def yields_to_asyncio(self, msg, ctx):
     await asyncio.sleep(0)  # here
 
 
+async def contends_for_a_lock(self, msg, ctx):
+    lock = asyncio.Lock()
+    await lock.acquire()
+    await lock.acquire()  # here
+
+
 async def gathers_a_list(self, msg, ctx):
     await ctx.gather([ctx.sleep(1)])  # here
 
@@ -304,6 +311,7 @@ async def never_waits(self, msg, ctx):
         (is_not_async, "in an async def callback, write await ctx.call(...)"),
         (sleeps_in_asyncio, "replace asyncio.sleep by ctx.sleep"),
         (yields_to_asyncio, "replace asyncio.sleep by ctx.sleep"),
+        (contends_for_a_lock, "without an event loop"),
         (gathers_a_list, "ctx.gather(*calls)"),
         (gathers_twice, "awaited twice"),
         (sleeps_backwards, "seconds=-1 is not a time to wait"),
@@ -366,6 +374,20 @@ def test_states_and_properties_see_a_node_whose_handler_is_suspended():
     sim.run_for(5)
     assert (before["a"].waiting, now["a"].waiting, sim.node("a").waiting) == (2, 1, 0)
     assert sim.check(lambda state: all(node.waiting < 2 for node in state.values())).is_violated
+
+
+def test_a_callback_cannot_start_a_task_on_the_event_loop_of_a_notebook():
+    async def spawns(self, msg, ctx):
+        with contextlib.closing(Node.on_local(self, msg, ctx)) as work:
+            self.task = asyncio.create_task(work)
+
+    async def cell():
+        loop, sim = asyncio.get_running_loop(), pair(with_local(spawns))
+        sim.tell("a", {"to": "b"})
+        assert "asyncio.gather and tasks by ctx.gather" in sim.run_for(1).check().explanation
+        assert asyncio.get_running_loop() is loop
+
+    asyncio.run(cell())
 
 
 @pytest.mark.real_time
