@@ -251,8 +251,8 @@ AT_MOST_ONCE = {
         'self.stable.clear()\n            self.stable["number"] = 0',
     ),
     "the server is chosen once": (
-        "ctx.send(self.server(self.op, ctx),",
-        'ctx.send(vars(self).setdefault("to", self.server(self.op, ctx)),',
+        "self.server(self.op, ctx),",
+        'vars(self).setdefault("to", self.server(self.op, ctx)),',
     ),
 }
 
@@ -288,8 +288,8 @@ PRIMARY_BACKUP = {
         "            elif self.view[1] == ctx.id and (source",
     ),
     "the primary does not wait for the backup": (
-        '"call": self.queue[0]})\n',
-        '"call": self.queue[0]})\n                self.finish(ctx)\n',
+        "\n        def finish(",
+        "                self.finish(ctx)\n\n        def finish(",
     ),
     "the backup does not check the view": (
         'if msg["number"] == self.view[0]:  # the backup agrees on the view',

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import random
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
@@ -26,10 +27,10 @@ from agentflow.transport.network import Network
 __all__ = ["LIMITS", "LINEARIZABLE", "STOPPED", "Testbed", "has_replies"]
 
 LIMITS: Final = Limits(seconds=600)
-"""`MESSAGES` ends a run long before this much real time has passed, so points do not depend on the machine."""
+"""`MOST` ends a run long before this much real time has passed, so points do not depend on the machine."""
 
-MESSAGES: Final = 20_000
-"""The most messages in one run: several times what a solution needs."""
+MOST: Final = {"send": 20_000, "timer": 100_000}
+"""The most messages and timer events in one run: several times what a solution needs."""
 
 LATENCY_MS: Final = 5.0
 STOPPED: Final = 1e-6
@@ -97,6 +98,7 @@ class Testbed:
         """For each client with an operation in progress, the position of that operation in `history`."""
         self._watch = watch
         self._seen = 0
+        self._counts: Counter[str] = Counter()
         self._delayed: dict[tuple[str, str], list[Record]] = {}
         self._due: dict[str, float] = {}
         self._keys: Sequence[int] = ()
@@ -147,13 +149,17 @@ class Testbed:
             self.require(not wrong, str(wrong))
         has_reply = False
         for each in records:
+            self._counts[each.kind] += 1
+            if self._counts[each.kind] == MOST.get(each.kind):
+                self.require(
+                    False, f"the run has {MOST[each.kind]:,} {each.kind} events, far more than it needs"
+                )
             if each.kind == "send":
                 self.sent.append(each)
                 self._delayed.get((each.source, each.destination), []).append(each)
             elif each.kind == "answer" and self.history:
                 self._finish(each)
                 has_reply = True
-        self.require(len(self.sent) < MESSAGES, f"the nodes have sent {MESSAGES:,} messages, far too many")
         return has_reply
 
     # --- faults -------------------------------------------------------------------------------------------
@@ -250,10 +256,10 @@ class Testbed:
 
     def begin(self, client: str, function: str, key: int, value: str = "") -> None:
         """Start an operation on the store. By default it writes a value that no other operation does."""
-        written = () if function == "get" else (value or f"{len(self.history)};",)
+        text = None if function == "get" else value or f"{len(self.history)};"
         self.waiting[client] = len(self.history)
-        self.history.append(Operation(client, function, *written, invoked=self.sim.now, key=key))
-        self.tell(client, (function, key, *written))
+        self.history.append(Operation(client, function, text, invoked=self.sim.now, key=key))
+        self.tell(client, (function, key) if text is None else (function, key, text))
 
     def finish(self, *clients: str, seconds: float = 10) -> None:
         """Wait for the replies to the clients' operations."""

@@ -17,7 +17,7 @@ from agentflow.labs.exercises import reference
 from agentflow.labs.exercises.exercise import LABS
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
 from agentflow.labs.exercises.runner import Grader
-from agentflow.labs.exercises.testbed import LIMITS
+from agentflow.labs.exercises.testbed import LIMITS, MOST
 from agentflow.notebook.pictures.replicas import replicas_svg
 
 LONG = pytest.mark.long
@@ -129,6 +129,13 @@ def test_a_classic_mistake_loses_points(file, title, failure):
     assert not re.search("could not continue|NameError|AttributeError|SyntaxError", found.hint)
 
 
+def test_each_mistake_still_fits_its_solution():
+    for file, table in MISTAKES.items():
+        source = source_of(file)
+        for edits in table.values():
+            assert all(old in source for old in edits[::2]), edits
+
+
 def test_each_raft_mutant_is_planted_or_has_a_reason():
     of_raft = (
         "agentflow.core.raft.",
@@ -147,9 +154,11 @@ def test_each_raft_mutant_is_planted_or_has_a_reason():
     assert {lab_mistakes.SAME_AS.get(rule, rule) for rule in algorithms.raft.rules} <= planted
 
 
-def test_a_flood_of_messages_fails_in_virtual_time():
+def test_a_flood_of_messages_fails_in_virtual_time(monkeypatch):
+    monkeypatch.setitem(MOST, "send", 1000)
     node = class_of(edited(source_of("raft"), "Raft", '"heartbeat", 0.1', '"heartbeat", 0.00001'), "Raft")
-    assert exercises.get("raft").replay(node, "a leader is elected and stays", 0).now < 1
+    with pytest.raises(AssertionError, match="1,000 send events"):
+        exercises.get("raft").tests[0].scenario(node, 0)
 
 
 # --- as students and teachers use them ----------------------------------------------------------------------

@@ -27,6 +27,7 @@ Later labs reuse `Client` and `execute`, so keep to this interface:
 
 * The client sends a dict with `"type": "CALL"`, the operation as `"op"`, and any other fields. It sends it again every 0.05 to
   0.2 s until it has the result, and then sends nothing. It calls `self.server(op, ctx)` for the receiver of each attempt.
+  The result comes as an ordinary message, in later labs perhaps from another server, so `ctx.call` does not fit.
 * `execute(state, client, call)` runs a CALL from the node `client`, and returns the message for that client, or None. `state` is a
   dict, empty at first, in which it keeps all that it must remember, as plain data. It is deterministic.
 * The size of `state` may grow with the number of keys and clients, but not with the number of operations.
@@ -61,7 +62,7 @@ class AtMostOnce:
         def on_CALL(self, msg, source, ctx):
             reply = AtMostOnce.execute(self.stable["state"], source, msg)
             if reply is not None:
-                ctx.reply(reply)
+                ctx.send(source, reply)
 """
 
 CLIENTS = ("c1", "c2", "c3")

@@ -42,6 +42,7 @@ a command within 10 s.
   again that the follower has acknowledged, and it does not forget an acknowledgement.
 * Election timeouts are random, between 0.3 and 1 s. A follower restarts its timeout only when it grants a vote or hears from the
   leader of its term, even if it rejects the leader's entries.
+* Set a timer for the moment that you need; polling the clock makes the tests slow.
 * Answer every request, also a repeated one or one of an earlier term.
 """
 
@@ -473,13 +474,14 @@ def _restarts(node: Any, seed: int) -> None:
 
 def _compaction(node: Any, seed: int) -> None:
     bed = _Cluster(node, seed)
-    for _ in range(3):
+    for end in ("", "!"):
         bed.agree(count=4)
         bed.agree(end="!")
         for name, replica in bed.raft.replicas.items():
             bed.require(len(replica.log) < 3, f"{name} has kept {len(replica.log)} entries after compact")
-        bed.agree(count=bed.rng.randint(1, 2), end=bed.rng.choice(["", "!"]))
-        bed.restart(*bed.names)
+        for _ in range(2):
+            bed.agree(count=2, end=end)
+            bed.restart(*bed.names)
     bed.agree()
 
 

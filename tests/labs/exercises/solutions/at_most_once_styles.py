@@ -47,4 +47,4 @@ class AtMostOnce:
         def on_CALL(self, msg, source, ctx):
             reply = AtMostOnce.execute(self.stable["state"], source, msg)
             if reply is not None:
-                ctx.reply(reply)
+                ctx.send(source, reply)
