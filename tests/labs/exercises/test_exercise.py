@@ -105,7 +105,7 @@ def test_what_is_no_exercise_is_refused(change, words):
             lambda: ECHO.check(Echo, test="no such"),
             "echo has no test 'no such'; it has 'one seed', 'several seeds'",
         ),
-        (lambda: exercises.check("raft", Echo), "there is no exercise 'raft'; there are lamport_clock"),
+        (lambda: exercises.check("rafts", Echo), "there is no exercise 'rafts'; there are lamport_clock"),
         (lambda: exercises.get("nowhere:ECHO"), "cannot be used: No module named 'nowhere'"),
         (lambda: exercises.get("os:getcwd"), "which is not an Exercise"),
     ],
