@@ -34,6 +34,9 @@ __all__ = ["ASYNCHRONOUS", "ModelMachine", "RoundEnd", "SystemModel", "checked_s
 TWIN: Final = "'"
 """The suffix in the name of a second twin."""
 
+ROUNDS_MAX: Final = 10_000
+"""The highest number of rounds. A simulation in a search runs through all of them, whatever its time limit."""
+
 _ON_ROUND: Final = "on_round(self, number, inbox, ctx)"
 
 
@@ -191,14 +194,24 @@ def checked_system(
     (SystemModel(rounds=0, byzantine=('a',)), ['a', "a'", 'b'])
     """
     count = 0 if rounds is None else validate.integer("rounds", rounds, minimum=1)
+    if count > ROUNDS_MAX:
+        raise InvalidConfig(
+            f"rounds={count:,} is above the limit of {ROUNDS_MAX:,}; use fewer", field="rounds"
+        )
     system = SystemModel(count, _checked_names(byzantine, nodes))
     if system and not nodes:
         raise InvalidConfig("rounds= is for custom nodes; pass nodes=", field="rounds")
     if system.byzantine:
         system.refuse(topology=topology != "complete")
-    for make in nodes.values() if count else ():
+    for make in nodes.values():
         if isinstance(kind := getattr(make, "func", make), type):
-            _check_round_class(kind)
+            (_check_round_class if count else _check_asynchronous_class)(kind)
+    for name in nodes if system.byzantine else ():
+        if name.endswith(TWIN) and system.is_correct(name):
+            raise InvalidConfig(
+                f"{name!r} is the name of a twin; add {name.removesuffix(TWIN)!r} to byzantine=, or rename the node",
+                field="nodes",
+            )
     twins = {}
     for name, make in nodes.items():
         twins[name] = make
@@ -208,6 +221,12 @@ def checked_system(
 
 
 def _checked_names(given: Any, nodes: Mapping[NodeId, Any]) -> tuple[NodeId, ...]:
+    if isinstance(given, Mapping):
+        raise InvalidConfig(
+            "byzantine= takes a list of names, not a dict; to give a twin another class, put it in nodes=, as in "
+            """{"a'": Liar}""",
+            field="byzantine",
+        )
     names = list(given) if isinstance(given, Iterable) and not isinstance(given, str) else [given]
     for name in names:
         if not isinstance(name, str) or name not in nodes or name.endswith(TWIN):
@@ -222,6 +241,19 @@ def _checked_names(given: Any, nodes: Mapping[NodeId, Any]) -> tuple[NodeId, ...
             field="byzantine",
         )
     return tuple(name for name in nodes if name in names)
+
+
+def _check_asynchronous_class(kind: type) -> None:
+    """Raise for a class that acts only in rounds: without them it would do nothing, and satisfy every invariant."""
+    callbacks = {name: getattr(kind, name) for name in dir(kind) if name.startswith("on_")}
+    if callbacks.keys() - {"on_start", "on_local"} != {"on_round"} or not callable(callbacks["on_round"]):
+        return
+    # With other parameters, it is the handler for messages of the type "round".
+    if "inbox" in signature_of(callbacks["on_round"]).parameters:
+        raise InvalidConfig(
+            f"{kind.__name__} has {_ON_ROUND}, which is called only in synchronous rounds; pass their number as rounds=",
+            field="rounds",
+        )
 
 
 def _check_round_class(kind: type) -> None:

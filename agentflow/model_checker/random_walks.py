@@ -86,6 +86,9 @@ class _Walk:
         """The probability that a request is made while messages are in flight."""
         self.idle = 0
         self.fault_rate = rng.choice((0.02, 0.1, 0.3))
+        has_twins = self.has_cuts and space.problem.system.byzantine
+        self.withhold_rate = rng.choice((0.0, 0.3, 1.0)) if has_twins else 0.0
+        """The probability that a step loses a message from or to a twin."""
         self.requests: _RequestTracker | None = None
         if space.model.requests and random.Random(f"{name}/request").random() < 0.5:
             self.requests = _RequestTracker(self.path)
@@ -119,6 +122,8 @@ class _Walk:
         if space.has_crashes and self._crash_or_restart():
             return True
         if (self.lose or self.partition or self.cut) and in_flight and self._lose_message():
+            return True
+        if self.withhold_rate and self._withhold():
             return True
         if space.model.time:
             is_due = path.next_timer()[0] <= path.now
@@ -236,6 +241,14 @@ class _Walk:
             its = [message for message in in_flight if self.requests.of(message) == chosen]
             return its[int(draw() * len(its))]
         return best
+
+    def _withhold(self) -> bool:
+        """Lose a message from or to a twin; return False if none is lost."""
+        optional = [each for each in self.path.in_flight if self.space.is_optional(each)]
+        if not optional or self.rng.random() >= self.withhold_rate:
+            return False
+        message = self.rng.choice(optional)
+        return self._apply(self.space.locals.goes_to[message], "lose", message)
 
     def _lose_message(self) -> bool:
         """Lose a message, at random or across a partition; return False if none is lost."""

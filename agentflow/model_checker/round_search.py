@@ -181,14 +181,11 @@ class RoundSearch:
 
     def _receive(self, stage: Stage, node: int) -> dict[Move, tuple[int, ...]]:
         """Return the distinct results of a round at one node, each with the fewest messages that must be lost for it."""
-        local, system = self._space.locals, self._space.problem.system
+        local = self._space.locals
         inboxes: list[tuple[int, tuple[int, ...]]] = [(stage.global_state[node], ())]
         for at, message in enumerate(stage.in_flight):
             if local.goes_to[message] == node:
-                source = local.comes_from[message]
-                is_sure = source not in stage.crashed and system.is_reliable(
-                    local.names[source], local.names[node]
-                )
+                is_sure = not (local.comes_from[message] in stage.crashed or self._space.is_optional(message))
                 without = [] if is_sure else [(state, (*lost, at)) for state, lost in inboxes]
                 inboxes = [(self._moves(state, message)[0].state, lost) for state, lost in inboxes] + without
         results: dict[Move, tuple[int, ...]] = {}

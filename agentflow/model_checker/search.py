@@ -365,8 +365,9 @@ class _ExactSearch:
             node = local.goes_to[message]
             left = list(in_flight)
             left.remove(message)
-            if losses:
-                go(global_state, left, losses - 1, (node, "lose", message), Move(global_state[node]))
+            cost = 0 if space.problem.system.byzantine and space.is_optional(message) else 1
+            if losses >= cost:
+                go(global_state, left, losses - cost, (node, "lose", message), Move(global_state[node]))
             if message not in heads or (node < first and message in old):
                 continue
             for move in local.moves(global_state[node], message):

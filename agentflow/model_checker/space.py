@@ -179,6 +179,10 @@ class Space:
         off, keys = self.problem.off, self.locals.message_keys
         return [each for each in messages if not off.has_link(*keys[each][:2])]
 
+    def is_optional(self, message: int) -> bool:
+        """Return whether a message is from or to a twin, so that losing it costs nothing of the budget."""
+        return not self.problem.system.is_reliable(*self.locals.message_keys[message][:2])
+
     def enabled_timers(self, global_state: GlobalState, node: int) -> tuple[Action, ...]:
         """Return the timers of a node that may fire next without time passing."""
         is_free = global_state[TIMEOUTS_LEFT] and not self.model.time

@@ -256,6 +256,32 @@ def test_the_search_by_outputs_tells_decisions_apart_that_send_nothing():
         assert OutputSearch(fresh, Limits()).run().complete is is_proved
 
 
+class Counting:
+    got = ()
+
+    def on_start(self, ctx):
+        for number in (1, 2) if ctx.id == "a" else ():
+            ctx.send("b", number)
+
+    def on_message(self, number, source, ctx):
+        self.got += (number,)
+
+
+def test_a_twin_can_skip_a_message_on_a_fifo_link():
+    nodes = dict.fromkeys("ab", Counting)
+    found = af.explore(nodes, never=lambda state: state["b"].got == (2,), byzantine=["a"], fifo=True)
+    assert found.sim.node("b").got == (2,)
+    assert search(found._space, Limits()).violation
+    assert af.explore(nodes, never=lambda state: state["b"].got == (2,), fifo=True).is_complete
+
+
+def test_an_eventually_that_relies_on_a_twin_is_violated():
+    hears = af.eventually(lambda state: bool(state["b"].got), within=5)
+    found = af.explore(dict.fromkeys("ab", Counting), properties=[hears], byzantine=["a"])
+    assert not found
+    assert found.sim.check().is_violated
+
+
 def test_a_search_does_not_show_twins_to_properties():
     nodes = dict.fromkeys("abc", bracha.node)
     found = af.explore(
@@ -274,8 +300,12 @@ def test_a_search_does_not_show_twins_to_properties():
 # --- refusals ---------------------------------------------------------------------------------------------
 
 
-class Idle:
+class Lockstep:
     def on_round(self, number, inbox, ctx): ...
+
+
+class Idle(Lockstep):
+    def on_message(self, msg, source, ctx): ...
 
 
 class Timed(Idle):
@@ -306,6 +336,10 @@ class Watching(Idle):
                 "prune": len,
             }.items()
         ),
+        ({"nodes": [Lockstep]}, "pass their number as rounds="),
+        ({"rounds": 10**9}, "above the limit of 10,000"),
+        ({"rounds": 1, "byzantine": {"n1": Idle}}, "not a dict"),
+        ({"rounds": 1, "byzantine": ["a"], "nodes": dict.fromkeys(["a", "b", "b'"], Idle)}, "add 'b' to"),
         ({"byzantine": ["n1"], "latency": 1}, "latency= cannot be combined with byzantine="),
         ({"byzantine": ["n1"], "always": lambda state: not state.messages}, "reads state.messages"),
         ({"rounds": 2, "always": lambda state: not state.messages}, "reads state.messages"),
