@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ast
+import contextlib
 import json
 import os
 import re
@@ -19,10 +21,14 @@ from agentflow.errors import InvalidConfig
 from agentflow.user_files.text import decode, syntax_advice
 
 _TOKEN: Final = re.compile(r"\S")
+_FLOAT_EXACT: Final = 2**53
+"""From this number on, a float cannot hold every integer."""
 
 
 @ends_at_caller
-def check_history(history: Any, model: str, *, consistency: str | None = None) -> HistoryVerdict:
+def check_history(
+    history: Any, model: str, *, consistency: str | None = None, initial: Any = ...
+) -> HistoryVerdict:
     """Check a history of client operations in Jepsen's form for anomalies.
 
     Parameters
@@ -38,6 +44,9 @@ def check_history(history: Any, model: str, *, consistency: str | None = None) -
         For transactions `read-uncommitted`, `read-committed`, `snapshot-isolation`, `serializable` (the default) or
         `strict-serializable`. For `set-full`, `linearizable` forbids stale reads. For `counter`, `eventual` checks only
         the final reads. For `kafka`, `fresh-commits` forbids stale committed offsets.
+    initial : optional
+        The value with which every register begins; None means empty. By default `cas-register` and `kv` begin empty,
+        and `rw-register` takes one value per key that nobody wrote for the initial one, and says so in the verdict.
 
     Returns
     -------
@@ -62,7 +71,7 @@ def check_history(history: Any, model: str, *, consistency: str | None = None) -
     """
     # A large history is millions of containers without cycles, which the collector would scan again and again.
     with gc_paused():
-        return check_events(_events(history), model, consistency)
+        return check_events(_events(history), model, consistency, initial)
 
 
 def _events(history: Any) -> Iterator[Any]:
@@ -70,7 +79,7 @@ def _events(history: Any) -> Iterator[Any]:
     if isinstance(history, str | os.PathLike):
         yield from _read(Path(history))
     elif hasattr(history, "columns") and hasattr(history, "to_dict"):
-        yield from map(_restored, history.to_dict("records"))
+        yield from _rows(history)
     elif isinstance(history, Iterable) and not isinstance(history, Mapping | bytes):
         yield from history
     else:
@@ -78,6 +87,42 @@ def _events(history: Any) -> Iterator[Any]:
             f"the history is {a_kind(history)}; give a list of events, a DataFrame or the path of a JSON file",
             field="history",
         )
+
+
+def _rows(table: Any) -> list[dict[str, Any]]:
+    """Return the events of a DataFrame, unless it has lost the exact values or their types."""
+    rows = [_restored(row) for row in table.to_dict("records")]
+    name = "value" if "value" in table.columns else ":value"
+    filled = [row for row in rows if name in row]
+    values = [row[name] for row in filled]
+    if values and table[name].dtype.kind == "f" and max(map(abs, values)) >= _FLOAT_EXACT:
+        raise InvalidConfig(
+            "the column 'value' holds floats, which have rounded its large integers; give the list or the JSON file "
+            "itself, or build the table with dtype=object",
+            field="history",
+        )
+    if not all(isinstance(value, str) for value in values):
+        return rows
+    # The table may come from a CSV file, in which 1 and "1" look the same. Within a list they do not.
+    parsed = [_container(value) for value in values]
+    if all(each is not None for each in parsed):
+        for row, value in zip(filled, parsed, strict=True):
+            row[name] = value
+    elif any(each is not None for each in parsed):
+        raise InvalidConfig(
+            "the column 'value' holds lists as text, as in a CSV file, so numbers and strings cannot be told apart; "
+            "save the history with to_json(path, orient='records'), or parse the column with ast.literal_eval",
+            field="history",
+        )
+    return rows
+
+
+def _container(text: str) -> Any:
+    """Return the list or dict that a text spells in JSON or in Python, or None if it is not one."""
+    for parse in (json.loads, ast.literal_eval) if text.startswith(("[", "{")) else ():
+        with contextlib.suppress(ValueError, SyntaxError, TypeError, RecursionError, MemoryError):
+            return parse(text)
+    return None
 
 
 def _restored(row: Mapping[str, Any]) -> dict[str, Any]:

@@ -74,6 +74,33 @@ def test_a_register_may_begin_with_one_value_that_nobody_wrote():
         assert verdict.facts["anomalies"] == {"garbage-read": 1}
 
 
+def test_a_stated_initial_value_is_the_only_one():
+    for read, initial in itertools.product((None, 0, 3), (None, 0)):
+        verdict = af.check_history(serial([["r", "x", read]]), "rw-register", initial=initial)
+        assert verdict.facts["anomalies"] == ({} if read == initial else {"garbage-read": 1})
+    with pytest.raises(af.InvalidConfig, match="0 is the initial value"):
+        af.check_history(serial([["w", "x", 0]]), "rw-register", initial=0)
+    with pytest.raises(af.InvalidConfig, match="always begins empty"):
+        af.check_history([], "list-append", initial=[1])
+
+
+def test_a_violation_names_the_initial_value_that_it_assumes():
+    history = serial([["w", "x", 2]], [["r", "x", 3]])
+    verdict = af.check_history(history, "rw-register", consistency="strict-serializable")
+    assert verdict.is_violated
+    assert "{'x': 3}; if the keys began empty, pass initial=None" in verdict.explanation
+
+
+def test_a_workload_knows_that_its_registers_begin_empty():
+    class Inventor:
+        def on_txn(self, msg, source, ctx):
+            steps = [[f, key, -7 if f == "r" else value] for f, key, value in msg["txn"]]
+            ctx.reply({"type": "txn_ok", "txn": steps})
+
+    result = af.workload("txn-rw-register", Inventor, nodes=1, seconds=1, consistency="read-committed")
+    assert "garbage-read" in result.verdict.explanation
+
+
 def test_a_stale_read_of_a_register_violates_only_strict_serializability():
     history = serial([["w", 1, 1]], [["w", 1, 2]], [["r", 1, 1]])
     assert af.check_history(history, "rw-register")
@@ -195,6 +222,65 @@ def test_the_verdict_agrees_with_a_search_of_all_executions(model, seeds):
     print(f"{model}: missed {missed} of {impossible}")
     assert seeds / 2 < impossible < seeds * 2.5
     assert missed < impossible / 20
+
+
+def explains_weakly(order, aborted, model, is_dirty):
+    """Return whether the committed transactions can have written in this order, by Adya's PL-1 or PL-2.
+
+    Under PL-2 a read sees the final writes of the first few transactions, all before its own. Under PL-1 it may see any
+    write. Either way, a transaction sees its own earlier writes and none of its later ones.
+    """
+
+    def writes(steps, key):
+        return [value for f, name, value in steps if f != "r" and name == key]
+
+    def is_possible(at, key, own, value):
+        lists = [writes(each[1], key) for each in order]
+        whole = [each for values in lists for each in values]
+        dirty = [each for other in aborted for each in writes(other[1], key)] if is_dirty else []
+        if is_dirty and not own:
+            if model == "rw-register":
+                return value not in lists[at] and value in [None, *whole, *dirty]
+            versions = [whole[:n] for n in range(len(whole) + 1) if not n or whole[n - 1] not in lists[at]]
+        else:
+            versions = [list(itertools.chain(*lists[:n], own)) for n in ([at] if own else range(at + 1))]
+        if model == "rw-register":
+            return value in [[None, *each][-1] for each in versions]
+        return [each for each in value if each not in dirty] in versions
+
+    return all(
+        is_possible(at, key, writes(steps[:number], key), value)
+        for at, (outcome, steps, _, _) in enumerate(order)
+        for number, (f, key, value) in enumerate(steps)
+        if f == "r" and outcome == "ok"
+    )
+
+
+def has_weak_execution(transactions, model, is_dirty):
+    """Try every outcome of the uncertain transactions, and every order."""
+    choices = [{"ok": [True], "fail": [False], "info": [False, True]}[each[0]] for each in transactions]
+    for commits in itertools.product(*choices):
+        aborted = [each for each, commit in zip(transactions, commits, strict=True) if not commit]
+        orders = itertools.permutations(itertools.compress(transactions, commits))
+        if any(explains_weakly(order, aborted, model, is_dirty) for order in orders):
+            return True
+    return False
+
+
+@pytest.mark.parametrize("model", MODELS)
+@pytest.mark.parametrize("seeds", [150, pytest.param(4000, marks=pytest.mark.long)])
+def test_the_two_weakest_levels_agree_with_a_search_of_all_orders(model, seeds):
+    seen = set()
+    for seed, level in itertools.product(range(seeds), LEVELS[:2]):
+        events = small_history(seed, model)
+        is_possible = has_weak_execution(transactions_of(events), model, level == "read-uncommitted")
+        verdict = af.check_history(events, model, consistency=level, initial=None)
+        seen.add((level, is_possible))
+        assert not (is_possible and verdict.is_violated), f"a false alarm: seed {seed}, {level}"
+        # Reads that contradict each other give no order of writes, and dirty reads may do so.
+        if "incompatible-order" not in verdict.facts["allowed"]:
+            assert is_possible or verdict.is_violated, f"a missed anomaly: seed {seed}, {level}"
+    assert len(seen) == 4
 
 
 @pytest.mark.parametrize("seeds", [600, pytest.param(30_000, marks=pytest.mark.long)])

@@ -1,6 +1,7 @@
 """`check_history` reads lists, tables and files, and refuses what it cannot read."""
 
 import copy
+import io
 import json
 import random
 
@@ -67,6 +68,7 @@ def test_every_form_of_a_history_gets_the_same_verdict(tmp_path):
         (COUNTER, "mutex", None, "event 0 has f='add'; this model has only acquire, release"),
         (COUNTER[1:], "counter", None, "process 0 has no operation in progress"),
         (COUNTER[::2], "counter", None, "process 0 has add #0 in progress"),
+        ([{**each, "index": 0} for each in COUNTER], "counter", None, "two events have index=0"),
         ([{**COUNTER[0], "type": "done"}], "counter", None, "type='done'"),
         ([{**COUNTER[0], "time": "noon"}], "counter", None, "time='noon'"),
         (events(("add", "x", "x")), "counter", None, "add #1 by process 0 has the value 'x'.*integers"),
@@ -88,6 +90,44 @@ def test_a_file_that_is_not_json_is_refused(tmp_path, text, message):
     (tmp_path / "history").write_text(text, encoding="utf-8")
     with pytest.raises(af.InvalidConfig, match=message):
         af.check_history(tmp_path / "history", "counter")
+
+
+def test_keywords_may_keep_their_colons():
+    skew = [
+        {":type": ":ok", ":f": ":txn", ":value": [[":r", read, []], [":append", written, 1]]}
+        for read, written in ((":x", ":y"), (":y", ":x"))
+    ]
+    history = [*skew, {":type": ":info", ":process": ":nemesis", ":f": ":start"}]
+    for given in (history, pd.DataFrame(history)):
+        assert af.check_history(given, "list-append").facts["anomalies"] == {"G2": 1}
+
+
+@pytest.mark.parametrize("model", MODELS)
+def test_a_table_from_a_csv_file_gets_the_same_verdict_or_a_refusal(model):
+    table = pd.read_csv(io.StringIO(pd.DataFrame(SAMPLES[model]).to_csv()))
+    if model in ("set", "set-full", "cas-register"):
+        with pytest.raises(af.InvalidConfig, match="lists as text, as in a CSV file"):
+            af.check_history(table, model)
+    else:
+        assert af.check_history(table, model).facts == af.check_history(SAMPLES[model], model).facts
+
+
+def test_ids_that_a_table_has_rounded_are_not_called_duplicates():
+    history = events(("generate", None, 2**60), ("generate", None, 2**60 + 1))
+    with pytest.raises(af.InvalidConfig, match="rounded its large integers"):
+        af.check_history(pd.DataFrame(history), "unique-ids")
+    assert af.check_history(pd.DataFrame(history, dtype=object), "unique-ids")
+
+
+def test_a_counter_that_nobody_read_is_not_called_valid():
+    assert af.check_history(COUNTER[:2], "counter").outcome == "unknown"
+
+
+@pytest.mark.parametrize(("model", "asked", "read"), [("cas-register", None, 0), ("kv", [1, None], [1, 0])])
+def test_a_linearizable_register_begins_with_the_stated_value(model, asked, read):
+    history = events(("read", asked, read))
+    assert af.check_history(history, model).is_violated
+    assert af.check_history(history, model, initial=0)
 
 
 @pytest.mark.parametrize("model", MODELS)

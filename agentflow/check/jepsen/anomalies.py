@@ -100,7 +100,7 @@ class Findings(msgspec.Struct, frozen=True):
     """The result of one checker.
 
     `allowed` names the anomalies that the consistency model permits. `doubt` says why the absence of the others
-    does not make the history valid, and `note` what a valid verdict assumes.
+    does not make the history valid, and `note` what the verdict assumes.
     """
 
     anomalies: Iterable[Anomaly]
@@ -123,6 +123,8 @@ class Findings(msgspec.Struct, frozen=True):
         text = f"{first.name}: {first.explanation}"
         if (total := sum(forbidden.values())) > 1:
             text += f"\n{total:,} anomalies: {', '.join(f'{n:,} {name}' for name, n in forbidden.items())}"
+        if self.note:
+            text += f"\n{self.note}"
         return HistoryVerdict(
             promise, Outcome.VIOLATED, text, first.calls[-1], first.calls, facts, found=found
         )

@@ -6,6 +6,8 @@ Law: the checkers compare only positions in the order of events. Times are used 
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Mapping, Sequence
+from itertools import pairwise
+from operator import itemgetter
 from typing import Any, Final, NoReturn
 
 import msgspec
@@ -18,6 +20,9 @@ DEPTH_MAX: Final = 50
 """How deeply a value may be nested."""
 
 _TYPES: Final = ("invoke", "ok", "fail", "info")
+# These checks run millions of times, and `isinstance(x, list | tuple)` would build its union each time.
+_NUMBERS: Final = (int, float)
+_LISTS: Final = (list, tuple)
 
 
 class Call(msgspec.Struct, gc=False):
@@ -83,7 +88,7 @@ def calls_of(
         f = default if f is None else f
         if not isinstance(f, str) or f not in functions:
             _refuse(index, "f", f, f"this model has only {', '.join(functions)}. Choose another model")
-        if not isinstance(process, int | str) and (is_paired or process is not None):
+        if not isinstance(process, (int, str)) and (is_paired or process is not None):
             _refuse(index, "process", process, "name the client with an integer or a string")
         call = waiting.pop(process, None)
         if is_paired and ((call is None) != (kind == "invoke") or (call is not None and call.f != f)):
@@ -111,26 +116,50 @@ def calls_of(
 
 def _in_order(events: Iterable[Any]) -> list[tuple[Any, Mapping[str, Any]]]:
     kept = []
-    for position, event in enumerate(events):
-        if type(event) is not dict and not isinstance(event, Mapping):
-            raise InvalidConfig(
-                f"event {position} is {brief(event)}; an event is a dict with 'type', 'process', 'f' and 'value'",
-                field="history",
-            )
+    for position, given in enumerate(events):
+        is_plain = type(given) is dict and given.get("type") in _TYPES
+        event = given if is_plain else _without_colons(given, position)
         if event.get("process") in ("nemesis", ":nemesis"):
             continue
-        for name in ("index", "time"):
+        for name in ("time", "index"):
             number = event.get(name)
-            if number is not None and not (isinstance(number, int | float) and abs(number) < 1e30):
+            if number is not None and not (isinstance(number, _NUMBERS) and abs(number) < 1e30):
                 _refuse(position, name, number, "give a finite number, or leave it out")
-        index = position if event.get("index") is None else event["index"]
-        if event.get("type") not in _TYPES:
+        index = position if number is None else number
+        if not is_plain and event.get("type") not in _TYPES:
             _refuse(index, "type", event.get("type"), "an event is 'invoke', 'ok', 'fail' or 'info'")
         kept.append((index, event))
-    for name in ("index", "time"):
-        if all(event.get(name) is not None for _, event in kept):
-            return sorted(kept, key=lambda each: each[1][name])
+    if all(event.get("index") is not None for _, event in kept):
+        kept.sort(key=itemgetter(0))
+        # Numbers of operations, or of each client's own events, would make concurrent operations look sequential.
+        for (index, _), (following, _) in pairwise(kept):
+            if index == following:
+                raise InvalidConfig(
+                    f"two events have index={index}; number all events in the order in which they happened, or leave "
+                    "index out",
+                    field="index",
+                )
+    elif all(event.get("time") is not None for _, event in kept):
+        kept.sort(key=lambda each: each[1]["time"])
     return kept
+
+
+def _without_colons(given: Any, position: int) -> Mapping[str, Any]:
+    """Return an event without the colons that some converters from EDN leave on keywords. Data keeps them."""
+    if not isinstance(given, Mapping):
+        raise InvalidConfig(
+            f"event {position} is {brief(given)}; an event is a dict with 'type', 'process', 'f' and 'value'",
+            field="history",
+        )
+    event = {_bare(name): value for name, value in given.items()}
+    event["type"], event["f"] = _bare(event.get("type")), _bare(event.get("f"))
+    if event["f"] in ("txn", None) and is_list(steps := event.get("value")):
+        event["value"] = [[_bare(step[0]), *step[1:]] if is_list(step, 3) else step for step in steps]
+    return event
+
+
+def _bare(word: Any) -> Any:
+    return word.removeprefix(":") if isinstance(word, str) else word
 
 
 def _refuse(index: Any, name: str, value: Any, advice: str) -> NoReturn:
@@ -152,9 +181,9 @@ def frozen(value: Any, depth: int = 0) -> Hashable:
     >>> frozen([1, {"a": [2]}])
     (1, {'a': (2,)})
     """
-    if value is None or isinstance(value, int | str | float):
+    if value is None or isinstance(value, (int, str, float)):
         return value
-    if depth < DEPTH_MAX and isinstance(value, list | tuple):
+    if depth < DEPTH_MAX and isinstance(value, _LISTS):
         return tuple(frozen(each, depth + 1) for each in value)
     if depth < DEPTH_MAX and isinstance(value, Mapping):
         return _Object((key, frozen(each, depth + 1)) for key, each in value.items())
@@ -178,7 +207,7 @@ def frozen_items(values: Iterable[Any]) -> tuple[Hashable, ...]:
 
 def is_list(value: Any, length: int | None = None) -> bool:
     """Return whether a value is a JSON array, optionally of a given length."""
-    return isinstance(value, list | tuple) and length in (None, len(value))
+    return isinstance(value, _LISTS) and (length is None or length == len(value))
 
 
 def successful(calls: Iterable[Call], f: str) -> list[Call]:

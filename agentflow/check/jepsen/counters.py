@@ -22,7 +22,8 @@ def check_counter(calls: Sequence[Call], consistency: str) -> Findings:
         if type(call.argument if call.f == "add" else call.result) is not int:
             call.refuse("a counter adds and returns integers")
     if consistency == "bounded":
-        return Findings(_out_of_bounds(adds, reads), {"reads": len(reads)})
+        doubt = "" if reads else "the counter was never read"
+        return Findings(_out_of_bounds(adds, reads), {"reads": len(reads)}, doubt=doubt)
     finals = [read for read in reads if read.is_final]
     found = []
     doubt = "" if finals else 'no read that is marked "final": true succeeded'

@@ -19,6 +19,10 @@ REALTIME: Final = "realtime"
 ONWARD: Final = "onward"
 """The kind of an edge that leaves a junction. It continues the edge that entered the junction."""
 
+EXAMPLES_EDGES_MAX: Final = 100_000
+"""In a larger component with a G0 or G1c, weaker cycles are not sought. They cost a fifth of the time, and every level that
+forbids them is violated already."""
+
 Edge = tuple[int, int, str, Any, Any, Any]
 """Source, target, kind, key, the source's value and the target's value."""
 
@@ -54,6 +58,9 @@ def find_cycles(graph: Graph) -> Iterator[list[Edge]]:
     in_flows = {component[0][0] for component in flows}
     undecided: list[Edge] = []
     for component in components:
+        has_flow = any(edge[0] in in_flows for edge in component)
+        if has_flow and len(component) > EXAMPLES_EDGES_MAX:
+            continue
         search, starts = _Search(graph, component), [edge for edge in component if edge[2] == RW]
         after_flow = {edge[1] for edge in component if edge[2] in (WW, WR)}
         apart = [edge for edge in starts if edge[0] in after_flow]
@@ -61,7 +68,7 @@ def find_cycles(graph: Graph) -> Iterator[list[Edge]]:
         yield from found
         after_rw = {edge[1] for edge in component if edge[2] in (RW, ONWARD)}
         yield from search.shortest([edge for edge in starts if edge[0] in after_rw], "G2")
-        if not found and in_flows.isdisjoint(search.leaving):
+        if not (found or has_flow):
             undecided += component
     # The most expensive step, so it is left to the components that snapshot isolation might still allow.
     for component in _components(_without_adjacent_rw(undecided, size), 2 * size):

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from agentflow.check.history import brief
 from agentflow.check.jepsen.anomalies import Findings, HistoryVerdict
-from agentflow.check.jepsen.calls import Call, calls_of
+from agentflow.check.jepsen.calls import calls_of, frozen
 from agentflow.check.jepsen.counters import check_counter
 from agentflow.check.jepsen.logs import check_kafka
 from agentflow.check.jepsen.registers import check_kv, check_mutex, check_register
@@ -19,7 +19,8 @@ from agentflow.errors import InvalidConfig
 
 
 class _Model(NamedTuple):
-    check: Callable[[Sequence[Call], str], Findings]
+    check: Callable[..., Findings]
+    """Takes the calls and the consistency; for registers also the `initial` value, if the user states it."""
     functions: tuple[str, ...]
     consistencies: tuple[str, ...]
     """The first is the default."""
@@ -43,7 +44,10 @@ MODELS: Final = {
 }
 
 
-def check_events(events: Iterable[Any], model: str, consistency: str | None = None) -> HistoryVerdict:
+_REGISTERS: Final = ("rw-register", "cas-register", "kv")
+
+
+def check_events(events: Iterable[Any], model: str, consistency: str | None, initial: Any) -> HistoryVerdict:
     """Check Jepsen's events against a model; see `agentflow.check_history`."""
     if not isinstance(model, str) or model not in MODELS:
         raise InvalidConfig(
@@ -56,9 +60,16 @@ def check_events(events: Iterable[Any], model: str, consistency: str | None = No
             f"the model {model!r} has no consistency {brief(consistency)}; choose one of {', '.join(consistencies)}",
             field="consistency",
         )
+    is_stated = initial is not ...
+    if is_stated and initial is not None and model not in _REGISTERS:
+        raise InvalidConfig(
+            f"the model {model!r} always begins empty; initial= is for {', '.join(_REGISTERS)}",
+            field="initial",
+        )
+    stated = {"initial": frozen(initial)} if is_stated and model in _REGISTERS else {}
     is_untimed = functions == ("txn",) and consistency != "strict-serializable"
     calls = calls_of(events, functions, needs_invocations=not is_untimed)
-    findings = check(calls, consistency)
+    findings = check(calls, consistency, **stated)
     if not any(call.outcome == "ok" for call in calls):
         findings = replace(findings, doubt="no operation succeeded, so there is nothing to check")
     return findings.verdict(f"{model} ({consistency})" if len(consistencies) > 1 else model)

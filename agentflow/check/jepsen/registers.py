@@ -12,12 +12,13 @@ from agentflow.check.linearizable import check_operations
 from agentflow.check.models import Model, Register
 
 
-def check_register(calls: Sequence[Call], consistency: str) -> Findings:
-    """Check one register, which is initially None."""
-    return _findings(calls, [_access(call, None, call.argument, call.result) for call in calls], Register())
+def check_register(calls: Sequence[Call], consistency: str, initial: Any = None) -> Findings:
+    """Check one register."""
+    operations = [_access(call, None, call.argument, call.result) for call in calls]
+    return _findings(calls, operations, Register(initial))
 
 
-def check_kv(calls: Sequence[Call], consistency: str) -> Findings:
+def check_kv(calls: Sequence[Call], consistency: str, initial: Any = None) -> Findings:
     """Check one register per key; each value is `[key, value]`."""
     operations = []
     for call in calls:
@@ -26,7 +27,7 @@ def check_kv(calls: Sequence[Call], consistency: str) -> Findings:
             call.refuse("every value of a key-value store is [key, value]")
         key, argument = call.argument
         operations.append(_access(call, frozen(key), argument, call.result[1] if is_read else None))
-    return _findings(calls, operations, Register())
+    return _findings(calls, operations, Register(initial))
 
 
 def check_mutex(calls: Sequence[Call], consistency: str) -> Findings:

@@ -40,18 +40,20 @@ STEPS_SHOWN: Final = 8
 def check_list_append(calls: Sequence[Call], consistency: str) -> Findings:
     """Check transactions of `["append", key, element]` and `["r", key, list]`."""
     inference, keys = _collect(calls, consistency, "append")
-    for step in (inference.screen_list, inference.link_list):
-        for accesses in keys:
-            step(accesses)
+    for accesses in keys:
+        inference.screen_list(accesses)
+    for accesses in keys:
+        inference.link_list(accesses)
     return _conclude(inference, keys, consistency, "append")
 
 
-def check_rw_register(calls: Sequence[Call], consistency: str) -> Findings:
+def check_rw_register(calls: Sequence[Call], consistency: str, initial: Hashable = ...) -> Findings:
     """Check transactions of `["w", key, value]` and `["r", key, value]`."""
     inference, keys = _collect(calls, consistency, "w")
-    for step in (inference.screen_register, inference.link_register):
-        for accesses in keys:
-            step(accesses)
+    for accesses in keys:
+        inference.screen_register(accesses, initial)
+    for accesses in keys:
+        inference.link_register(accesses)
     return _conclude(inference, keys, consistency, "w")
 
 
@@ -165,7 +167,8 @@ def _conclude(inference: Inference, keys: Sequence[Accesses], consistency: str, 
         inference.find_lost_updates(accesses)
     initial = inference.initial_values
     note = (
-        f"assuming that {plural(len(initial), 'key')} began with a value that nobody wrote: {brief(initial)}"
+        f"assuming that {plural(len(initial), 'key')} began with a value that nobody wrote: {brief(initial)}; "
+        "if the keys began empty, pass initial=None"
     )
     facts = {"committed": sum(inference.is_committed), "initial_values": initial}
     return Findings(inference.anomalies, facts, ALLOWED[consistency], note=note if initial else "")

@@ -203,15 +203,21 @@ class Inference:
 
     # --- registers --------------------------------------------------------------------------------------
 
-    def screen_register(self, accesses: Accesses) -> None:
+    def screen_register(self, accesses: Accesses, initial: Hashable) -> None:
         """Drop the reads that have no committed writer, except those of the initial value.
 
-        That is None if any transaction read None, and otherwise the first value read that nobody wrote.
+        If that is `...`, it is guessed: None if any transaction read None, and otherwise the first value read that
+        nobody wrote.
         """
-        unwritten = [value for _, value, _ in accesses.reads if value not in accesses.writer]
-        initial = None if not unwritten or None in unwritten else unwritten[0]
-        if initial is not None:
-            self.initial_values[accesses.key] = initial
+        if initial in accesses.writer:
+            self.calls[accesses.writer[initial]].refuse(
+                f"{brief(initial)} is the initial value, and the values of a key must be unique"
+            )
+        if initial is ...:
+            unwritten = [value for _, value, _ in accesses.reads if value not in accesses.writer]
+            initial = None if not unwritten or None in unwritten else unwritten[0]
+            if initial is not None:
+                self.initial_values[accesses.key] = initial
         accesses.reads = [
             read
             for read in accesses.reads

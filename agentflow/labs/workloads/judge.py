@@ -107,7 +107,7 @@ def _check_model(setup: Setup, history: Sequence[Op]) -> Verdict:
                     "echo", f"{end['node']} echoed {call['value']!r} as {short_repr(end['value'])}"
                 )
         return Verdict("echo")
-    verdict = check_history(history, model, consistency=setup.consistency)
+    verdict = check_history(history, model, consistency=setup.consistency, initial=None)
     if not verdict.is_violated:
         return verdict
     # The checker knows only processes, and the user wants to know which server to look at.
