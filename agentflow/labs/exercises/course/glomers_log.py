@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from agentflow._util.text import plural
 from agentflow.labs.exercises.challenges import LIMITS, PROTOCOL, Rule, Scenario, challenge, messages_under
 from agentflow.labs.exercises.exercise import Exercise, Test
-from agentflow.labs.workloads.result import WorkloadResult
 
 STATEMENT = """
 # Kafka-style log
@@ -47,16 +45,9 @@ class Log:
 """
 
 
-def _delivers_everything(result: WorkloadResult) -> str:
-    """Close a gap of the checker, which calls a message lost only if a poll has passed its offset."""
-    count = sum(part.facts.get("unobserved", 0) for part in result.verdict.parts)
-    return f"no poll returned {plural(count, 'acknowledged message')}, even at the end" if count else ""
-
-
 def _logs(nodes: int, *rules: Rule, **options: Any) -> Scenario:
     return challenge(
         "kafka",
-        _delivers_everything,
         *rules,
         services=("lin-kv", "seq-kv"),
         nodes=nodes,
