@@ -47,9 +47,11 @@ class Report(pd.DataFrame):
             }
         )
         made.outcomes = list(outcomes)
-        # Read the nodes' values now: that replays the runs, which needs the student process.
+        # Read the nodes' values now: that replays the runs, which needs the student process. The long runs
+        # of Raft groups have their own picture instead.
         made._recorded = [
-            Recorded(changes(each.sim, True) if isinstance(each.sim, Simulation) else ()) for each in outcomes
+            Recorded(changes(each.sim, True) if isinstance(each.sim, Simulation) and not each.raft else ())
+            for each in outcomes
         ]
         return made
 
