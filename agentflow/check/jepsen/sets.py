@@ -48,7 +48,10 @@ def check_set_full(calls: Sequence[Call], consistency: str) -> Findings:
     """
     reads = successful(calls, "read")
     elements = _Elements(calls, reads)
-    missed_finally = _Elements(calls, [read for read in reads if read.is_final]).last_absent
+    finals = [read for read in reads if read.is_final]
+    missed_finally = _Elements(calls, finals).last_absent
+    # If every final read has failed, the last read is from before the set had time to converge.
+    doubt = "no final read succeeded" if not finals and any(call.is_final for call in calls) else ""
     found, lost, stale, never_read = [], [], [], []
     latencies: dict[Hashable, float | None] = {}
     for element in elements.attempted:
@@ -56,7 +59,7 @@ def check_set_full(calls: Sequence[Call], consistency: str) -> Findings:
         known = min(filter(None, witnesses), key=lambda call: call.completed, default=None)
         present, absent = elements.last_present.get(element), elements.last_absent.get(element)
         is_stable = present is not None and (absent is None or absent.invoked < present.invoked)
-        last = missed_finally.get(element) if is_stable else absent
+        last = missed_finally.get(element) if is_stable or doubt else absent
         if known is not None and last is not None and known.completed < last.invoked:
             lost.append(element)
             found.append(_missing("lost", element, known, last))
@@ -73,7 +76,7 @@ def check_set_full(calls: Sequence[Call], consistency: str) -> Findings:
         [*found, *elements.anomalies],
         {"lost": lost, "stale": stale, "never_read": never_read, "stable_latencies": latencies},
         allowed=["duplicate"] if consistency == "linearizable" else ["duplicate", "stale"],
-        doubt="" if latencies else "no element was added and then read",
+        doubt=doubt or ("" if latencies else "no element was added and then read"),
     )
 
 
