@@ -344,6 +344,16 @@ class OverconfidentPrimary(Primary):
     timeout_code = 11
 
 
+class VolatileStore:
+    """Right for one server that never crashes."""
+
+    def on_start(self, ctx):
+        self.values = {}
+
+    def on_message(self, msg, source, ctx):
+        ctx.reply(execute(msg, self.values))
+
+
 def execute(request, values):
     if request["type"] == "txn":
         return ok(request, txn=[step(*each, values) for each in request["txn"]])

@@ -20,6 +20,10 @@ OPS_PER_KEY: Final = 40
 ACTIVE_KEYS: Final = 4
 """The number of keys that transactions and logs use at one time."""
 
+OLD_READS: Final = 0.2
+"""The fraction of reads that go to any key so far. They find what a server has lost in a crash, because the keys have
+moved on by the time that its client's request has timed out."""
+
 MAX_FINAL_POLLS: Final = 100
 """How often one group of keys is polled at the end, in case a log never ends."""
 
@@ -96,6 +100,10 @@ def _active_key(turn: Turn) -> int:
     return turn.progress // OPS_PER_KEY + turn.rng.randrange(ACTIVE_KEYS)
 
 
+def _key_to_read(turn: Turn, current: int) -> int:
+    return turn.rng.randint(0, current) if turn.rng.random() < OLD_READS else current
+
+
 def _set(request: str, element: str, elements: str) -> Workload:
     return Workload(
         {
@@ -131,7 +139,8 @@ def _counter(deltas: range) -> Workload:
 def _register_operation(turn: Turn) -> Invocation:
     # There are few values, so that a cas often finds the one that it expects.
     key, old, new = turn.progress // OPS_PER_KEY, turn.rng.randrange(5), turn.rng.randrange(5)
-    return turn.rng.choice([("read", [key, None]), ("write", [key, new]), ("cas", [key, [old, new]])])
+    read = ("read", [_key_to_read(turn, key), None])
+    return turn.rng.choice([read, ("write", [key, new]), ("cas", [key, [old, new]])])
 
 
 _KV_RPCS: Final = {
@@ -222,10 +231,11 @@ _LOG_RPCS: Final = {
 
 def _transactions(model: str, write: str, read_type: type, read_words: str) -> Workload:
     def generate(turn: Turn) -> Invocation:
+        # Nobody writes 0, which a server may return for a register that was never written.
         return "txn", [
-            ["r", _active_key(turn), None]
+            ["r", _key_to_read(turn, _active_key(turn)), None]
             if turn.rng.random() < 0.5
-            else [write, _active_key(turn), turn.fresh()]
+            else [write, _active_key(turn), turn.fresh() + 1]
             for _ in range(turn.rng.randint(1, 4))
         ]
 

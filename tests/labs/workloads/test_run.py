@@ -14,6 +14,7 @@ from workload_solutions import (
     Logs,
     SequentialProxy,
     SnapshotDatabase,
+    VolatileStore,
     error,
     ok,
 )
@@ -210,6 +211,28 @@ def test_a_correct_server_that_is_down_for_the_whole_run_is_not_blamed():
 
 def test_operations_share_keys_when_the_servers_are_slower_than_the_rate():
     assert af.workload("lin-kv", SequentialProxy, seconds=5, rate=2000, latency=100).verdict.is_violated
+
+
+@pytest.mark.parametrize("name", ["lin-kv", "txn-list-append", "txn-rw-register"])
+def test_data_lost_in_a_crash_is_noticed_even_after_a_long_timeout(name):
+    crash = [af.Fault("crash", at=4, seconds=0.1, nodes=("n1",))]
+    assert af.workload(name, VolatileStore, nodes=1, seconds=13, timeout=5, faults=crash).verdict.is_violated
+
+
+def test_a_register_may_begin_as_0():
+    class Zeros(VolatileStore):
+        def on_start(self, ctx):
+            self.values = dict.fromkeys(map(str, range(9)), 0)
+
+    assert all(af.workload("txn-rw-register", Zeros, nodes=1, seconds=0.5, seed=seed) for seed in range(6))
+
+
+def test_stale_reads_are_not_losses_if_no_final_read_succeeds():
+    class Closing(GSet):
+        def on_read(self, msg, source, ctx):
+            ctx.reply(error(11) if ctx.now > 2 else ok(msg, value=self.stable["elements"]))
+
+    assert af.workload("g-set", Closing, seconds=2).verdict.outcome == "unknown"
 
 
 def test_the_final_polls_of_many_logs_do_not_time_out():
