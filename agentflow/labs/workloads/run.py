@@ -139,7 +139,7 @@ def simulate(setup: Setup, node: Callable[[], Any]) -> WorkloadResult:
         network=setup.network(),
     )
     sim.inject(setup.faults)
-    stopped = []
+    stopped: list[Verdict] = []
     try:
         while not (stopped or setup.is_done(sim)):
             sim.run_for(STEP_S)
