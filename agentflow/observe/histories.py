@@ -11,6 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from agentflow._util import numeric
 from agentflow._util.garbage import gc_paused
 from agentflow._util.short_tracebacks import ends_at_caller
@@ -142,6 +144,9 @@ def _read(path: Path) -> list[Any]:
             f"cannot read the history {short_repr(str(path), 200)}: {error.strerror}; give the path of a JSON file",
             field="history",
         ) from error
+    # This is twice as fast for a single array. The loop below reads everything else, and explains what is wrong.
+    with contextlib.suppress(msgspec.DecodeError, ValueError, RecursionError):
+        return msgspec.json.decode(text, type=list[Any])
     decoder = json.JSONDecoder()
     events: list[Any] = []
     at = 0
@@ -152,6 +157,8 @@ def _read(path: Path) -> list[Any]:
     except (ValueError, RecursionError) as error:
         is_edn = re.search(r"\{\s*:\w", text[:10_000])
         advice = "; it looks like EDN, so convert it to JSON" if is_edn else syntax_advice(text, error)
+        if path.suffix.lower() == ".csv":
+            advice = "; read a CSV file with pandas.read_csv, and give the DataFrame"
         raise InvalidConfig(
             f"{path} is not valid JSON: {error}{advice or '; give an array of events, or one object per line'}",
             field="history",

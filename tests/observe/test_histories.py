@@ -69,6 +69,10 @@ def test_every_form_of_a_history_gets_the_same_verdict(tmp_path):
         (COUNTER[1:], "counter", None, "process 0 has no operation in progress"),
         (COUNTER[::2], "counter", None, "process 0 has add #0 in progress"),
         ([{**each, "index": 0} for each in COUNTER], "counter", None, "two events have index=0"),
+        ([pd.DataFrame(COUNTER).to_dict()], "counter", None, "Give one object per event"),
+        (events(("add", None, 1)), "set", None, "the invocation must have the value to add"),
+        (events(("cas", [1, 2], False)), "cas-register", None, "ends with 'fail'"),
+        (events(("read", [1, None], [2, None])), "kv", None, "the key that it asked for"),
         ([{**COUNTER[0], "type": "done"}], "counter", None, "type='done'"),
         ([{**COUNTER[0], "time": "noon"}], "counter", None, "time='noon'"),
         (events(("add", "x", "x")), "counter", None, "add #1 by process 0 has the value 'x'.*integers"),
@@ -119,8 +123,10 @@ def test_ids_that_a_table_has_rounded_are_not_called_duplicates():
     assert af.check_history(pd.DataFrame(history, dtype=object), "unique-ids")
 
 
-def test_a_counter_that_nobody_read_is_not_called_valid():
-    assert af.check_history(COUNTER[:2], "counter").outcome == "unknown"
+def test_a_counter_that_nobody_read_is_valid_as_in_jepsen_and_says_why():
+    verdict = af.check_history(COUNTER[:2], "counter")
+    assert verdict
+    assert "never read" in verdict.explanation
 
 
 @pytest.mark.parametrize(("model", "asked", "read"), [("cas-register", None, 0), ("kv", [1, None], [1, 0])])

@@ -111,6 +111,8 @@ def calls_of(
             call.completed = position
         if kind == "ok":
             call.result = value
+            if call.argument is None and value is not None and f in ("add", "write"):
+                call.refuse(f"the invocation must have the value to {f}")
     return calls
 
 
@@ -121,13 +123,15 @@ def _in_order(events: Iterable[Any]) -> list[tuple[Any, Mapping[str, Any]]]:
         event = given if is_plain else _without_colons(given, position)
         if event.get("process") in ("nemesis", ":nemesis"):
             continue
+        if not is_plain and event["type"] not in _TYPES:
+            is_event = isinstance(event["type"], str)
+            hint = "" if is_event else ". Give one object per event, as to_json(orient='records') does"
+            _refuse(position, "type", event["type"], f"an event is 'invoke', 'ok', 'fail' or 'info'{hint}")
         for name in ("time", "index"):
             number = event.get(name)
             if number is not None and not (isinstance(number, _NUMBERS) and abs(number) < 1e30):
-                _refuse(position, name, number, "give a finite number, or leave it out")
+                _refuse(position, name, number, "give a finite int or float, or leave it out")
         index = position if number is None else number
-        if not is_plain and event.get("type") not in _TYPES:
-            _refuse(index, "type", event.get("type"), "an event is 'invoke', 'ok', 'fail' or 'info'")
         kept.append((index, event))
     if all(event.get("index") is not None for _, event in kept):
         kept.sort(key=itemgetter(0))

@@ -20,10 +20,11 @@ def check_counter(calls: Sequence[Call], consistency: str) -> Findings:
     reads = successful(calls, "read")
     for call in (*adds, *reads):
         if type(call.argument if call.f == "add" else call.result) is not int:
-            call.refuse("a counter adds and returns integers")
+            call.refuse("a counter adds and returns integers of the type int")
     if consistency == "bounded":
-        doubt = "" if reads else "the counter was never read"
-        return Findings(_out_of_bounds(adds, reads), {"reads": len(reads)}, doubt=doubt)
+        # Jepsen calls a history without reads valid.
+        note = "" if reads else "the counter was never read, so no read is out of bounds"
+        return Findings(_out_of_bounds(adds, reads), {"reads": len(reads)}, note=note)
     finals = [read for read in reads if read.is_final]
     found = []
     doubt = "" if finals else 'no read that is marked "final": true succeeded'

@@ -26,6 +26,8 @@ def check_kv(calls: Sequence[Call], consistency: str, initial: Any = None) -> Fi
         if not is_list(call.argument, 2) or (is_read and not is_list(call.result, 2)):
             call.refuse("every value of a key-value store is [key, value]")
         key, argument = call.argument
+        if is_read and frozen(call.result[0]) != frozen(key):
+            call.refuse("a read returns the key that it asked for")
         operations.append(_access(call, frozen(key), argument, call.result[1] if is_read else None))
     return _findings(calls, operations, Register(initial))
 
@@ -42,6 +44,8 @@ def check_mutex(calls: Sequence[Call], consistency: str) -> Findings:
 def _access(call: Call, key: Any, argument: Any, result: Any) -> Operation:
     if call.f == "cas" and not is_list(argument, 2):
         call.refuse("a cas has [expected, new]")
+    if call.f == "cas" and call.result is False:
+        call.refuse("a cas that found another value ends with 'fail', not with 'ok'")
     argument, result = (
         (None, frozen(result)) if call.f == "read" else (frozen(argument), call.f == "cas" or None)
     )
