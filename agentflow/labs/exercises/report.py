@@ -50,7 +50,9 @@ class Report(pd.DataFrame):
         # Read the nodes' values now: that replays the runs, which needs the student process. The long runs
         # of Raft groups have their own picture instead.
         made._recorded = [
-            Recorded(changes(each.sim, True) if isinstance(each.sim, Simulation) and not each.raft else ())
+            Recorded(
+                changes(each.sim, True) if isinstance(each.sim, Simulation) and each.overview is None else ()
+            )
             for each in outcomes
         ]
         return made
@@ -95,8 +97,8 @@ def _row(outcome: Outcome) -> str:
 
 
 def _shown(outcome: Outcome, values: Recorded) -> str:
-    draw = find("html", type(outcome.raft))
-    parts = ["" if draw is None else draw(outcome.raft), _picture(outcome.sim, values)]
+    draw = find("html", type(outcome.overview))
+    parts = ["" if draw is None else draw(outcome.overview), _picture(outcome.sim, values)]
     for title, text in (("In full", outcome.details), ("Printed", outcome.printed[-4000:])):
         if text and text.strip() not in outcome.hint:
             parts.append(f"<p>{title}:</p><pre>{html.escape(text)}</pre>")

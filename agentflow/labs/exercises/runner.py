@@ -19,6 +19,7 @@ from agentflow.labs.exercises.grader_side import Limits, MissingAttribute, Stopp
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
 from agentflow.labs.exercises.schedules import Counterexample, Schedule
 from agentflow.labs.exercises.testbed import Testbed
+from agentflow.labs.workloads.result import WorkloadResult
 from agentflow.simulation.simulation import Simulation
 
 __all__ = ["Grader", "Outcome", "Test"]
@@ -33,7 +34,7 @@ class Test(msgspec.Struct, frozen=True):
         The claim that it tests, such as "two proposers agree".
     scenario : callable
         Takes the class and a seed. It may return a finished `Simulation`, which is then checked, or the
-        result of `explore`. It may also assert; the assertion's message becomes the hint.
+        result of `explore` or `workload`. It may also assert; the assertion's message becomes the hint.
     properties : sequence
         Properties to check on the simulation (see `agentflow.always`). An exception in a node always
         fails the test.
@@ -77,8 +78,8 @@ class Outcome(msgspec.Struct, frozen=True):
         The failed run.
     printed : str
         What the nodes printed during that run.
-    raft : RaftMonitor or None
-        The terms and logs of that run, if it had Raft groups.
+    overview : RaftMonitor, WorkloadResult or None
+        The terms and logs of that run if it had Raft groups, or its result if it was a workload.
     """
 
     test: str
@@ -89,7 +90,7 @@ class Outcome(msgspec.Struct, frozen=True):
     details: str = ""
     sim: Any = None
     printed: str = ""
-    raft: RaftMonitor | None = None
+    overview: RaftMonitor | WorkloadResult | None = None
 
     @property
     def passed(self) -> bool:
@@ -101,7 +102,7 @@ class _Failure(msgspec.Struct):
     message: str
     sim: Any = None
     details: str = ""
-    raft: RaftMonitor | None = None
+    overview: RaftMonitor | WorkloadResult | None = None
 
 
 class Grader:
@@ -168,7 +169,15 @@ class Grader:
                 hint = f"{message}{end} {test.hint}" if test.hint else message
                 printed = "".join(process.printed)
                 return Outcome(
-                    name, test.points, 0.0, seed, hint, failure.details, failure.sim, printed, failure.raft
+                    name,
+                    test.points,
+                    0.0,
+                    seed,
+                    hint,
+                    failure.details,
+                    failure.sim,
+                    printed,
+                    failure.overview,
                 )
         return Outcome(name, test.points, test.points)
 
@@ -181,14 +190,14 @@ class Grader:
             return failure
         except Stopped as error:
             self._end()
-            return _Failure(str(error), _sim_in(error), raft=_raft_in(error))
+            return _Failure(str(error), _sim_in(error), overview=_raft_in(error))
 
     @staticmethod
     def _run(test: Test, process: StudentProcess, seed: int) -> _Failure | None:
         try:
             return _check_result(test.scenario(process.node, seed), test)
         except Exception as error:
-            return msgspec.structs.replace(_failure_of(error), raft=_raft_in(error))
+            return msgspec.structs.replace(_failure_of(error), overview=_raft_in(error))
 
 
 def _failure_of(error: Exception) -> _Failure:
@@ -207,12 +216,14 @@ def _failure_of(error: Exception) -> _Failure:
 
 
 def _check_result(made: Any, test: Test) -> _Failure | None:
-    """Check the simulation or exploration that a scenario returned."""
+    """Check the simulation, exploration or workload that a scenario returned."""
     if isinstance(made, Simulation):
         verdict = made.check(*test.properties, decisions=test.decisions)
         return None if verdict else _Failure(_first_line(verdict.explanation), made, verdict.explanation)
     if made is None or bool(made):
         return None
+    if isinstance(made, WorkloadResult):  # its last messages are only the final reads, so they are not drawn
+        return _Failure(_first_line(made.explanation), overview=made)
     return _Failure(
         _first_line(str(getattr(made, "explanation", made))), getattr(made, "sim", None), str(made)
     )

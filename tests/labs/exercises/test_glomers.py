@@ -169,6 +169,7 @@ def test_a_mistake_loses_the_points_and_its_hint_says_why(name, number, node, hi
     table = exercise.check(node, test=test)
     assert table.score == 0
     assert table.hint.str.contains(hint).all(), table.hint[0]
+    assert "messages per operation" in table._repr_html_(), "the report shows the result of the workload"
 
 
 @pytest.mark.parametrize("name", GLOMERS)
