@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import multiprocessing.context
 import os
 import signal
 import sys
 from collections.abc import Iterator
-from typing import Final
+from types import ModuleType
+from typing import Final, cast
 
-__all__ = ["core_count", "sigint_blocked", "thread_limits", "unblock_sigint"]
+__all__ = ["core_count", "import_loky", "sigint_blocked", "thread_limits", "unblock_sigint"]
 
 THREAD_VARIABLES: Final = (
     "OMP_NUM_THREADS",
@@ -25,9 +27,22 @@ THREAD_VARIABLES: Final = (
 
 def core_count() -> int:
     """Return the number of cores that this process may use, given its affinity and a container's CPU quota."""
+    return int(import_loky().cpu_count())
+
+
+def import_loky() -> ModuleType:
+    """Import loky without replacing a start method that is already registered.
+
+    joblib has its own copy of loky, and both register the start method "loky" with `multiprocessing` on import.
+    If joblib starts its workers with the other copy, they report to the wrong resource tracker, which prints
+    tracebacks and keeps joblib's shared arrays until the program ends.
+    """
+    contexts = vars(multiprocessing.context)["_concrete_contexts"]
+    before = dict(contexts)
     import loky
 
-    return int(loky.cpu_count())
+    contexts.update(before)
+    return cast("ModuleType", loky)
 
 
 def thread_limits(processes: int) -> dict[str, str]:

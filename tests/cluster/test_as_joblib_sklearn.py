@@ -166,3 +166,17 @@ def test_only_the_fits_that_an_edit_can_change_run_again(tmp_path, edit, fitted)
     book.calls()
     book.restart(SEARCH, **edit)
     assert book.calls() == list(fitted)
+
+
+@pytest.mark.parametrize("imports", ["joblib", "os"], ids=["joblib first", "cluster first"])
+def test_joblib_and_a_cluster_of_processes_each_use_their_own_copy_of_loky(imports):
+    program = f"""
+import multiprocessing, {imports}
+import agentflow as af
+with af.Cluster(masters=1, workers=1, executor="processes") as cluster:
+    import joblib
+    print(cluster.submit(abs, -1).result(), type(multiprocessing.active_children()[0]).__module__)
+print(type(joblib.externals.loky.backend.get_context()).__module__)
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert done.stdout.split() == ["1", "loky.backend.process", "joblib.externals.loky.backend.context"]
