@@ -13,7 +13,7 @@ import time
 
 import agentflow as af
 
-KINDS = {"threads": {}, "processes": {"executor": "processes"}, "home": {"processes": True}}
+KINDS = ("threads", "processes", "home")
 
 
 def call_often(what, calls):
@@ -69,7 +69,12 @@ def main():
     parser.add_argument("--only", choices=KINDS)
     given = parser.parse_args()
     for name in [given.only] if given.only else KINDS:
-        with af.Cluster(masters=1, workers=2, **KINDS[name]) as cluster:
+        with (
+            tempfile.TemporaryDirectory() as home,
+            af.Cluster(
+                masters=1, workers=2, **{"home": home} if name == "home" else {"executor": name}
+            ) as cluster,
+        ):
             report, line = (
                 cluster.submit(call_often, each, given.calls).result() for each in ("progress", "print")
             )
