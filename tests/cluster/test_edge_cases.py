@@ -76,8 +76,9 @@ def test_04_a_fan_of_ten_thousand_out_and_in(live):
     assert live.submit(flow).result("sink", timeout=250) == 10_000
 
 
-def test_05_a_chain_of_ten_thousand_needs_no_recursion(live):
-    tasks = [("t0", []), *((f"t{i}", [f"t{i - 1}"]) for i in range(1, 10_000))]
+@pytest.mark.parametrize("length", [2_000, pytest.param(10_000, marks=pytest.mark.long)])
+def test_05_a_chain_deeper_than_the_recursion_limit_runs(live, length):
+    tasks = [("t0", []), *((f"t{i}", [f"t{i - 1}"]) for i in range(1, length))]
     run = live.submit(graph(tasks))
     assert run.wait(250).ok
 

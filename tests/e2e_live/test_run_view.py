@@ -68,6 +68,7 @@ def test_a_run_that_has_ended_is_drawn_again_for_another_theme_and_another_width
     )
 
 
+@pytest.mark.long
 def test_the_time_to_go_is_not_guessed_from_tasks_that_were_quick(sheet):
     book = sheet(
         """

@@ -258,6 +258,7 @@ print(min(at[1] - at[0], at[2] - at[1]))
 
 
 @pytest.mark.real_time
+@pytest.mark.long
 def test_ten_thousand_tasks_stay_usable(sheet, pictures):
     book = sheet(
         """
@@ -285,6 +286,7 @@ run"""
 
 
 @pytest.mark.real_time
+@pytest.mark.long
 def test_narrow_and_without_motion(sheet, pictures):
     book = sheet(
         "import agentflow as af\ncluster = af.Cluster(masters=3, workers=2)\ncluster",
