@@ -157,7 +157,7 @@ def _without_colons(given: Any, position: int) -> Mapping[str, Any]:
         )
     event = {_bare(name): value for name, value in given.items()}
     event["type"], event["f"] = _bare(event.get("type")), _bare(event.get("f"))
-    if event["f"] in ("txn", None) and is_list(steps := event.get("value")):
+    if event["f"] in ("txn", None) and isinstance(steps := event.get("value"), _LISTS):
         event["value"] = [[_bare(step[0]), *step[1:]] if is_list(step, 3) else step for step in steps]
     return event
 

@@ -20,8 +20,8 @@ ONWARD: Final = "onward"
 """The kind of an edge that leaves a junction. It continues the edge that entered the junction."""
 
 EXAMPLES_EDGES_MAX: Final = 100_000
-"""In a larger component with a G0 or G1c, weaker cycles are not sought. They cost a fifth of the time, and every level that
-forbids them is violated already."""
+"""In a larger component with a G0 or G1c, weaker cycles are not sought. Every level that forbids them is violated
+already."""
 
 Edge = tuple[int, int, str, Any, Any, Any]
 """Source, target, kind, key, the source's value and the target's value."""
