@@ -25,7 +25,7 @@ STEP_S: Final = 0.1
 """How far the simulation advances between two checks whether the clients have finished."""
 
 MAX_MESSAGES: Final = 2_000_000
-"""The trace keeps every message, and this many take about 1 GB."""
+"""The trace keeps every message, and this many take about 1.5 GB."""
 
 ENDS: Final = "the run ends"
 
