@@ -221,6 +221,7 @@ def test_a_pruned_state_is_not_taken_for_a_deadlock():
     assert not af.explore(PAIR, TWICE, [af.eventually(counted(3))], prune=counted(1))
 
 
+@pytest.mark.long
 def test_a_later_stage_starts_at_a_violation_with_its_own_budgets_and_properties():
     first = af.explore(PAIR, TWICE, never=lambda state: state.down and state["a"].fired, crash=1)
     assert first.sim.state.down == ("b",)
@@ -438,13 +439,13 @@ def compare(seed):
         begin = {"start": found}
 
 
-@pytest.mark.parametrize("seed", range(5, 11))
+@pytest.mark.parametrize("seed", range(9, 11))
 def test_two_stages_reach_the_states_of_a_slow_search_and_replay(seed):
     compare(seed)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(11, 48))
+@pytest.mark.parametrize("seed", [*range(5, 9), *range(11, 48)])
 def test_so_it_is_for_many_more_problems(seed):
     compare(seed)
 
