@@ -78,6 +78,22 @@ def _updated_timers(
     return tuple(sorted(timers, key=lambda each: str(each.name)))
 
 
+def _overtaking(fired: Any, before: tuple[Timer, ...], after: tuple[Timer, ...]) -> Timer | None:
+    """Return a timer that a simulation may fire between `fired` and a timer of 0 seconds that `fired` has set.
+
+    A simulation fires all timers with one deadline before any that they set. The search fires them one by one, each
+    together with those of 0 seconds, so it lacks that order. Random durations are taken never to coincide.
+    """
+    if all(each.high for each in after):
+        return None
+    fixed = {each.name: each for each in before if each.low == each.high > 0}
+    if fired not in fixed:
+        return None
+    return next(
+        (each for each in after if each.high and each.name in fixed and str(each.name) > str(fired)), None
+    )
+
+
 class NodeState(NamedTuple):
     """The complete state of one node.
 
@@ -247,7 +263,14 @@ class NodeRunner:
 
     def fire(self, node_state: NodeState, timer: Any, now: float) -> list[Outcome]:
         """Fire a timer, together with all that are due, as `Simulation.timeout` does."""
-        return self._outcomes(node_state, _Fire(timer), now)
+        outcomes = self._outcomes(node_state, _Fire(timer), now)
+        for outcome in outcomes:
+            if (other := _overtaking(timer, node_state.timers, outcome.node_state.timers)) is not None:
+                self._observer.obstacles[
+                    f"timer {timer!r} sets a timer or sleeps for 0 seconds, and timer {other.name!r} may be due at "
+                    "the same instant; wait for a positive time instead"
+                ] = None
+        return outcomes
 
     def node_of(self, node_state: NodeState, now: float = 0.0) -> Any:
         """Return a new node object in the given state, for properties to read."""

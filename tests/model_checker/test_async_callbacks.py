@@ -169,6 +169,25 @@ def test_the_order_of_a_set_that_was_made_during_a_wait_prevents_a_proof():
     assert "depends on the order of a set" in af.explore({"a": Picks}).explanation
 
 
+def test_a_sleep_of_0_seconds_between_simultaneous_timers_prevents_a_proof():
+    class Naps:
+        log = ""
+
+        async def on_start(self, ctx):
+            await ctx.gather(self.nap("a", ctx), self.nap("b", ctx))
+
+        async def nap(self, name, ctx):
+            await ctx.sleep(1)
+            self.log += name
+            await ctx.sleep(0)
+            self.log += name.upper()
+
+    assert af.Simulation(nodes={"a": Naps}).run_for(2).node("a").log == "abAB"
+    found = af.explore({"a": Naps}, never=lambda state: state["a"].log == "abAB", seconds=0.3)
+    assert not found.is_complete
+    assert "may be due at the same instant" in found.explanation
+
+
 def test_an_endless_handler_is_proved_only_within_a_bound():
     class Ticks:
         async def on_start(self, ctx):
