@@ -231,7 +231,7 @@ _LOG_RPCS: Final = {
 
 def _transactions(model: str, write: str, read_type: type, read_words: str) -> Workload:
     def generate(turn: Turn) -> Invocation:
-        # Nobody writes 0, which a server may return for a register that was never written.
+        # Nobody writes 0, so that a server that returns it for a missing key is told so, and not shown a cycle.
         return "txn", [
             ["r", _key_to_read(turn, _active_key(turn)), None]
             if turn.rng.random() < 0.5

@@ -219,12 +219,14 @@ def test_data_lost_in_a_crash_is_noticed_even_after_a_long_timeout(name):
     assert af.workload(name, VolatileStore, nodes=1, seconds=13, timeout=5, faults=crash).verdict.is_violated
 
 
-def test_a_register_may_begin_as_0():
+def test_a_register_that_begins_as_0_is_told_that_nobody_wrote_it():
     class Zeros(VolatileStore):
         def on_start(self, ctx):
             self.values = dict.fromkeys(map(str, range(9)), 0)
 
-    assert all(af.workload("txn-rw-register", Zeros, nodes=1, seconds=0.5, seed=seed) for seed in range(6))
+    for seed in range(6):
+        verdict = af.workload("txn-rw-register", Zeros, nodes=1, seconds=0.5, seed=seed).verdict
+        assert verdict.facts["anomalies"].keys() == {"garbage-read"}
 
 
 def test_stale_reads_are_not_losses_if_no_final_read_succeeds():
