@@ -212,3 +212,9 @@ def test_a_damaged_history_gets_a_verdict_or_a_refusal(model, seeds, tmp_path):
             results.add("judged")
             assert "view failed" not in verdict._repr_mimebundle_()["text/plain"], seed
     assert results == {"refused", "judged"}
+
+
+def test_a_string_does_not_mark_a_read_as_final():
+    read = {"process": 0, "f": "read", "value": 0, "final": "false"}
+    with pytest.raises(af.InvalidConfig, match="give true or false"):
+        af.check_history([read | {"type": "invoke"}, read | {"type": "ok"}], "counter")

@@ -98,7 +98,10 @@ def calls_of(
                 "all events, in the order in which they happened",
                 field="process",
             )
-        time, is_final = event.get("time"), bool(event.get("final") or event.get("final?"))
+        final = event.get("final") or event.get("final?")
+        if isinstance(final, str) and final:
+            _refuse(index, "final", final, "give true or false, not a string")
+        time, is_final = event.get("time"), bool(final)
         if call is None:
             call = Call(index, process, f, value, position, time, is_final)
             calls.append(call)
