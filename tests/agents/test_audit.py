@@ -35,7 +35,9 @@ def test_every_stage_of_every_message_is_a_row(home, tmp_path):
     listener = home.agent("listener")
     with listener.audit_to(path):
         a, _ = talk(home)
-    assert rows(path, "event, msg_type, from_agent, to_agent, correlation_id", "id LIKE 'a%'") == [
+    found = rows(path, "event, msg_type, from_agent, to_agent, correlation_id", "id LIKE 'a%'")
+    # A stage may be recorded after those of the next message, so only the order within a message is fixed.
+    assert sorted(found, key=lambda row: ["task_request", "task_response", "heartbeat"].index(row[1])) == [
         ("sent", "task_request", "a", "b", "order-7"),
         ("delivered", "task_request", "a", "b", "order-7"),
         ("handled", "task_request", "a", "b", "order-7"),
