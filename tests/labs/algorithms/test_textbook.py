@@ -22,6 +22,8 @@ ASSUMED = [
     ("two_phase_commit", "no loss"),
 ]
 SLOW = {
+    ("bracha", "echoes form a quorum"),
+    ("bracha", "ready nodes are joined"),
     ("bully", "who answers elects"),
     ("raft", "other entries stay"),
     ("raft", "the vote is durable"),
