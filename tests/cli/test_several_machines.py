@@ -280,6 +280,7 @@ def test_a_client_that_cannot_connect_is_told_why(machines, machines_at, tmp_pat
 
 
 @pytest.mark.real_time
+@pytest.mark.long
 def test_a_node_that_cannot_take_part_ends_with_a_line_that_says_why(machines, tmp_path):
     peers = f"m1={machines.places['m1']}"
 

@@ -88,6 +88,7 @@ def test_dashboards_and_layouts_keep_their_pictures_when_the_kernel_restarts(she
 
 
 @pytest.mark.real_time
+@pytest.mark.long
 def test_an_orderly_shutdown_of_the_kernel_leaves_pictures(sheet):
     book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster")
     assert book.run()
@@ -138,6 +139,7 @@ Scene.snapshot = broken
 
 @pytest.mark.real_time
 @pytest.mark.parametrize("dark", [False, pytest.param(True, marks=pytest.mark.long)], ids=["light", "dark"])
+@pytest.mark.long
 def test_a_view_that_cannot_be_drawn_says_so_until_it_can(sheet, pictures, dark):
     book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster", dark=dark)
     assert book.run()

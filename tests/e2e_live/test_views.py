@@ -307,6 +307,7 @@ def test_narrow_and_without_motion(sheet, pictures):
 @pytest.mark.parametrize(
     "width", [520, *(pytest.param(width, marks=pytest.mark.long) for width in (900, 1280))]
 )
+@pytest.mark.long
 def test_the_newest_entries_of_a_log_are_shown_however_narrow(sheet, width):
     book = sheet(
         "import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\nclient = cluster.client('c')\n"
@@ -327,6 +328,7 @@ def test_the_newest_entries_of_a_log_are_shown_however_narrow(sheet, width):
 
 
 @pytest.mark.real_time
+@pytest.mark.long
 def test_tables_read_from_the_left_and_a_closed_cluster_invites_no_click(sheet):
     book = sheet(
         "import agentflow as af\nflow = af.Workflow('etl')\nflow.add(abs, -1, id='load')\nflow",

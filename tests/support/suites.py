@@ -183,7 +183,7 @@ def pytest_addoption(parser):
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "long: takes many minutes; needs --long")
+    config.addinivalue_line("markers", "long: too slow for CI; needs --long")
     # By default a commit gets the same examples on every run; --long searches for new ones.
     is_long = config.getoption("--long")
     settings.register_profile(
@@ -238,7 +238,7 @@ def pytest_collection_modifyitems(config, items):
     if not config.getoption("--long"):
         for item in items:
             if "long" in item.keywords:
-                item.add_marker(pytest.mark.skip(reason="takes many minutes; run with --long"))
+                item.add_marker(pytest.mark.skip(reason="too slow for CI; run with --long"))
 
 
 def sample(items):
