@@ -159,6 +159,7 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
     "agentflow.model_checker.complete_search": "agentflow.model_checker.search",
     "agentflow.model_checker.ordered_search": "agentflow.model_checker.search",
     "agentflow.model_checker.value_keys": "agentflow.model_checker.frozen",
+    "agentflow.monitoring.metrics_board": {"board": "agentflow.monitoring.metrics_files.dashboard_json"},
     "agentflow.monitoring.metrics_page": "agentflow.monitoring.metrics",
     "agentflow.notebook.algorithm_cards": "agentflow.notebook.reprs",
     "agentflow.notebook.exploration": "agentflow.notebook.reprs",

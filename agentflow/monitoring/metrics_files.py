@@ -159,11 +159,11 @@ def monitoring_files(nodes: Iterable[str], name: str) -> dict[str, str]:
         "agentflow-alerts.yml": alerts.replace(
             'job="agentflow"', f"job={json.dumps(name, ensure_ascii=False)}"
         ),
-        "agentflow-board.json": _dashboard(),
+        "agentflow-board.json": dashboard_json(),
     }
 
 
-def _dashboard() -> str:
+def dashboard_json() -> str:
     """Return the Grafana dashboard as JSON.
 
     The data source is a dashboard variable, so the same file can be imported by hand or provisioned.
