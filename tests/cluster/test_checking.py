@@ -7,7 +7,7 @@ import agentflow as af
 pytestmark = pytest.mark.real_time
 
 EVERYTHING = {
-    "no node fails",
+    "no node raises",
     "raft",
     "linearizable",
     "replicas agree",

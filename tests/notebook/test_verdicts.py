@@ -38,7 +38,7 @@ def test_a_run_without_masters_has_no_promises_of_theirs():
     sim.ask("a", "red")
     told = {each.promise for each in sim.check().promises()}
     assert told == {
-        "no node fails",
+        "no node raises",
         "messages go to nodes that exist",
         "agreement",
         "validity",
