@@ -17,6 +17,7 @@ from agentflow.deploy.started import Started
 from agentflow.execution.usage import Usage
 from agentflow.ids import in_order
 from agentflow.observe.diagnosis import diagnose_cluster
+from agentflow.observe.explaining.findings import Finding
 from agentflow.observe.status.milestones import milestones
 from agentflow.observe.status.statuses import (
     ClusterStatus,
@@ -146,11 +147,20 @@ def _alerts(backend: BackendView) -> tuple[str, ...]:
     """Return the cluster's problems, the most important first."""
     if backend.closed:
         return ()
-    found = tuple(each.said for each in diagnose_cluster(backend).findings if each.cause != "well")
+    found = tuple(each.said for each in diagnose_cluster(backend).findings if _is_problem(each))
     is_cut = not backend.network.describe().keys().isdisjoint(("partition", "cut", "isolated"))
     if is_cut and not any("heal()" in each for each in found):
         return (*found, "The network is partitioned; cluster.heal() reconnects it.")
     return found
+
+
+def _is_problem(finding: Finding) -> bool:
+    """Whether a finding needs attention. Tasks that wait their turn, for a slot or a limit that the user set, do not."""
+    if finding.cause == "max_running":
+        return bool(finding.facts["given_up"])
+    if finding.cause == "lock":  # another task releases it when it ends, but an outside holder may never
+        return "holder" not in finding.facts
+    return finding.cause not in ("well", "full", "next", "in_use", "reserved", "rate_limit")
 
 
 def _end(instant: float) -> float | None:

@@ -54,3 +54,22 @@ def test_who_cannot_reach_most_of_the_others_is_cut_off(sim):
     assert cluster_status(backend_of(sim)).cut_off == (old,), "a leader too"
     sim.kill(old)
     assert cluster_status(backend_of(sim)).cut_off == (), "what is down is not cut off"
+
+
+@pytest.mark.parametrize(
+    ("options", "cause", "alerts"),
+    [
+        ({}, "full", 0),
+        ({"max_running": 1}, "max_running", 0),
+        ({"rate_limit": "1/min"}, "rate_limit", 0),
+        ({"group": "gpu"}, "no_group", 1),
+    ],
+)
+def test_a_backlog_is_an_alert_only_if_it_cannot_clear_by_itself(sim, options, cause, alerts):
+    flow = af.Workflow("backlog")
+    flow.map(abs, range(100), duration=60, **options)
+    run = sim.submit(flow)
+    sim.run_for(7)
+    assert not run.done
+    assert sim.diagnose().cause == cause
+    assert len(cluster_status(backend_of(sim)).alerts) == alerts
