@@ -19,7 +19,7 @@ from agentflow.notebook.html import block, escape, folded, table
 from agentflow.notebook.pictures import report
 from agentflow.notebook.pictures.picture import Picture, page, sized
 from agentflow.notebook.pictures.plots import PIXELS
-from agentflow.notebook.pictures.workload import WIDE, Point, latency_svg, messages_svg
+from agentflow.notebook.pictures.workload import WIDE, Point, latency_svg, messages_svg, span_of
 
 _HEADLINES: Final = {
     Outcome.OK: "<h4 class='good'>✓ ",
@@ -57,9 +57,9 @@ class WorkloadPlots:
     def _picture(self, draw: Callable[..., str], data: Sequence[Any], what: str, width: float) -> Picture:
         result = self._result
         width = validate.number("width", width, minimum=PIXELS[0], maximum=PIXELS[1])
-        end = max(result.setup.seconds, result.sent[-1].time if result.sent else 0)
+        span = span_of(result.sent, result.setup.seconds)
         return sized(
-            partial(draw, data, result.fault_spans, end), f"{what} of {result.setup.name} over time", width
+            partial(draw, data, result.fault_spans, span), f"{what} of {result.setup.name} over time", width
         )
 
 
@@ -77,11 +77,7 @@ def workload_html(result: WorkloadResult) -> str:
     words = block(
         f"{_HEADLINES[verdict.outcome]}{escape(setup.name)}: {WORDS[verdict.outcome]}</h4>",
         f"<p class='sub'>{escape(' · '.join(filter(None, settings)))}</p>",
-        *(
-            f"<pre style='white-space:pre-wrap'>{escape(text)}</pre>"
-            for text in (verdict.explanation, *result.notes)
-            if text
-        ),
+        *(f"<pre>{escape(text)}</pre>" for text in (verdict.explanation, *result.notes) if text),
         f"<p>{'<br>'.join(map(escape, result.figure_lines()))}</p>",
     )
     if not result.history:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -9,6 +10,7 @@ from typing import Final, NamedTuple
 
 from agentflow.labs.workloads.measures import FaultSpan, Sent
 from agentflow.notebook.pictures import svg
+from agentflow.notebook.pictures.time_axis import Band, Piece
 
 WIDE: Final = 720
 LEFT: Final = 58
@@ -16,6 +18,9 @@ RIGHT: Final = 24
 PLOT_HEIGHT: Final = 150
 LANE_HEIGHT: Final = 13
 BAR_PX: Final = 6
+BREAK_PX: Final = 54
+IDLE_SHARE: Final = 0.25
+"""An idle recovery is compressed if it would fill more than this fraction of a chart."""
 
 _LAYERS: Final = {"servers": "h0", "services": "h1", "clients": "p1"}
 _OUTCOMES: Final = {"fail": "failed", "info": "outcome unknown"}
@@ -29,20 +34,51 @@ class Point(NamedTuple):
     series: str
 
 
+class Span(NamedTuple):
+    """The time that a chart covers, and the interval in it that is compressed."""
+
+    end: float
+    idle: tuple[float, float] | None = None
+
+    def band(self, room: float) -> Band:
+        """Return the time axis for a width."""
+        if self.idle is None:
+            return Band((Piece(0.0, self.end, 0.0, room),))
+        start, stop = self.idle
+        x = (room - BREAK_PX) * start / (self.end - stop + start)
+        return Band(
+            (
+                Piece(0.0, start, 0.0, x),
+                Piece(start, stop, x, BREAK_PX, quiet=True),
+                Piece(stop, self.end, x + BREAK_PX, room - x - BREAK_PX),
+            )
+        )
+
+
+def span_of(sent: Sequence[Sent], seconds: float) -> Span:
+    """Return the span of a workload of `seconds`. The clients' wait before their final reads often has no messages."""
+    times = [seconds, *(each.time for each in sent if each.time > seconds)]
+    start, stop = max(itertools.pairwise(times), key=lambda pair: pair[1] - pair[0], default=(0.0, 0.0))
+    margin = start / 25  # keeps the marks on both sides out of the break
+    if stop - start - 2 * margin <= IDLE_SHARE * times[-1]:
+        return Span(times[-1])
+    return Span(times[-1], (start + margin, stop - margin))
+
+
 class Frame:
     """The axes of a chart, below a lane for each kind of fault."""
 
-    def __init__(self, faults: Sequence[FaultSpan], end: float, width: float) -> None:
+    def __init__(self, faults: Sequence[FaultSpan], span: Span, width: float) -> None:
         self.faults = faults
         self.kinds = sorted({fault.kind for fault in faults})
-        self.end = end
+        self.band = span.band(width - LEFT - RIGHT)
         self.width = width
         self.top = 36 + LANE_HEIGHT * len(self.kinds)
         self.bottom = self.top + PLOT_HEIGHT
 
     def x(self, time: float) -> float:
         """Return the position of a time."""
-        return LEFT + (self.width - LEFT - RIGHT) * min(time, self.end) / self.end
+        return LEFT + self.band.x(time)
 
     def y(self, fraction: float) -> float:
         """Return the position of a fraction of the height."""
@@ -61,11 +97,10 @@ class Frame:
         for fraction, label in levels:
             y = self.y(fraction)
             parts += [
-                svg.line(LEFT, y, self.x(self.end), y, "grid"),
+                svg.line(LEFT, y, self.width - RIGHT, y, "grid"),
                 svg.text(LEFT - 6, y + 3.5, label, "m", 10, "end"),
             ]
-        for time, label in svg.ticks(0, self.end, int(self.width / 80)):
-            parts.append(svg.text(self.x(time), self.bottom + 16, label, "m", 10, "middle"))
+        parts += self._time_axis()
         parts += marks
         x, y = float(LEFT), self.bottom + 36.0
         for label, symbol in legend:
@@ -75,6 +110,23 @@ class Frame:
             parts += [symbol(x + 4, y - 3.5), svg.text(x + 12, y, label, "m", 10.5)]
             x += room
         return svg.document(self.width, y + 12, "".join(parts), title, theme)
+
+    def _time_axis(self) -> list[str]:
+        parts = [
+            svg.text(LEFT + each.x, self.bottom + 16, each.label, "m", 10, "middle")
+            for each in self.band.ticks()
+        ]
+        for piece in self.band.pieces:
+            if piece.quiet:
+                middle = LEFT + piece.x + piece.wide / 2
+                parts += [
+                    svg.rect(LEFT + piece.x, self.top - 1, piece.wide, PLOT_HEIGHT + 2, "soft"),
+                    svg.text(middle, self.y(0.5) - 3, "idle for", "m", 10, "middle"),
+                    svg.text(
+                        middle, self.y(0.5) + 10, svg.seconds(piece.end - piece.start), "m", 10, "middle"
+                    ),
+                ]
+        return parts
 
     def _faults(self) -> list[str]:
         lanes = {kind: 30 + LANE_HEIGHT * number for number, kind in enumerate(self.kinds)}
@@ -92,10 +144,10 @@ class Frame:
 
 
 def latency_svg(
-    points: Sequence[Point], faults: Sequence[FaultSpan], end: float, width: float = WIDE, theme: str = "auto"
+    points: Sequence[Point], faults: Sequence[FaultSpan], span: Span, width: float = WIDE, theme: str = "auto"
 ) -> str:
     """Draw a mark for each operation. The scale is logarithmic, but starts at 0."""
-    frame = Frame(faults, end, width)
+    frame = Frame(faults, span, width)
     decades = max(1, math.ceil(math.log10(max([1.0, *(point.latency_ms for point in points)]))))
 
     def height(ms: float) -> float:
@@ -126,13 +178,14 @@ def _symbol(series: str, number: int) -> Callable[[float, float], str]:
 
 
 def messages_svg(
-    sent: Sequence[Sent], faults: Sequence[FaultSpan], end: float, width: float = WIDE, theme: str = "auto"
+    sent: Sequence[Sent], faults: Sequence[FaultSpan], span: Span, width: float = WIDE, theme: str = "auto"
 ) -> str:
     """Draw the messages per second as bars, stacked by who exchanged them."""
-    frame = Frame(faults, end, width)
+    frame = Frame(faults, span, width)
     bars = int((width - LEFT - RIGHT) / BAR_PX)
-    step = end / bars
-    counts = Counter((min(bars - 1, int(each.time / step)), each.between) for each in sent)
+    pitch = frame.band.right / bars
+    step = pitch * frame.band.pieces[0].end / frame.band.pieces[0].wide
+    counts = Counter((min(bars - 1, int(frame.band.x(each.time) / pitch)), each.between) for each in sent)
     peak = max(1.0, *(sum(counts[bar, layer] for layer in _LAYERS) / step for bar in range(bars)))
     unit = 10 ** math.floor(math.log10(peak))
     most = 2 * unit * math.ceil(peak / unit / 2)
@@ -143,7 +196,7 @@ def messages_svg(
             if share := counts[bar, layer] / step / most:
                 below += share
                 marks.append(
-                    svg.rect(frame.x(bar * step), frame.y(below), BAR_PX - 1, share * PLOT_HEIGHT, colour)
+                    svg.rect(LEFT + bar * pitch, frame.y(below), BAR_PX - 1, share * PLOT_HEIGHT, colour)
                 )
     present = {layer for _, layer in counts}
     return frame.document(

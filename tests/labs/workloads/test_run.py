@@ -469,6 +469,13 @@ def test_the_pictures_shade_each_fault(gossip):
         assert len(shaded) == len(gossip.setup.faults) > 0
 
 
+def test_an_idle_recovery_does_not_leave_most_of_a_chart_empty():
+    drawn = af.workload("broadcast", Flood, seconds=2, rate=50, latency=10).plot.messages(width=720).svg()
+    bars = ElementTree.fromstring(drawn).findall(".//*[@class='h0']")
+    assert max(float(bar.get("x")) for bar in bars) > 500
+    assert "idle for" in drawn
+
+
 def test_the_view_draws_the_cycle_and_the_report_adds_the_messages(tmp_path):
     result = af.workload("txn-list-append", SnapshotDatabase, seconds=3, latency=30, rate=99)
     assert "transactions' " in result._repr_mimebundle_()["text/html"]
