@@ -44,6 +44,8 @@ STYLE = (
     # The class is repeated to override JupyterLab's rule, which right-aligns all cells.
     ".agentflow.agentflow table th,.agentflow.agentflow table td{text-align:left;padding:2px 12px 2px 0;border:0;"
     "border-bottom:1px solid var(--jp-border-color2,#8884);background:none}"
+    # JupyterLab breaks the lines of a <pre> in an output at any letter.
+    ".agentflow.agentflow pre{white-space:pre-wrap;word-break:normal;overflow-wrap:anywhere}"
     ".agentflow th{font-weight:600}"
     # The classic notebook and its nbconvert template hide the disclosure triangle.
     ".agentflow summary{display:list-item;cursor:pointer;outline-offset:-2px;color:var(--jp-content-font-color2,inherit)}"

@@ -341,7 +341,7 @@ def verdict_html(verdict: Verdict) -> str:
     if verdict.parts:
         words = block(_outcome_html(verdict), _properties_table(verdict))
     else:
-        words = f"<pre>{escape(verdict_text(verdict))}</pre>"
+        words = block(f"<pre><code>{escape(verdict_text(verdict))}</code></pre>")
     known = verdict.reproduction
     if not verdict.is_violated or known is None or known.draw is None:
         return words

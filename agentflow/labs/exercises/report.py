@@ -101,7 +101,7 @@ def _shown(outcome: Outcome, values: Recorded) -> str:
     parts = ["" if draw is None else draw(outcome.overview), _picture(outcome.sim, values)]
     for title, text in (("In full", outcome.details), ("Printed", outcome.printed[-4000:])):
         if text and text.strip() not in outcome.hint:
-            parts.append(f"<p>{title}:</p><pre>{html.escape(text)}</pre>")
+            parts.append(f"<p>{title}:</p><pre style='word-break:normal'>{html.escape(text)}</pre>")
     if not any(parts):
         return ""
     return f"<details><summary>{html.escape(outcome.test)}</summary>{''.join(parts)}</details>"
