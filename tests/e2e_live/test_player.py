@@ -92,7 +92,7 @@ def test_two_leaders_are_both_filled_and_the_saved_picture_is_that_of_its_cell(s
     view = book.at("af-player")
     expect(view.locator(".af-ring2")).to_have_count(2)
     expect(view.get_by_test_id("af-tick")).to_have_attribute(
-        "title", "master-1 and master-5 are cut off at 4 s"
+        "title", "partition: master-1, master-5 | master-2, master-3, master-4 at 4 s"
     )
     before = book.save().cells[0].outputs[0].data["text/html"]
     assert re.findall("<td>([a-z ]*leader)", before) == ["leader", "outdated leader"]

@@ -6,6 +6,7 @@ flight, and idle intervals are skipped.
 
 from __future__ import annotations
 
+import itertools
 import math
 from statistics import median
 from typing import Final
@@ -178,11 +179,11 @@ class _Film:
                 for b in self.masters[i + 1 :]
             ]
         for cut in self.chart.cuts:
+            ends = {*self.masters, *cut.apart, *itertools.chain(*cut.sides)}
             walls = "".join(
                 svg.line(*self.at[a], *self.at[b], "badline dash", 1.4)
-                for a in cut.apart
-                for b in self.masters
-                if a in self.at and b not in cut.apart
+                for a, b in itertools.combinations(self.at, 2)
+                if cut.separates(a, b) and (a in self.masters or b in self.masters) and {a, b} <= ends
             )
             parts.append(self.during(cut.start, self.chart.end if cut.end is None else cut.end, walls))
         middle = sum(self.at[node][1] for node in self.masters) / max(1, len(self.masters))

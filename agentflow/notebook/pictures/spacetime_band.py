@@ -7,6 +7,7 @@ a tooltip.
 from __future__ import annotations
 
 import bisect
+import itertools
 import math
 from collections import defaultdict
 from collections.abc import Sequence
@@ -34,6 +35,7 @@ BESIDE_PX: Final = 120.0
 TURN: Final = 5.0
 """The corner radius of a message that a node sends to itself."""
 
+_SIDES: Final = ("side0", "side1", "side2")
 _LINED: Final = {"client": "blue", "agent": "blue", "work": "ink", "other": "ink", "heartbeat": "down"}
 _FILLED: Final = {"client": "bluefill", "agent": "bluefill", "heartbeat": "m"}
 
@@ -175,6 +177,8 @@ class BandDrawing:
             end = self.chart.end if cut.end is None else cut.end
             x1, x2 = self.x(cut.start), self.x(end)
             length = "" if cut.end is None else f" for {self._long(cut.start, end)}"
+            if cut.sides:
+                parts.append(svg.hint(f"{cut.text}{length}", *self._sides(cut, x1, x2)))
             for node in cut.apart:
                 if node in self.at:
                     y = self.at[node]
@@ -191,6 +195,19 @@ class BandDrawing:
                 follows = any(other.start == end for other in self.chart.cuts)
                 parts.append(self._vertical_line(end, "" if follows else "healed", "good"))
         return parts
+
+    def _sides(self, cut: Cut, x1: float, x2: float) -> list[str]:
+        """Shade each row in the colour of its side, and draw a line between adjacent rows of different sides."""
+        shades = [
+            svg.rect(x1, y - 17, x2 - x1, 34, _SIDES[side % len(_SIDES)])
+            for node, y in self.at.items()
+            if (side := cut.side_of(node)) is not None
+        ]
+        return shades + [
+            svg.path(f"M{n(x1)} {n((self.at[a] + self.at[b]) / 2)}H{n(x2)}", "badline none dash", 1)
+            for a, b in itertools.pairwise(self.rows)
+            if cut.separates(a, b)
+        ]
 
     def _vertical_line(self, time: float, words: str, cls: str, line: str = "badline none dash") -> str:
         """Draw a vertical line through all rows, with a label above it."""
@@ -385,6 +402,8 @@ def _bar_labels(stretch: Stretch) -> tuple[str, ...]:
 
 def _partition_label(cut: Cut) -> str:
     """Return the label of a partition; the tooltip has the full description."""
+    if cut.sides:
+        return "partition"
     return f"cut off: {', '.join(cut.apart)}" if cut.apart else cut.text
 
 
@@ -563,7 +582,10 @@ def legend(chart: SpaceTime, width: float, quiet: bool) -> tuple[str, float]:
         for kind, words in _MARKS.items()
         if kind in text
     ]
-    if chart.cuts:
+    if any(cut.sides for cut in chart.cuts):
+        shades = svg.rect(0, -10, 22, 6, _SIDES[0]) + svg.rect(0, -4, 22, 6, _SIDES[1])
+        keys.append((shades + svg.path("M0 -4H22", "badline none dash", 1), "sides of a partition"))
+    if any(cut.apart for cut in chart.cuts):
         keys.append(
             (svg.rect(0, -9, 22, 10, "zone") + svg.path("M0 -9H22M0 1H22", "badline none dash", 1), "cut off")
         )

@@ -59,7 +59,9 @@ def partition_events(chart: SpaceTime) -> list[tuple[float, str]]:
     events = []
     for cut in chart.cuts:
         are = "is" if len(cut.apart) == 1 else "are"
-        events.append((cut.start, f"{listed(cut.apart)} {are} cut off" if cut.apart else cut.text))
+        events.append(
+            (cut.start, f"{listed(cut.apart)} {are} cut off" if cut.apart and not cut.sides else cut.text)
+        )
         if cut.end is not None and all(other.start != cut.end for other in chart.cuts):
             events.append((cut.end, "the network is healed"))
     return events

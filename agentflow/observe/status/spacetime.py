@@ -65,12 +65,25 @@ class Incident(msgspec.Struct, frozen=True):
 
 
 class Cut(msgspec.Struct, frozen=True):
-    """An interval in which the network was partitioned. `apart` lists the nodes outside the largest group."""
+    """An interval in which the network was partitioned.
+
+    `apart` lists the nodes that were cut off singly, and `sides` the groups of any other partition. No side counts as
+    the main one: the largest may consist of a minority of the servers and many clients.
+    """
 
     start: float
     end: float | None
     apart: tuple[NodeId, ...]
     text: str
+    sides: tuple[tuple[NodeId, ...], ...] = ()
+
+    def side_of(self, node: NodeId) -> int | None:
+        """Return the index of a node's side, or None if it is on none."""
+        return next((index for index, side in enumerate(self.sides) if node in side), None)
+
+    def separates(self, a: NodeId, b: NodeId) -> bool:
+        """Whether one of two nodes is cut off, or they are on different sides."""
+        return a in self.apart or b in self.apart or len({self.side_of(a), self.side_of(b)} - {None}) == 2
 
 
 class Phase(msgspec.Struct, frozen=True):
@@ -520,7 +533,7 @@ class NodeLines:
             if self.cuts and self.cuts[-1].end is None:
                 self.cuts[-1] = msgspec.structs.replace(self.cuts[-1], end=record.time)
             if cut:
-                self.cuts.append(Cut(record.time, None, _apart(cut), _cut_words(cut)))
+                self.cuts.append(_open_cut(record.time, cut))
         changed = [
             f"{name}={after.get(name, 0)!r}"
             for name in sorted({*before, *after} - set(_CUTS))
@@ -530,10 +543,13 @@ class NodeLines:
             self.marks.append(Incident("", record.time, "fault", ", ".join(changed)))
 
 
-def _apart(cut: dict[str, Any]) -> tuple[NodeId, ...]:
-    """Return the nodes outside the largest group."""
-    groups = sorted(cut.get("partition", ()), key=len, reverse=True)
-    return (*(node for group in groups[1:] for node in group), *cut.get("isolated", ()))
+def _open_cut(start: float, cut: dict[str, Any]) -> Cut:
+    """Return the interval that begins with these network settings."""
+    sides, apart = tuple(map(tuple, cut.get("partition", ()))), list(cut.get("isolated", ()))
+    single = [side[0] for side in sides if len(side) == 1]
+    if len(single) == len(sides) - 1:  # all the other nodes stay together
+        sides, apart = (), single + apart
+    return Cut(start, None, tuple(dict.fromkeys(apart)), _cut_words(cut), sides)
 
 
 def _cut_words(cut: dict[str, Any]) -> str:

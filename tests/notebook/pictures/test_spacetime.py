@@ -186,7 +186,10 @@ def test_half_a_minute_can_be_read(half_a_minute, read, overlapping):
             crash_and_restart,
             "master-1 wins term 1 · master-1 was killed · master-3 wins term 2 · master-1 restarted",
         ),
-        (partition, "master-5 wins term 1 · master-1 and master-2 are cut off · the network is healed"),
+        (
+            partition,
+            "master-5 wins term 1 · partition: master-1, master-2 | master-3, master-4, master-5 · the network is healed",
+        ),
     ],
 )
 def test_what_happened_is_told_first(scene, said, read):
@@ -240,3 +243,22 @@ def test_a_live_cluster_has_a_diagram_too():
         picture = cluster.diagram(kinds=["election", "client"])
     assert "set x = 1" in picture.svg()
     assert "term 1" in cluster.diagram().svg()
+
+
+def test_no_side_of_a_partition_is_called_cut_off_because_the_other_has_more_clients():
+    class Greeter:
+        def on_local(self, value, ctx):
+            ctx.broadcast({"type": "HELLO"})
+
+        def on_HELLO(self, msg, source, ctx):
+            self.greeted = True
+
+    minority, majority = ["c1", "c2", "s1"], ["s2", "s3"]
+    sim = af.Simulation(nodes=dict.fromkeys(minority + majority, Greeter), seed=1)
+    sim.partition(minority, majority)
+    sim.tell("s1", "go")
+    drawn = sim.run_for(1).diagram(by="events").svg()
+    assert "cut off" not in drawn
+    assert "partition: c1, c2, s1 | s2, s3" in drawn
+    # The legend has each colour once more.
+    assert [drawn.count(f"class='side{side}'") - 1 for side in (0, 1)] == [3, 2]

@@ -103,7 +103,7 @@ def test_crash_restart_pause_and_resume_are_marked_where_they_happened(told):
     assert [(s.start, s.end) for s in down] == [(crash, restart)]
 
 
-def test_a_partition_lasts_until_it_is_healed_and_sets_the_smaller_side_apart(told):
+def test_a_partition_lasts_until_it_is_healed_and_sets_a_single_node_apart(told):
     (cut,) = told().cuts
     assert cut.end - cut.start == pytest.approx(8.0)
     assert len(cut.apart) == 1
