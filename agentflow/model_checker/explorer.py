@@ -1,5 +1,8 @@
 """Divides the time of one `explore` between random walks, exhaustive searches with growing bounds, and proof checks.
 
+Random walks come first, because they find most bugs. Most of them allow few timeouts, because retries make a bug's order less
+likely. If the exhaustive search gives no proof, more walks use the remaining time.
+
 Invariant: the counterexample that is found does not depend on the number of processes.
 """
 

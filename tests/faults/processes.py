@@ -14,11 +14,39 @@ first chapter that violates a property. The exit status is 0 only if none did an
 an effect. Otherwise the notes, logs and disks are kept, and their folder is printed. The test needs Linux
 and a C compiler; see `process_machine.py`.
 
+The faults of a storm overlap:
+
+    kill, pause, client   Nodes get SIGKILL or SIGSTOP; clients are killed.
+    crash                 At a home: nodes are killed, and only the supervisor restarts them.
+    cut, delay, loss      Partitions, slow messages and lost messages.
+    disk, certificate     At a home: a master's disk is full; its certificate expires.
+    clock                 The wall clock of all processes steps forward or back, by 30 minutes to 8.5 hours.
+                          The tasks' timeouts of 15 minutes must not fire.
+    bucket                On machines, whose values are in a bucket (moto): for some seconds every request
+                          fails or loses its connection.
+
+The events come one at a time:
+
+    power       All processes are killed. File data and folder entries that no fsync covered, SQLite's
+                included, are lost or torn. Overwrites are undone only in files that were synced in the last
+                half second; other files lose what was appended. A drive that ignores a sync is not modelled.
+    members     A master and a worker are replaced.
+    wipe        One master starts with an empty disk, and is replaced.
+    recover     All masters but one start with empty disks; then `agentflow recover`.
+    restore     `agentflow backup` under load, more work, a power cut and the loss of all files; then
+                `agentflow restore`.
+    copy_back   Older copies of all disks are put back by hand, beside the newer values.
+
+Every workflow has unique inputs, and its values are compared with the known results. No acknowledged run or
+write may be lost. After `restore` and `copy_back` that holds for what was acknowledged before the copy began,
+and after `recover` for what the surviving master had.
+
 For a long run, pass a new seed and a duration such as `--seconds 14400`. On a small or busy machine, use
-`--clients 1 --think 3 --rest 15`.
+`--clients 1 --think 3 --rest 30`.
 
 To check the checkers, set `AGENTFLOW_MUTANT` to a name from `tests/mutants/run.py --list`, and
 add `tests/mutants/everywhere` and `tests/mutants` to PYTHONPATH. All processes then have that bug.
+`--faults no_sync`, `swap` and `amnesia` also plant faults that the checkers must find.
 """
 
 from __future__ import annotations
@@ -313,7 +341,7 @@ def report(options, trial, verdict):
 
 
 def main():
-    parser = argparse.ArgumentParser(description="A cluster of processes under faults.")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--kind", choices=sorted(KINDS), default="processes")
     parser.add_argument("--seconds", type=float, default=60.0)
     parser.add_argument("--seed", type=int, default=int(time.time()))

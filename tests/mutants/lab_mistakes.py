@@ -1,7 +1,8 @@
 """Classic mistakes in the labs, as edits of their reference solutions.
 
 Each is a text that occurs once in the solution, and its replacement; or several such pairs. The Raft mistakes have the
-names of `catalogue` and `subtle`, or of the rules of `agentflow.labs.algorithms.raft`.
+names of `catalogue` and `subtle`, or of the rules of `agentflow.labs.algorithms.raft`. Every mutant of agentflow's own Raft is
+here, or the reason why a lab's solution cannot have it.
 """
 
 VOTE = 'if self.is_current(msg) and self.role == "candidate" and'
