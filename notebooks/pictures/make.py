@@ -1,20 +1,27 @@
-"""The pictures of the README, made from a simulation.
+"""Draws the pictures of the README and the manual.
 
     python notebooks/pictures/make.py            # writes them beside this file
     python notebooks/pictures/make.py --check    # says whether they still show what would be drawn
+
+On the `PAGES`, a picture that directly follows an example shows the value of its last line, as a notebook would.
 
 Instants move with every change of the library, so `--check` does not compare them: colours must be the same, and nearly
 all words.
 """
 
+import io
 import re
 import sys
+import tempfile
+from contextlib import chdir, redirect_stdout
 from pathlib import Path
 
 import agentflow as af
 from agentflow.labs import algorithms
 
 HERE = Path(__file__).resolve().parent
+PAGES = ["README.md"]
+EXAMPLE = re.compile(r"```python\n(.*?)```(?:\n+!\[[^\n]*/([\w-]+\.svg)\))?", re.DOTALL)
 
 
 def build(name):
@@ -55,24 +62,39 @@ def spacetime():
     return sim.diagram(start=2.8)
 
 
-def film():
-    """An election, a write, and the election after the leader's end."""
-    sim = af.Simulation(masters=5, seed=7)
-    sim.run_until(lambda s: s.leader)
-    sim.client("client").set("x", 1)
-    sim.run_for(0.02)
-    sim.kill(sim.leader)
-    sim.run_until(lambda s: s.leader)
-    sim.run_for(0.03)
-    return sim.film()
-
-
 def counterexample():
     """The shortest way to two decisions, where acceptors forget their promises in a crash."""
     return algorithms.paxos.without("durable promises").explore(seconds=600).sim.check().diagram(start=None)
 
 
-PICTURES = {"cluster.svg": cluster, "space-time.svg": spacetime, "film.svg": film, "counterexample.svg": counterexample}
+SCENES = {"cluster.svg": cluster, "space-time.svg": spacetime, "counterexample.svg": counterexample}
+
+
+def examples(page):
+    """Run a page's examples, and yield the file name and SVG of each picture that directly follows one."""
+    blocks = EXAMPLE.findall(page.read_text(encoding="utf-8"))
+    while blocks and not blocks[-1][1]:
+        blocks.pop()
+    names = {"__name__": "__main__"}
+    with tempfile.TemporaryDirectory() as folder, chdir(folder), redirect_stdout(io.StringIO()):
+        for code, name in blocks:
+            if not name:
+                exec(code, names)
+                continue
+            body, _, last = code.rstrip().rpartition("\n")
+            exec(body, names)
+            shown = eval(last, names)
+            yield name, (shown.plot.view() if isinstance(shown, af.Run) else shown).svg()
+        if "cluster" in names:
+            names["cluster"].close()
+
+
+def pictures():
+    """Yield the file name and SVG of every picture."""
+    for name, draw in SCENES.items():
+        yield name, draw().svg()
+    for page in PAGES:
+        yield from examples(HERE.parents[1] / page)
 
 
 def words(svg):
@@ -88,11 +110,10 @@ def alike(one, other):
 
 def main():
     stale = []
-    for name, draw in PICTURES.items():
-        drawn = draw().svg() + "\n"
+    for name, drawn in pictures():
         path = HERE / name
         if "--check" not in sys.argv:
-            path.write_text(drawn, encoding="utf-8")
+            path.write_text(drawn + "\n", encoding="utf-8")
         elif not path.exists() or not alike(path.read_text(encoding="utf-8"), drawn):
             stale.append(name)
     if stale:

@@ -38,12 +38,7 @@ def test_readme_and_manual_show_pictures_that_are_there_and_say_what_is_on_them(
         for page in [ROOT / "README.md", *(ROOT / "notebooks" / "guide").glob("*.md")]
         for words, path in re.findall(r"!\[(.+)\]\((.+)\)", page.read_text(encoding="utf-8"))
     ]
-    assert {path.name for path, _ in shown} == {
-        "cluster.svg",
-        "space-time.svg",
-        "film.svg",
-        "counterexample.svg",
-    }
+    assert {path.name for path, _ in shown} == {path.name for path in MAKE.parent.glob("*.svg")}
     for path, words in shown:
         assert path.is_file()
         assert len(words) > 20
