@@ -240,7 +240,9 @@ def explains_weakly(order, aborted, model, is_dirty):
         dirty = [each for other in aborted for each in writes(other[1], key)] if is_dirty else []
         if is_dirty and not own:
             if model == "rw-register":
-                return value not in lists[at] and value in [None, *whole, *dirty]
+                # A version that a transaction read before it wrote the key cannot follow its own.
+                later = [each[-1] for each in lists[at:] if each and lists[at]]
+                return value not in [*lists[at], *later] and value in [None, *whole, *dirty]
             versions = [whole[:n] for n in range(len(whole) + 1) if not n or whole[n - 1] not in lists[at]]
         else:
             versions = [list(itertools.chain(*lists[:n], own)) for n in ([at] if own else range(at + 1))]
@@ -268,7 +270,7 @@ def has_weak_execution(transactions, model, is_dirty):
 
 
 @pytest.mark.parametrize("model", MODELS)
-@pytest.mark.parametrize("seeds", [150, pytest.param(4000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("seeds", [200, pytest.param(4000, marks=pytest.mark.long)])
 def test_the_two_weakest_levels_agree_with_a_search_of_all_orders(model, seeds):
     seen = set()
     for seed, level in itertools.product(range(seeds), LEVELS[:2]):
