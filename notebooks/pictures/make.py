@@ -20,7 +20,7 @@ import agentflow as af
 from agentflow.labs import algorithms
 
 HERE = Path(__file__).resolve().parent
-PAGES = ["README.md"]
+PAGES = ["README.md", "notebooks/guide/runs.md", "notebooks/guide/cache.md", "notebooks/guide/services.md"]
 EXAMPLE = re.compile(r"```python\n(.*?)```(?:\n+!\[[^\n]*/([\w-]+\.svg)\))?", re.DOTALL)
 
 
@@ -82,7 +82,7 @@ def examples(page):
                 exec(code, names)
                 continue
             body, _, last = code.rstrip().rpartition("\n")
-            exec(body, names)
+            exec(compile(body, "example.py", "exec"), names)
             shown = eval(last, names)
             yield name, (shown.plot.view() if isinstance(shown, af.Run) else shown).svg()
         if "cluster" in names:
@@ -105,7 +105,9 @@ def words(svg):
 def alike(one, other):
     """Whether two pictures show the same, at other instants perhaps."""
     styles = {re.findall(r"<style>.*?</style>", svg, re.DOTALL)[0] for svg in (one, other)}
-    return len(styles) == 1 and len(words(one) & words(other)) >= 0.7 * len(words(one) | words(other))
+    # A timeline has few words, and an election on a busy machine adds some.
+    allowed = max(4, 0.3 * len(words(one) | words(other)))
+    return len(styles) == 1 and len(words(one) ^ words(other)) <= allowed
 
 
 def main():
