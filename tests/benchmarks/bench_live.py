@@ -1,14 +1,17 @@
 """Measure live views: the cost of a feed, the data sent, and the latency of updates and of user actions.
 
-    python tests/benchmarks/bench_live.py [--browser]
+    python tests/benchmarks/bench_live.py [--browser | --idle]
 
 By default only the kernel's side is measured. With `--browser`, a real JupyterLab and Chromium are
-started, and Dask's progress bar is measured on the same tasks for comparison.
+started, and Dask's progress bar is measured on the same tasks for comparison. `--idle` measures only
+the CPU time of all the browser's processes while a view is open and nothing happens. Chromium renders without a GPU.
 """
 
 import argparse
+import contextlib
 import json
 import statistics
+import sys
 import tempfile
 import threading
 import time
@@ -186,37 +189,72 @@ def first_paint(sheet, code, size, selector):
     return round(took)
 
 
-def in_the_browser():
-    """What a person sees."""
-    from tests.e2e_live.lab import SOON_MS, Lab, Sheet, browser
+@contextlib.contextmanager
+def jupyterlab():
+    """Start JupyterLab and Chromium. Yield a function that opens a notebook with the given cells."""
+    sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
+    from lab import Lab, Sheet, browser
 
-    found = {}
-    with tempfile.TemporaryDirectory() as folder, browser() as chrome:
-        lab = Lab(Path(folder) / "here")
-        number = iter(range(1_000))
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        contextlib.closing(Lab(Path(folder) / "here")) as lab,
+        browser() as chrome,
+    ):
+        page, number = chrome.new_page(viewport={"width": 1280, "height": 1500}), iter(range(1_000))
+        yield lambda cells: Sheet(lab, page, cells, f"n{next(number)}.ipynb")
 
-        def sheet(cells):
-            page = chrome.new_page(viewport={"width": 1280, "height": 1500})
-            page.set_default_timeout(SOON_MS)
-            return Sheet(lab, page, cells, f"n{next(number)}.ipynb")
 
-        try:
-            book = sheet([MAKE])
-            found["change to pixel, ms"] = change_to_pixel(book)
-            found["click to effect, ms"] = click_to_effect(book)
-            book.close()
-            for size in SIZES:
-                ours = first_paint(sheet, PAINT, size, "[data-testid='af-run'] .af-said span")
-                dask = first_paint(
-                    sheet,
-                    DASK,
-                    size,
-                    ".jp-OutputArea-output .widget-hprogress, .jp-OutputArea-output [role='progressbar']",
-                )
-                found[f"first paint of {size} tasks, ms"] = {"agentflow": ours, "dask progress": dask}
-        finally:
-            lab.close()
-    return found
+def in_the_browser(sheet):
+    """Yield the latencies that a person sees."""
+    book = sheet([MAKE])
+    yield "change to pixel, ms", change_to_pixel(book)
+    yield "click to effect, ms", click_to_effect(book)
+    book.close()
+    for size in SIZES:
+        ours = first_paint(sheet, PAINT, size, "[data-testid='af-run'] .af-said span")
+        dask = first_paint(
+            sheet,
+            DASK,
+            size,
+            ".jp-OutputArea-output .widget-hprogress, .jp-OutputArea-output [role='progressbar']",
+        )
+        yield f"first paint of {size} tasks, ms", {"agentflow": ours, "dask progress": dask}
+
+
+IDLE = {
+    "no view": "",
+    "panel": "cluster",
+    "panel, after a run and with a master down": (
+        "cluster.map(abs, range(100)).wait()\ncluster.kill(cluster.leader)\ncluster"
+    ),
+    "run whose task waits": "run = cluster.submit(end.wait)\nrun",
+    "dashboard of panel, finished run and workers": (
+        "run = cluster.map(abs, range(100)).wait()\naf.dashboard(cluster, run, cluster.watch('workers'))"
+    ),
+    "paused player": "sim = af.Simulation(masters=3, seed=1)\nsim.run_for(20)\nsim",
+}
+SETTLE_SECS = 12
+IDLE_SECS = 20
+
+
+def idle_cost(sheet, code):
+    """Return the share of a core that the browser uses for a notebook whose last cell is `code`."""
+    book = sheet(["import agentflow as af, threading\ncluster, end = af.Cluster(), threading.Event()", code])
+    book.run()
+    if code:
+        book.page.locator(".af-live[data-n]").first.wait_for()
+    session = book.page.context.browser.new_browser_cdp_session()
+
+    def cpu_secs():
+        return sum(each["cpuTime"] for each in session.send("SystemInfo.getProcessInfo")["processInfo"])
+
+    book.page.wait_for_timeout(1000 * SETTLE_SECS)
+    before, began = cpu_secs(), time.monotonic()
+    book.page.wait_for_timeout(1000 * IDLE_SECS)
+    share = (cpu_secs() - before) / (time.monotonic() - began)
+    book.execute("end.set()")
+    book.close()
+    return share
 
 
 def main():
@@ -225,14 +263,21 @@ def main():
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--browser", action="store_true", help="measure in a real JupyterLab too")
+    parser.add_argument("--idle", action="store_true", help="measure the browser's CPU time for idle views")
     asked = parser.parse_args()
+    if asked.idle:
+        with jupyterlab() as sheet:
+            for what, code in IDLE.items():
+                print(f"{what}: {idle_cost(sheet, code):.3f} of a core", flush=True)
+        return
     warm().join()
     for size, costs in update_cost().items():
         print(f"one snapshot of a run of {size:,} tasks: {costs}")
     print(f"five masters and a run of 2,000 tasks, both watched: {together()}")
     if asked.browser:
-        for what, figure in in_the_browser().items():
-            print(f"{what}: {figure}")
+        with jupyterlab() as sheet:
+            for what, figure in in_the_browser(sheet):
+                print(f"{what}: {figure}")
 
 
 if __name__ == "__main__":

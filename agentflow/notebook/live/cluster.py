@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from typing import Any, ClassVar, Final
 
 import msgspec
@@ -17,7 +17,7 @@ from agentflow.check.glossary import MEANINGS
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.core.control.runs import SETTLED
 from agentflow.errors import InvalidConfig
-from agentflow.notebook.live.scene import Action, ClusterReading, Scene, number, short, word, words
+from agentflow.notebook.live.scene import Action, ClusterReading, Scene, number, short, without, word, words
 from agentflow.notebook.pictures.queue_depth import recent, thinned
 from agentflow.observe.status import MasterStatus, RunSummary, WorkerStatus, cut_off
 from agentflow.observe.status.message_labels import brief
@@ -29,6 +29,8 @@ WORKERS: Final = 60
 RUNS: Final = 3
 CUTS: Final = 60
 RATE_SECS: Final = 2.0
+SETTLE_SECS: Final = 5.0
+"""How long heartbeats are animated after the masters or the network have changed."""
 
 
 class ClusterScene(Scene):
@@ -36,12 +38,15 @@ class ClusterScene(Scene):
 
     module: ClassVar[str] = "cluster.js"
     label: ClassVar[str] = "cluster"
+    idle_secs: ClassVar[float] = 4.0
 
     def __init__(self, subject: Any) -> None:
         super().__init__(subject)
         self._cut_since: dict[tuple[str, str], float] = {}
         self._seen_at = 0.0
         self._done: deque[tuple[float, int]] = deque()
+        self._setting: list[Any] = []
+        self._changed_at = 0.0
 
     @property
     def title(self) -> str:
@@ -55,6 +60,7 @@ class ClusterScene(Scene):
         masters: Sequence[MasterStatus] = facts["masters"]
         workers = [each for each in facts["workers"] if each.reason != "removed"]
         network = cluster.network
+        is_steady = self._is_steady(reading)
         return {
             "now": round(now, 4),
             "title": self.title,
@@ -90,7 +96,35 @@ class ClusterScene(Scene):
                 brief(alert.replace("cluster.", f"{self.variable_name}."), 300)
                 for alert in facts["alerts"][:5]
             ],
-            "flights": flights_of(reading),
+            "steady": is_steady,
+            "flights": flights_of(reading, {each.id for each in masters}, is_steady=is_steady),
+        }
+
+    def _is_steady(self, reading: ClusterReading) -> bool:
+        """Whether the masters only repeat themselves. Animating that would keep a core of the browser busy."""
+        cluster, facts = reading.cluster, reading.facts
+        setting: list[Any] = [(each.id, each.state, each.role, each.term) for each in facts["masters"]]
+        setting += [facts["cuts"], cluster.network.loss, cluster.network.latency_ms]
+        if setting != self._setting:
+            self._setting, self._changed_at = setting, facts["now"]
+        # The user slows time down, or steps through a simulation, to see every message.
+        if cluster.moves_time or getattr(cluster, "speed", 1.0) < 1:
+            return False
+        return bool(facts["now"] - self._changed_at >= SETTLE_SECS)
+
+    def essentials(self, data: Mapping[str, Any]) -> Any:
+        """Leave out the clocks, election timers and resource use of a steady cluster."""
+        if not data.get("steady"):
+            return data
+        return without(data, "queue", "oldest", "shared_memory", "line") | {
+            "masters": [without(each, "timeout_share") for each in data["masters"]],
+            "workers": [row[:5] for row in data["workers"]],
+            "cuts": len(data["cuts"]),
+            "alerts": len(data["alerts"]),
+            # The duration of a run or of an election counts up every second.
+            "now": int(data["now"])
+            if not data["leader"] or any(run["ended"] is None for run in data["runs"])
+            else 0,
         }
 
     def cut_rows(self, cuts: Sequence[tuple[str, str]], rewired_at: float, now: float) -> list[list[Any]]:
@@ -105,7 +139,8 @@ class ClusterScene(Scene):
         total = sum(run.counts[state] for run in runs for state in SETTLED)
         if self._done and (total < self._done[-1][1] or now < self._done[-1][0]):
             self._done.clear()
-        self._done.append((now, total))
+        if not self._done or self._done[-1] != (now, total):  # the clock may be stopped
+            self._done.append((now, total))
         while now - self._done[0][0] > RATE_SECS:
             self._done.popleft()
         spent = now - self._done[0][0]
@@ -235,13 +270,19 @@ def run_row(run: RunSummary) -> dict[str, Any]:
     }
 
 
-def flights_of(reading: ClusterReading) -> list[list[Any]]:
-    """Encode the messages that are in flight or held, and those that arrived since the last snapshot."""
+def flights_of(reading: ClusterReading, nodes: Set[str], *, is_steady: bool = False) -> list[list[Any]]:
+    """Encode the messages among some nodes that are in flight or held, or have arrived since the last snapshot.
+
+    A steady cluster repeats heartbeats, votes that cannot succeed and messages to unreachable masters. They are left out.
+    """
     arrives = {
         sent.message: at for at, sent in backend_of(reading.cluster).deployment.host.driver.pending()[:400]
     }
     rows = []
     for flight in reading.tail.flights:
+        is_repeated = flight.lost or flight.kind in ("beat", "vote", "ballot")
+        if (is_steady and is_repeated) or not {flight.source, flight.destination} <= nodes:
+            continue
         row = list(msgspec.structs.astuple(flight))
         if flight.ended is None:
             due = arrives.get(flight.number)

@@ -372,7 +372,7 @@ class Feed:
                 break
         # An unchanged snapshot is not sent. This counter changes with each heartbeat, so the view of an idle
         # cluster still learns that it is up to date.
-        data = {**scene.snapshot(reading), "called": shown.called}
+        data = {**(scene.snapshot if final else scene.latest)(reading), "called": shown.called}
         if final:
             data["frozen"] = True
         encoded = msgspec.json.encode(data)

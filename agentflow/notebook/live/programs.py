@@ -32,7 +32,7 @@ class ProgramsScene(ClusterScene):
             "sent": host.performer.next_message,
             "masters": [master_row(MasterStatus(name, host.state(name), "")) for name in names],
             "cuts": self.cut_rows(cuts, reading.tail.rewired_at, cluster.now),
-            "flights": flights_of(reading),
+            "flights": flights_of(reading, set(names)),
         }
 
     def still(self) -> dict[str, Any]:

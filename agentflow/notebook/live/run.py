@@ -22,7 +22,7 @@ from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.notebook.graph_layout import layout
 from agentflow.notebook.live import task_card
 from agentflow.notebook.live.run_analysis import SHARE, RunAnalysis
-from agentflow.notebook.live.scene import Action, ClusterReading, Pace, Scene, short
+from agentflow.notebook.live.scene import Action, ClusterReading, Pace, Scene, short, without
 from agentflow.notebook.live.task_table import task_table
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.boxes import TALLEST_PX, TILES, collapse, shapes, with_fitted_labels
@@ -239,6 +239,10 @@ class RunScene(Scene):
             "timed": self._seen is not None,
             "leader": reading.cluster.leader is not None,
         }
+
+    def essentials(self, data: Mapping[str, Any]) -> Any:
+        """Leave out the durations, which grow while a task runs."""
+        return without(data, "now", "critical", "critical_s", "legend", "times", "total_s", "marks")
 
     def _row(self, each: AttemptStatus, begun: float) -> list[Any]:
         """Encode a finished attempt as [task, worker row, start, length, state, number], in milliseconds."""

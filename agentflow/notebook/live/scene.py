@@ -103,12 +103,17 @@ class Scene:
     share: ClassVar[float] = 0.03
     """The fraction of a core that the scene may use. A more expensive scene is refreshed less often."""
 
+    idle_secs: ClassVar[float] = 1.0
+    """The interval between snapshots whose `essentials` are equal. Each costs the browser a repaint."""
+
     variable: ClassVar[str] = "cluster"
     """The name to use in lines of Python if no notebook variable refers to the subject."""
 
     def __init__(self, subject: Any) -> None:
         self._subject = weakref.ref(subject)
         self._name = ("", -NAME_SECS)
+        self._latest: dict[str, Any] = {}
+        self._latest_at = -math.inf
         self.last_version = -1
         """The `version` of the final snapshot that was sent."""
 
@@ -160,6 +165,17 @@ class Scene:
         """Return the data that changes frequently."""
         raise NotImplementedError
 
+    def essentials(self, data: Mapping[str, Any]) -> Any:
+        """Return the part of a snapshot whose changes must be shown at once, unlike those of clocks and gauges."""
+        return data
+
+    def latest(self, reading: ClusterReading) -> dict[str, Any]:
+        """Return the snapshot to show: the previous one again, if it is recent and nothing essential has changed."""
+        data, now = self.snapshot(reading), time.monotonic()
+        if now - self._latest_at >= self.idle_secs or self.essentials(data) != self.essentials(self._latest):
+            self._latest, self._latest_at = data, now
+        return self._latest
+
     def still(self) -> dict[str, Any]:
         """Return a static MIME bundle of the current state, for a notebook without a kernel."""
         subject = self.subject
@@ -182,6 +198,11 @@ def name_of(subject: Any, default: str) -> str:
         if value is subject and not name.startswith("_"):
             return str(name)
     return default
+
+
+def without(data: Mapping[str, Any], *keys: str) -> dict[str, Any]:
+    """Return a copy of a mapping that lacks some keys."""
+    return {key: value for key, value in data.items() if key not in keys}
 
 
 def short(text: str) -> str:

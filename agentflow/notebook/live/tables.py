@@ -14,7 +14,7 @@ from agentflow.core.scheduling.tasks import TaskPriority
 from agentflow.errors import AgentflowError
 from agentflow.notebook.html import block, shown, table
 from agentflow.notebook.live.scene import ClusterReading, Scene, short
-from agentflow.notebook.live.tail import Tail
+from agentflow.notebook.live.tail import CATEGORIES, Tail
 from agentflow.notebook.pictures.theme import WORDS
 from agentflow.observe.status import RunSummary, WorkerStatus
 from agentflow.observe.status.details import leases, mailboxes, waiting_in_cluster
@@ -63,7 +63,11 @@ class TableScene(Scene):
     def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
         """Return the current caption and rows."""
         text, rows = self.rows(reading)
-        return {"now": round(reading.cluster.now, 2), "text": text, "rows": [list(row) for row in rows]}
+        return {"text": text, "rows": [list(row) for row in rows]}
+
+    def essentials(self, data: Mapping[str, Any]) -> Any:
+        """Leave out the numbers, many of which are ages or gauges."""
+        return data["text"], [[cell for cell in row if isinstance(cell, str)] for row in data["rows"]]
 
     def still(self) -> dict[str, Any]:
         """Return the same table as text and as HTML."""
@@ -242,6 +246,10 @@ class MessagesScene(TableScene):
             )
             for record in newest
         ]
+
+    def essentials(self, data: Mapping[str, Any]) -> Any:
+        """Return the newest message that is not a heartbeat."""
+        return next((row for row in data["rows"] if CATEGORIES.get(row[-1]) != "beat"), None)
 
 
 class RefusedScene(TableScene):

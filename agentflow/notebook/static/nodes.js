@@ -176,6 +176,8 @@ export function ring(state, ui, act, height = 330, extra = null) {
     data.masters.map((each) => disc(each, at[each.id], ui.picked.has(each.id), size, pick, middle, !names || names.has(each.id))),
     extra ? extra(at, size) : null,
     data.cuts.length ? h("text", { key: "cut", ...free, class: "af-sub af-badfill" }, `partitioned for ${seconds(longest)}`) : null,
+    data.steady && data.leader && data.masters.length > 1 && !data.closed ? h("text", { key: "steady", x: width - 8, y: 16, class: "af-sub", style: "text-anchor:end" },
+      h("title", null, `They are shown for a few seconds after a fault or an election${data.paced ? ", and at a speed below ×1" : ""}.`), "heartbeats hidden") : null,
     ui.drag ? h("line", { key: "drag", x1: ui.drag[0][0], y1: ui.drag[0][1], x2: ui.drag[1][0], y2: ui.drag[1][1], class: "af-drag" }) : null,
   );
 }
