@@ -301,12 +301,12 @@ def test_narrow_and_without_motion(sheet, pictures):
 
 @pytest.mark.real_time
 @pytest.mark.parametrize(
-    "width", [520, *(pytest.param(width, marks=pytest.mark.long) for width in (900, 1280))]
+    "width", [520, *(pytest.param(width, marks=pytest.mark.long) for width in (900, 1100))]
 )
 def test_the_newest_entries_of_a_log_are_shown_however_narrow(sheet, width):
     book = sheet(
         "import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\nclient = cluster.client('c')\n"
-        "for i in range(40): client.set('x', i)\ncluster",
+        "for i in range(1020): client.set('x', i)\ncluster",
         width=width,
         height=1800,
     )
@@ -314,12 +314,13 @@ def test_the_newest_entries_of_a_log_are_shown_however_narrow(sheet, width):
     panel = book.at("af-cluster")
     expect(panel).to_contain_text("quorum 3 of 3")
     last = panel.locator(".af-log").first.locator(".af-cell").last
-    expect(last).to_have_attribute("title", re.compile(r"entry [4-9]\d of"))
+    expect(last).to_have_attribute("title", re.compile(r"entry 1\d\d\d of"))
+    expect(panel.locator(".af-log").first.locator(".af-cell").nth(2)).to_be_visible()
     beyond = panel.locator(".af-cells").first.evaluate(
         "e => e.lastElementChild.getBoundingClientRect().right - e.getBoundingClientRect().right"
     )
     assert beyond <= 0.5, "the newest is whole"
-    assert panel.locator(".af-log").first.locator(".af-cell").count() >= 3
+    assert panel.locator(".af-before").first.evaluate("e => e.scrollWidth <= e.clientWidth")
 
 
 @pytest.mark.real_time

@@ -241,16 +241,27 @@ function brief(number, digits = 3) {
 
 const MARK = { leader: "●", follower: "○", candidate: "◌", "pre-candidate": "◌", crashed: "✕", paused: "‖", learner: "◇" };
 
+// As in the style sheet, with the gaps.
+const ENTRY_PX = 25;
+const EARLIER_PX = 48;
+
+/** Measure how many entries fit beside the numbers, whose width varies, and draw again if that has changed. */
+function measureLogs(state, table) {
+  const room = Math.min(...[...table.querySelectorAll(".af-cells")].map((each) => each.clientWidth));
+  const entries = Math.max(1, Math.min(12, Math.floor((room - EARLIER_PX) / ENTRY_PX)));
+  if (entries !== state.ui.entries) state.paint();
+  state.ui.entries = entries;
+}
+
 /** Draw as many of each log's newest entries as fit. */
-export function logs({ data, root }) {
-  const wide = root.clientWidth > 760;
-  const room = (wide ? 0.62 * root.clientWidth - 160 : root.clientWidth - 132) - 110;
-  const shown = Math.max(3, Math.min(12, Math.floor(room / 25)));
+export function logs(state) {
+  const { data } = state;
+  const shown = state.ui.entries || 1;
   const last = Math.max(0, ...data.masters.map((each) => each.last));
   const first = Math.max(1, last - shown + 1);
   return h("div", { key: "logs", class: "af-part" },
     caption("replicated log", "solid: committed · dashed: uncommitted"),
-    h("div", { class: `af-logs${data.masters.length > LOGS ? " af-manylogs" : ""}`, role: "table", "aria-label": "replicated log", tabindex: data.masters.length > LOGS ? 0 : null }, data.masters.map((each) => {
+    h("div", { class: `af-logs${data.masters.length > LOGS ? " af-manylogs" : ""}`, role: "table", "aria-label": "replicated log", tabindex: data.masters.length > LOGS ? 0 : null, ref: (table) => queueMicrotask(() => measureLogs(state, table)) }, data.masters.map((each) => {
       const word = roleWord(each);
       const tail = each.tail.filter(([index]) => index >= first);
       const before = (tail.length ? tail[0][0] : each.last + 1) - 1;
