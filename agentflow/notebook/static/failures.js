@@ -1,7 +1,7 @@
 // The failed tasks of a run, grouped by cause.
 
 import { h, caption, count, fit, many } from "./dom.js";
-import { retryButton, taskLink } from "./task.js";
+import { taskLink } from "./task.js";
 import { showTasks } from "./runtables.js";
 
 export function failuresPart(state) {
@@ -12,7 +12,7 @@ export function failuresPart(state) {
   const example = (type) => ([task, call, message]) => h("li", { key: task },
     taskLink(state, task, { "data-testid": "af-failure" }), call ? h("code", null, fit(call, 120)) : null, h("span", null, message ? `${type}: ${fit(message, 160)}` : type));
   return h("div", { key: "failures", class: "af-part af-pad", "data-testid": "af-failures" },
-    h("div", { key: "head", class: "af-row" }, caption("failures", `${many(failed, "task")} failed; click one for its traceback`), h("span", { class: "af-push" }), retryButton(state, "retry failed tasks")),
+    caption("failures", `${many(failed, "task")} failed; click one for its traceback`),
     causes.map((cause, i) => h("div", { key: i, class: "af-cause", "data-testid": "af-cause" },
       h("div", { key: "what", class: "af-facts" }, h("b", { class: "af-bad" }, `✗ ${many(cause.count, "task")}: ${cause.type}`),
         cause.place ? h("span", { class: "af-soft" }, cause.place) : null, cause.source ? h("code", null, cause.source) : null),

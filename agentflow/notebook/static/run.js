@@ -1,8 +1,8 @@
 // The view of a run: bar, graph, attempts by worker, failures, tables, and the details of one task.
 
-import { h, patch, bar, button, many, seconds } from "./dom.js";
+import { h, patch, bar, button, count, many, seconds } from "./dom.js";
 import { foot, view } from "./kernel.js";
-import { cells, detail, finder, follow, onExplanation, pickTask } from "./task.js";
+import { cells, detail, finder, follow, onExplanation, pickTask, retryButton } from "./task.js";
 import { followOutput, onOutput } from "./output.js";
 import { graphPart, keepGraph } from "./graph.js";
 import { ganttPart } from "./gantt.js";
@@ -43,6 +43,13 @@ function keep(state) {
 
 // --- the whole view -------------------------------------------------------------------------------------------------
 
+/** Say that a finished run has failed or cancelled tasks: "100 %" would read as success. */
+function outcome({ done, counts, failed }, size) {
+  const share = (number) => (number < size ? `${count(number)} ` : size > 1 ? "all " : "");
+  if (done && failed) return h("b", { class: "af-bad" }, `✗ ${share(failed)}failed`);
+  return done && counts[6] ? h("b", null, `⊘ ${share(counts[6])}cancelled`) : null;
+}
+
 function draw(state) {
   const { root, data, ui } = state;
   if (!state.fixed) return;
@@ -68,18 +75,19 @@ function draw(state) {
   followOutput(state, states);
   patch(root, [
     h("div", { key: "head", class: "af-head" }, h("strong", null, state.fixed.name), h("span", null, `${state.fixed.id}, ${many(size, "task")}`),
-      h("span", { "data-testid": "af-progress" }, h("b", null, `${size ? Math.floor((100 * (settled + partial)) / size) : 100} %`)),
+      h("span", { "data-testid": "af-progress" }, outcome(data, size) || h("b", null, `${size ? Math.floor((100 * (settled + partial)) / size) : 100} %`)),
       data.provenance ? h("span", { key: "provenance", "data-testid": "af-provenance" }, data.provenance) : null,
       !data.leader && !data.done ? h("span", { key: "lead", class: "af-bad" }, "✕ no leader: no new tasks start") : null,
       h("span", { class: "af-push" }), h("span", { key: "took" }, took),
       ui.box === null && size > 1 ? finder(state) : null,
+      data.failed ? retryButton(state, "retry failed tasks") : null,
       free ? button("cancel", { key: "cancel", onClick: () => state.do("cancel") }) : null),
     h("div", { key: "bar", class: "af-part af-pad" }, bar(data.counts, null, partial)),
     graphPart(state, states, data.cached && spread(data.cached, size)),
     ui.box === null ? null : cells(state, states),
     ui.task === null ? null : detail(state, states),
-    size ? ganttPart(state) : null,
     failuresPart(state),
+    size ? ganttPart(state) : null,
     size ? tablesPart(state) : null,
     foot(state),
   ]);
