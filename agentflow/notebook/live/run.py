@@ -40,6 +40,9 @@ ROWS: Final = 1500
 ROWS_AT_END: Final = 20_000
 """The maximum number of attempts in the final snapshot."""
 
+BUSY_STEPS: Final = 200
+"""The resolution of the intervals that stand for attempts that have not been sent, in steps per run."""
+
 RUNNING: Final = 256
 MARKS: Final = 40
 RELAYOUT_SECS: Final = 2.0
@@ -77,6 +80,7 @@ class RunScene(Scene):
         super().__init__(subject)
         self._analysis = RunAnalysis()
         self._rows: list[list[Any]] = []
+        self._busy: list[tuple[int, float, float]] = []
         self._workers: dict[str, int] = {}
         self._layout_size: int | None = None
         self._layout_pace = Pace(self.share, RELAYOUT_SECS)
@@ -207,11 +211,13 @@ class RunScene(Scene):
         is_done = run.done
         seen = self._look(run, reading)
         begun = seen.submitted
+        known = len(analysis.finished)
         analysis.finished += [finished_attempt(row, reading.tail.milestones) for row in seen.rows]
         analysis.running = seen.running
         sent = len(self._rows)
         unsent = analysis.finished[sent : ROWS_AT_END if seen.done else sent + ROWS]
         self._rows += [self._row(each, begun) for each in unsent]
+        self._note_busy(analysis.finished[max(known, len(self._rows)) :], begun)
         first = 0 if is_done else sent
         running = [self._running_row(each, begun) for each in seen.running[:RUNNING]]
         counts = [seen.states.count(state) for state in StateCode]
@@ -226,6 +232,7 @@ class RunScene(Scene):
             "counts": counts,
             "from": first,
             "rows": self._rows[first:],
+            "busy": self._busy,
             "attempts": len(analysis.finished),
             "running": running,
             "partial": round(sum(each.progress or 0.0 for each in seen.running), 4),
@@ -243,6 +250,28 @@ class RunScene(Scene):
     def essentials(self, data: Mapping[str, Any]) -> Any:
         """Leave out the durations, which grow while a task runs."""
         return without(data, "now", "critical", "critical_s", "legend", "times", "total_s", "marks")
+
+    def _note_busy(self, unsent: Sequence[AttemptStatus], begun: float) -> None:
+        """Merge new attempts that do not fit into this snapshot into (worker row, start, end), in milliseconds.
+
+        Without these intervals, the workers of a fast run would look idle until their attempts have been sent.
+        """
+        if len(self._rows) == len(self._analysis.finished):
+            self._busy = []
+        if not unsent:
+            return
+        rows = (self._row(each, begun) for each in unsent)
+        found = sorted(
+            [*self._busy, *((worker, start, start + length) for _, worker, start, length, *_ in rows)]
+        )
+        gap = max(end for *_, end in found) / BUSY_STEPS
+        self._busy = merged = [found[0]]
+        for worker, start, end in found:
+            last_worker, since, until = merged[-1]
+            if worker == last_worker and start <= until + gap:
+                merged[-1] = (worker, since, max(until, end))
+            else:
+                merged.append((worker, start, end))
 
     def _row(self, each: AttemptStatus, begun: float) -> list[Any]:
         """Encode a finished attempt as [task, worker row, start, length, state, number], in milliseconds."""
@@ -303,7 +332,10 @@ class RunScene(Scene):
         if name == "retry":
             tasks = _with_skipped(run, _position(run, given)) if "task" in given else None
             line = f"{variable}.retry({'' if tasks is None else f'tasks={tasks!r}'})"
-            return Action(shorten(line, LINE_CHARS, keep_end=True), lambda: run.retry(tasks=tasks))
+            return Action(
+                shorten(line, LINE_CHARS, keep_end=True),
+                lambda: run.retry(tasks=tasks),
+            )
         if name == "tasks":
             return Action(f"{variable}.frames.tasks()", lambda: self._task_table(run, given), changes=False)
         if name == "output":

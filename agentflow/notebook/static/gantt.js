@@ -20,7 +20,7 @@ export function ganttPart(state) {
   }
   const retried = ui.rows.reduce((n, row) => n + (row[5] > 1 ? 1 : 0), 0);
   const lost = ui.rows.reduce((n, row) => n + (row[4] === 4 ? 1 : 0), 0);
-  const missing = data.done && data.attempts > ui.rows.length ? `, the first ${count(ui.rows.length)} shown` : "";
+  const missing = data.busy.length ? `, the first ${count(ui.rows.length)} drawn singly` : "";
   const text = `${many(Math.max(data.attempts, ui.rows.length) + data.running.length, "attempt")}${missing}${retried ? `, ${many(retried, "retry", "retries")}` : ""}${lost ? `, ${count(lost)} lost with a worker` : ""}`;
   const happened = data.marks.filter(([, kind]) => kind !== "elected").map((each) => each[2]);
   const { zoom, whole, moves } = navigation(state);
@@ -48,6 +48,7 @@ function ganttLegend({ data, ui }) {
   const entry = (key, style, ...text) => h("span", { key }, h("i", { style }), text);
   return h("div", { key: "legend", class: "af-legend", "data-testid": "af-functions" },
     data.legend.map(([fill, name, took]) => entry(fill, `background:${fill}`, h("b", null, name), ` ${took}`)),
+    data.busy.length ? entry("busy", "background:var(--af-s-ready)", "later attempts, merged") : null,
     data.running.length ? entry("running", "background:var(--af-s-running);width:3px", "running") : null,
     ui.rows.some((row) => BAD.has(row[4])) ? entry("bad", "background:var(--af-s-failed)", "✗ failed or lost") : null,
     data.critical.length && data.attempts + data.running.length > 1 ? entry("path", "background:var(--af-t);height:2px", data.critical.length > 1 ? "critical path" : "longest") : null);
@@ -182,6 +183,11 @@ function paintGantt(state, canvas) {
     if (middle(worker) - written < 12) continue;
     written = middle(worker);
     context.fillText(fit(name, 13), SIDE - 8, written);
+  }
+  context.fillStyle = colour(state.root, "s-ready");
+  for (const [worker, start, end] of data.busy) {
+    const [left, right] = [Math.max(from, start), Math.min(to, end)];
+    if (left <= right) context.fillRect(SIDE + (left - from) * scale, tops[worker], Math.max(1, (right - left) * scale), tall(worker) - 1);
   }
   const onPath = new Set(bars.length > 1 ? data.critical : []);
   const high = Math.max(1, lane - (lane > 4 ? 1 : 0.4));

@@ -112,6 +112,20 @@ def test_the_last_snapshot_of_a_run_needs_nothing_that_was_sent_before(sim):
         assert data["attempts"] == 2 * ROWS + 1
 
 
+def test_attempts_that_wait_to_be_sent_leave_no_gap_in_the_timeline(sim):
+    flow = af.Workflow("fast")
+    flow.map(abs, range(ROWS + 300), duration=0.002)
+    flow.add(abs, 0, duration=600)
+    run = sim.submit(flow)
+    assert sim.run_until(lambda _: progress_of(run).left == 1)
+    scene = RunScene(run)
+    (_, first), (_, second) = look(scene, sim), look(scene, sim)
+    assert len(first["busy"]) < len(second["rows"]) == 300
+    for _, worker, start, length, *_ in second["rows"]:
+        assert any(row == worker and a <= start and start + length <= b for row, a, b in first["busy"])
+    assert not second["busy"]
+
+
 def test_a_cancelled_and_an_empty_run_are_shown(sim):
     flow = af.Workflow("long")
     flow.map(abs, range(20), duration=10)
