@@ -401,6 +401,8 @@ class RunManager:
         if self.backend.deployment.holds_nodes and self._has_calls(run.key):
             # Pickle the calls afresh: the user may have corrected a helper or a global since.
             self.backend.calls.objects.get(("payload", run.key)).shipped.clear()
+        # The output of the submitting cell is gone if the user has corrected the function there.
+        progress.context = contextvars.copy_context()
         version, count, pending = self._commands.send(CLIENT, RetryRun(run.id, tasks, everything))
         if count:
             was_done = progress.done

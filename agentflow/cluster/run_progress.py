@@ -122,8 +122,8 @@ class RunProgress:
         self.attentive = 0
         self.is_followed = False
         self.waiters: dict[object, Callable[[], None]] = {}
-        self._context = contextvars.copy_context()
-        """ipykernel finds here the cell under which the warnings of the run's tasks appear."""
+        self.context = contextvars.copy_context()
+        """That of the submission or the last retry. ipykernel finds in it the cell under which warnings appear."""
         self._on_change: list[Future[None]] = []
         self._on_end: list[Future[None]] = []
 
@@ -132,7 +132,7 @@ class RunProgress:
     def update(self, message: Any, final: bool) -> None:
         """Apply a `Progress` message, or an error that ends the updates."""
         for warning in message.warnings if isinstance(message, Progress) else ():
-            self._context.copy().run(self.backend.show_warning, warning)
+            self.context.copy().run(self.backend.show_warning, warning)
         with self.changed:
             if isinstance(message, Progress):
                 self._apply(message)

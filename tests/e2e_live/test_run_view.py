@@ -83,3 +83,30 @@ cluster.submit(flow)"""
     expect(view).to_contain_text(re.compile(r"running for 1\d\.?\d? s"))
     expect(view).not_to_contain_text("to go")
     book.execute("enough.set()")
+
+
+def test_a_retry_runs_the_corrected_function_and_warns_where_it_was_requested(sheet, pictures):
+    corrected = "def price(row):\n    warnings.warn('{}')\n    return row"
+    book = sheet(
+        "import agentflow as af, warnings\ncluster = af.Cluster(masters=1, workers=1)\n"
+        "warnings.simplefilter('default', UserWarning)\n"  # the test server passes on PYTHONWARNINGS=ignore
+        "def price(row):\n    raise ValueError('no price')\nrun = cluster.map(price, range(3)).wait()",
+        "run",
+        corrected.format("odd value"),
+    )
+    assert book.run()
+    expect(book.at("af-progress")).to_have_text("✗ all failed")
+    book.at("af-failure").click()
+    expect(book.at("af-traceback")).to_contain_text("no price")
+    retry = book.page.get_by_role("button", name="retry failed tasks")
+    parts = [retry, *map(book.at, ("af-detail", "af-failures", "af-gantt"))]
+    tops = [each.bounding_box()["y"] for each in parts]
+    assert tops == sorted(tops)
+    book.at("af-run").screenshot(path=pictures / "run-failed.png")
+
+    retry.click()
+    expect(book.at("af-progress")).to_have_text("100 %")
+    expect(book.at("af-provenance")).to_contain_text("retried with the new definition of price")
+    expect(book.page.locator(".jp-CodeCell").nth(1)).to_contain_text("UserWarning: odd value")
+    book.execute(corrected.format("rare value"))
+    assert "UserWarning: rare value" in book.execute("_ = run.retry(failed_only=False).wait()")

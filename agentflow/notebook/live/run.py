@@ -6,6 +6,7 @@ finished run is self-contained. The graph is laid out again only when tasks are 
 
 from __future__ import annotations
 
+import contextvars
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
@@ -89,6 +90,8 @@ class RunScene(Scene):
         self._begun = False
         self._resend = False
         self._seen: RunReading | None = None
+        self._context = contextvars.copy_context()
+        """Makes the warnings of a retry appear under the cell that opened the view. A click belongs to no cell."""
 
     @property
     def cluster(self) -> Any:
@@ -334,7 +337,7 @@ class RunScene(Scene):
             line = f"{variable}.retry({'' if tasks is None else f'tasks={tasks!r}'})"
             return Action(
                 shorten(line, LINE_CHARS, keep_end=True),
-                lambda: run.retry(tasks=tasks),
+                lambda: self._context.copy().run(run.retry, tasks=tasks),
             )
         if name == "tasks":
             return Action(f"{variable}.frames.tasks()", lambda: self._task_table(run, given), changes=False)
