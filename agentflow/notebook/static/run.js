@@ -76,11 +76,12 @@ function draw(state) {
   patch(root, [
     h("div", { key: "head", class: "af-head" }, h("strong", null, state.fixed.name), h("span", null, `${state.fixed.id}, ${many(size, "task")}`),
       h("span", { "data-testid": "af-progress" }, outcome(data, size) || h("b", null, `${size ? Math.floor((100 * (settled + partial)) / size) : 100} %`)),
+      // Not at the right end, where the second click of a double click would hit "cancel".
+      data.failed ? retryButton(state, "retry failed tasks") : null,
       data.provenance ? h("span", { key: "provenance", "data-testid": "af-provenance" }, data.provenance) : null,
       !data.leader && !data.done ? h("span", { key: "lead", class: "af-bad" }, "✕ no leader: no new tasks start") : null,
       h("span", { class: "af-push" }), h("span", { key: "took" }, took),
       ui.box === null && size > 1 ? finder(state) : null,
-      data.failed ? retryButton(state, "retry failed tasks") : null,
       free ? button("cancel", { key: "cancel", onClick: () => state.do("cancel") }) : null),
     h("div", { key: "bar", class: "af-part af-pad" }, bar(data.counts, null, partial)),
     graphPart(state, states, data.cached && spread(data.cached, size)),
