@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import functools
 import gc
 import math
 import time
-from collections.abc import Callable, Iterator
+import weakref
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-__all__ = ["CyclicGarbage", "collection_watcher", "gc_paused"]
+__all__ = ["CollectionWatcher", "CyclicGarbage", "gc_paused"]
 
 GARBAGE_BYTES: Final = 64 << 20
 """This much garbage is worth a full collection."""
@@ -69,19 +69,26 @@ def gc_paused() -> Iterator[None]:
             gc.enable()
 
 
-@functools.cache
-def collection_watcher() -> Callable[[], bool]:
-    """Return a function that tells whether a collection is in progress, so that a finalizer knows if it may block.
+class CollectionWatcher:
+    """Tells a finalizer whether a collection is in progress, so that it knows if it may block.
+
+    Its callback is in `gc.callbacks` until it is closed or dropped. It takes no lock, since the collector may drop it.
 
     Examples
     --------
-    >>> collection_watcher()()
+    >>> CollectionWatcher().is_collecting()
     False
     """
-    latest = ["stop"]
 
-    def note(phase: str, _: object) -> None:
-        latest[0] = phase
+    def __init__(self) -> None:
+        latest = self._latest = ["stop"]
 
-    gc.callbacks.append(note)
-    return lambda: latest[0] == "start"
+        def note(phase: str, _: object) -> None:
+            latest[0] = phase
+
+        gc.callbacks.append(note)
+        self.close = weakref.finalize(self, gc.callbacks.remove, note)
+
+    def is_collecting(self) -> bool:
+        """Return whether a collection may be in progress."""
+        return self._latest[0] == "start" or not self.close.alive

@@ -238,9 +238,14 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         self._autoscalers: dict[str, Adaptive] = {}
         self._schedules: list[Schedule] = []
         _open.add(self)
-        if opened is not None:
-            PATCHES.hold(self)
-        runs.prune()  # not only at `close`: earlier programs may have been killed, or left their runs unfinished
+        try:
+            if opened is not None:
+                PATCHES.hold(self)
+            # Not only at `close`: earlier programs may have been killed, or left their runs unfinished.
+            runs.prune()
+        except BaseException:  # the caller gets no cluster to close
+            self._release(shut_down=False)
+            raise
 
     @property
     def name(self) -> str | None:
@@ -600,14 +605,20 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         for schedule in self._schedules:
             schedule.end()  # not `stop`: without a quorum, waiting for its submission would delay the closing
         self._runs.prune()
-        _open.discard(self)
-        warning = backend.close(shut_down=shut_down)
-        self._runs.abandon_all()
-        PATCHES.release(self)
-        ended(self)
-        ended(backend)
-        if warning:
+        if warning := self._release(shut_down=shut_down):
             warnings.warn(warning, LeftRunning, stacklevel=level_of_caller())
+
+    def _release(self, *, shut_down: bool) -> str:
+        """Free what the cluster has in this process, and return the text of a `LeftRunning` warning, if any."""
+        _open.discard(self)
+        try:
+            warning = self._backend.close(shut_down=shut_down)
+            self._runs.abandon_all()
+        finally:  # the user may interrupt the wait for running tasks
+            PATCHES.release(self)
+        ended(self)
+        ended(self._backend)
+        return warning
 
     def __enter__(self) -> Cluster:
         return self

@@ -13,6 +13,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from agentflow._util.garbage import CollectionWatcher
 from agentflow.cluster.after_close import recompute_here
 from agentflow.cluster.cache import Cache
 from agentflow.cluster.commands import Commands, UpdateBuffer
@@ -116,6 +117,13 @@ class RunManager:
         self._key_maker: KeyMaker | None = None
         self._unreadable: set[AttemptId] = set()
         """The values that could not be loaded from the cache."""
+        self._collections: CollectionWatcher | None = None
+
+    def watch_collections(self) -> CollectionWatcher:
+        """Return a watcher of the garbage collector that lasts until `abandon_all`."""
+        if self._collections is None:
+            self._collections = CollectionWatcher()
+        return self._collections
 
     # --- Submitting -----------------------------------------------------------------------------------------
 
@@ -557,6 +565,8 @@ class RunManager:
         for run in map(self.registry.progress, self.registry):
             if run is not None:
                 run.abandon()
+        if self._collections is not None:
+            self._collections.close()
 
     # --- Values ---------------------------------------------------------------------------------------------
 

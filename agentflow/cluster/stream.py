@@ -19,7 +19,7 @@ from typing import Any, Final, TypeAlias
 
 from agentflow._util import validate
 from agentflow._util.forks import ForkGuard, free_in_children
-from agentflow._util.garbage import collection_watcher
+from agentflow._util.garbage import CollectionWatcher
 from agentflow._util.result_type import Result_co
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow._util.text import plural, short_repr
@@ -102,16 +102,16 @@ def start_stream(
         shows_progress=progress is None or progress,
     )
     buffer.start()
-    return Stream(name_of(fn), buffer)
+    return Stream(name_of(fn), buffer, runs.watch_collections())
 
 
 class Stream(Iterator[Result_co]):
     """The iterator that `Cluster.imap` returns. Closing or dropping it cancels the calls that have not finished."""
 
-    def __init__(self, name: str, buffer: _Buffer) -> None:
+    def __init__(self, name: str, buffer: _Buffer, collections: CollectionWatcher) -> None:
         self._name = name
         self._buffer = buffer
-        weakref.finalize(self, buffer.abandon, collection_watcher())
+        weakref.finalize(self, buffer.abandon, collections.is_collecting)
 
     @ends_at_caller
     def __next__(self) -> Result_co:

@@ -6,7 +6,6 @@ reject it.
 
 from __future__ import annotations
 
-import functools
 import logging
 import math
 from collections.abc import Mapping
@@ -14,11 +13,11 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from agentflow._util import validate
+from agentflow._util.patching import FOR_TASKS, Patches
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
-from agentflow.execution.tqdm_bars import follow_bars
+from agentflow.execution.tqdm_bars import TQDM_MODULES, patch_tqdm
 from agentflow.executors import captured_output
-from agentflow.executors.borrowed_process import undo_later
 from agentflow.executors.captured_output import Capture
 from agentflow.executors.log_records import route_records
 from agentflow.executors.output_buffer import BufferPool, OutputBuffer
@@ -196,7 +195,11 @@ def current_task() -> CurrentTask | None:
 def follow_libraries() -> None:
     """Make the log records and tqdm bars of this process's tasks part of their output and progress."""
     route_records()
-    follow_bars(_buffer_here)
+    FOR_TASKS.patch_modules(TQDM_MODULES, _patch_tqdm)
+
+
+def _patch_tqdm(modules: list[str]) -> None:
+    patch_tqdm(_buffer_here, modules)
 
 
 def _buffer_here() -> OutputBuffer | None:
@@ -208,15 +211,23 @@ STAMP: Final = "agentflow"
 """The log record attribute that identifies the task: a dict with the keys run, task, attempt, try and worker."""
 
 
-def stamp_records() -> None:
+def stamp_records(patches: Patches = FOR_TASKS) -> None:
     """Add the `STAMP` attribute to all records that tasks log in this process.
 
     Loggers and handlers are not changed.
     """
-    make = logging.getLogRecordFactory()
-    if not (isinstance(make, functools.partial) and make.func is _stamped):
-        undo_later(stamp_records, logging.setLogRecordFactory, make)
-        logging.setLogRecordFactory(functools.partial(_stamped, make))
+    patches.wrap(_RECORDS, "factory", _stamped)
+
+
+class _Records:
+    """Presents the factory of log records as an attribute."""
+
+    factory = property(
+        lambda _: logging.getLogRecordFactory(), lambda _, new: logging.setLogRecordFactory(new)
+    )
+
+
+_RECORDS: Final = _Records()
 
 
 def _stamped(make: Any, *args: Any, **kwargs: Any) -> logging.LogRecord:

@@ -14,12 +14,15 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
+from agentflow._util.patching import FOR_TASKS
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Notice
 from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.current_task import follow_libraries
 from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks
+from agentflow.execution.slot_lending import follow_threads
 from agentflow.execution.worker_runner import WorkerRunner
 from agentflow.executors import ExecutorRunner, Runner
 from agentflow.ids import AttemptId, NodeId, RunId
@@ -224,6 +227,9 @@ class RunnerLauncher:
 
     def _begin(self, node_id: NodeId, incarnation: int, done: ReportEnds) -> WorkerRunner:
         self.retire(node_id)
+        FOR_TASKS.hold(self)
+        follow_threads()
+        follow_libraries()
         notify = None if self._notify is None else functools.partial(self._notify, node_id)
         worker_runner = WorkerRunner(
             *self._make(node_id),
@@ -255,6 +261,12 @@ class RunnerLauncher:
 
     def close(self, timeout_secs: float) -> list[str]:
         """Close all runners, and return the names of the tasks that are still running."""
+        try:
+            return self._end_workers(timeout_secs)
+        finally:  # the user may interrupt the wait
+            FOR_TASKS.release(self)
+
+    def _end_workers(self, timeout_secs: float) -> list[str]:
         self._gate.close()
         if self._guests:
             self._guests.close(timeout_secs)

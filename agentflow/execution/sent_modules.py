@@ -16,6 +16,7 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Final
 
+from agentflow._util.patching import Patches
 from agentflow.execution.run_code import Source, SourceLoader, unpack_code
 from agentflow.executors.own_modules import module_attribute
 
@@ -31,7 +32,7 @@ class _Finder:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._sources: Mapping[str, Source] = {}
-        self._calls = 0
+        self._patches = Patches()
 
     @contextlib.contextmanager
     def importing_from(self, code: bytes) -> Iterator[None]:
@@ -42,19 +43,18 @@ class _Finder:
                 self._sources = sources
                 if any(_differs(sys.modules.get(name), source) for name, source in sources.items()):
                     _drop(sources)
-            if sources and self not in sys.meta_path:
-                sys.meta_path.insert(0, self)
-            self._calls += 1
+        self._patches.hold(call := object())
         try:
+            if sources:
+                self._patches.add_finder(self)
             yield
         finally:
-            with self._lock:
-                self._calls -= 1
+            self._patches.release(call)
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        sources = self._sources if self._calls else {}
+        sources = self._sources
         if (source := sources.get(name)) is not None:
             # If this machine has a copy, the module's data files and other submodules are beside that.
             if (here := PathFinder.find_spec(name, path)) is not None and here.origin:

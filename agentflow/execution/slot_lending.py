@@ -8,14 +8,14 @@ the slot of the task that starts it.
 
 from __future__ import annotations
 
-import functools
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Protocol, TypeAlias
 
+from agentflow._util.patching import FOR_TASKS
 from agentflow.core.nodes.messages import Order
 from agentflow.ids import AttemptId, RunId
 
@@ -74,20 +74,14 @@ def follow_threads() -> None:
 
     Every thread pool goes through `Thread.start`, which has no hook, so it is patched.
     """
-    start = threading.Thread.start
-    if hasattr(start, _MARK):
-        return
+    FOR_TASKS.once(follow_threads, FOR_TASKS.wrap, threading.Thread, "start", _mark_and_start)
 
-    @functools.wraps(start)
-    def marked_start(self: threading.Thread) -> None:
-        slot = _current_slot()
-        if slot is not None:
-            # A weak reference, because a pool's thread may outlive the cluster.
-            setattr(self, _MARK, (weakref.ref(slot[0]), slot[1]))
-        start(self)
 
-    setattr(marked_start, _MARK, True)
-    threading.Thread.start = marked_start  # type: ignore[method-assign]
+def _mark_and_start(start: Callable[[threading.Thread], None], thread: threading.Thread) -> None:
+    if (slot := _current_slot()) is not None:
+        # A weak reference, because a pool's thread may outlive the cluster.
+        setattr(thread, _MARK, (weakref.ref(slot[0]), slot[1]))
+    start(thread)
 
 
 def set_slot(lender: Lender, order: Order) -> None:

@@ -9,7 +9,6 @@ only its final line is printed, as `leave=` says.
 
 from __future__ import annotations
 
-import functools
 import importlib
 import importlib.util
 import math
@@ -18,13 +17,12 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from agentflow._util.after_import import AfterImport
 from agentflow._util.forks import free_in_children
 from agentflow._util.numeric import number
-from agentflow.executors.borrowed_process import set_attribute, undo_later
+from agentflow._util.patching import BORROWED, FOR_TASKS
 from agentflow.executors.output_buffer import OutputBuffer
 
-__all__ = ["add_pandas_methods", "follow_bars", "has_pandas_methods"]
+__all__ = ["TQDM_MODULES", "add_pandas_methods", "has_pandas_methods", "patch_tqdm"]
 
 FindBuffer = Callable[[], OutputBuffer | None]
 
@@ -34,19 +32,10 @@ _BUFFER: Final = "_agentflow_buffer"
 _adding: Final = free_in_children(threading.Lock())
 
 
-@functools.cache
-def follow_bars(find_buffer: FindBuffer) -> None:
-    """Patch tqdm, now or when it is imported. `find_buffer` returns the buffer of the current task, if any."""
-    patches = {
-        "tqdm.std": functools.partial(_patch_bars, find_buffer),
-        "tqdm.notebook": functools.partial(_patch_widgets, find_buffer),
-    }
-    sys.meta_path.insert(0, finder := AfterImport(patches))
-    undo_later(finder, finder.remove)
-    undo_later(follow_bars, follow_bars.cache_clear)
-    for name, patch in patches.items():
-        if name in sys.modules:
-            patch(importlib.import_module(name))  # waits if another thread is still importing it
+def patch_tqdm(find_buffer: FindBuffer, modules: list[str]) -> None:
+    """Patch some of the `TQDM_MODULES`. `find_buffer` returns the buffer of the current task, if any."""
+    for name in modules:
+        TQDM_MODULES[name](find_buffer, sys.modules[name])
 
 
 def has_pandas_methods() -> bool:
@@ -61,7 +50,7 @@ def add_pandas_methods() -> None:
     with _adding:
         if has_pandas_methods() or not all(map(importlib.util.find_spec, ("pandas", "tqdm"))):
             return
-        undo_later(add_pandas_methods, _remove_pandas_methods)
+        BORROWED.undo_later(add_pandas_methods, _remove_pandas_methods)
         importlib.import_module("tqdm").tqdm.pandas()
 
 
@@ -75,82 +64,71 @@ def _remove_pandas_methods() -> None:
 
 
 def _patch_bars(find_buffer: FindBuffer, module: Any) -> None:
-    bars = module.tqdm
-    create, iterate, display, clear, close = (
-        bars.__init__,
-        bars.__iter__,
-        bars.display,
-        bars.clear,
-        bars.close,
-    )
+    def create(original: Any, bar: Any, /, *args: Any, **kwargs: Any) -> None:
+        setattr(bar, _BUFFER, find_buffer())
+        original(bar, *args, **kwargs)
+        if bar.disable:
+            setattr(bar, _BUFFER, None)
+        _report(bar, bar.n)
 
-    def __init__(self: Any, *args: Any, **kwargs: Any) -> None:
-        setattr(self, _BUFFER, find_buffer())
-        create(self, *args, **kwargs)
-        if self.disable:
-            setattr(self, _BUFFER, None)
-        _report(self, self.n)
-
-    def __iter__(self: Any) -> Any:
-        return iterate(self) if getattr(self, _BUFFER) is None else _counting(self, iterate(self))
-
-    def display_outside_tasks(self: Any, msg: str | None = None, pos: int | None = None) -> Any:
-        if not _is_hidden(self):
-            return display(self, msg, pos)
-        if self.disable and msg is None:  # `close` is printing the final line
-            self.fp.write(str(self))
-        return False
-
-    def clear_outside_tasks(self: Any, *args: Any, **kwargs: Any) -> Any:
-        return None if _is_hidden(self) else clear(self, *args, **kwargs)
-
-    def close_and_report(self: Any) -> None:
-        buffer = getattr(self, _BUFFER)
-        if buffer is not None and not getattr(self, "disable", True):
-            _report(self, self.n)
-            if id(self) in buffer.bars:
-                buffer.bars.remove(id(self))
-        close(self)
-        setattr(self, _BUFFER, None)
-
-    setattr(
-        bars, _BUFFER, None
-    )  # it stays, since another thread may be inside a patched method when that is removed
-    patched: dict[str, Callable[..., Any]] = {
-        "__init__": __init__,
-        "__iter__": __iter__,
-        "display": display_outside_tasks,
-        "clear": clear_outside_tasks,
-        "close": close_and_report,
-        "update": _reporting(bars.update),
-        "refresh": _reporting(bars.refresh),
+    methods: dict[str, Callable[..., Any]] = {
+        "__init__": create,
+        "__iter__": _iterate,
+        "display": _display_outside_tasks,
+        "clear": _clear_outside_tasks,
+        "close": _close_and_report,
+        "update": _call_and_report,
+        "refresh": _call_and_report,
     }
-    for name, method in patched.items():
-        set_attribute(bars, name, functools.wraps(getattr(bars, name))(method))
+    for name, method in methods.items():
+        FOR_TASKS.wrap(module.tqdm, name, method)
 
 
 def _patch_widgets(find_buffer: FindBuffer, module: Any) -> None:
     """Keep the widget of a task's bar from appearing in whichever cell happens to be running."""
-    bars = module.tqdm_notebook
-    create = bars.__init__
 
-    @functools.wraps(create)
-    def __init__(self: Any, *args: Any, **kwargs: Any) -> None:
+    def create(original: Any, bar: Any, /, *args: Any, **kwargs: Any) -> None:
         if find_buffer() is not None:
             kwargs["display"] = False
             kwargs.pop("delay", None)  # tqdm would display the widget after the delay
-        create(self, *args, **kwargs)
+        original(bar, *args, **kwargs)
 
-    set_attribute(bars, "__init__", __init__)
+    FOR_TASKS.wrap(module.tqdm_notebook, "__init__", create)
 
 
-def _reporting(method: Callable[..., Any]) -> Callable[..., Any]:
-    def call_and_report(self: Any, *args: Any, **kwargs: Any) -> Any:
-        result = method(self, *args, **kwargs)
-        _report(self, self.n)
-        return result
+TQDM_MODULES: Final = {"tqdm.std": _patch_bars, "tqdm.notebook": _patch_widgets}
 
-    return call_and_report
+
+def _iterate(iterate: Any, bar: Any) -> Any:
+    return iterate(bar) if getattr(bar, _BUFFER, None) is None else _counting(bar, iterate(bar))
+
+
+def _display_outside_tasks(display: Any, bar: Any, msg: str | None = None, pos: int | None = None) -> Any:
+    if not _is_hidden(bar):
+        return display(bar, msg, pos)
+    if bar.disable and msg is None:  # `close` is printing the final line
+        bar.fp.write(str(bar))
+    return False
+
+
+def _clear_outside_tasks(clear: Any, bar: Any, /, *args: Any, **kwargs: Any) -> Any:
+    return None if _is_hidden(bar) else clear(bar, *args, **kwargs)
+
+
+def _close_and_report(close: Any, bar: Any) -> None:
+    buffer = getattr(bar, _BUFFER, None)
+    if buffer is not None and not getattr(bar, "disable", True):
+        _report(bar, bar.n)
+        if id(bar) in buffer.bars:
+            buffer.bars.remove(id(bar))
+    close(bar)
+    setattr(bar, _BUFFER, None)
+
+
+def _call_and_report(method: Any, bar: Any, /, *args: Any, **kwargs: Any) -> Any:
+    result = method(bar, *args, **kwargs)
+    _report(bar, bar.n)
+    return result
 
 
 def _counting(bar: Any, items: Iterator[Any]) -> Iterator[Any]:
@@ -164,11 +142,11 @@ def _counting(bar: Any, items: Iterator[Any]) -> Iterator[Any]:
 
 def _is_hidden(bar: Any) -> bool:
     """Return whether a task's bar would be drawn in its output, as opposed to a file that the user gave."""
-    return getattr(bar, _BUFFER) is not None and bar.fp in (sys.stdout, sys.stderr)
+    return getattr(bar, _BUFFER, None) is not None and bar.fp in (sys.stdout, sys.stderr)
 
 
 def _report(bar: Any, done: Any) -> None:
-    buffer: OutputBuffer | None = getattr(bar, _BUFFER)
+    buffer: OutputBuffer | None = getattr(bar, _BUFFER, None)
     if buffer is None or buffer.is_explicit:
         return
     total, bars = bar.total, buffer.bars

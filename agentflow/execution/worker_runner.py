@@ -26,13 +26,13 @@ from agentflow.execution.admission.gate import function_of
 from agentflow.execution.attempt import BatchContext, SlowCopy
 from agentflow.execution.batch_run import BatchRun
 from agentflow.execution.call_runner import CallRunner, HeldInputs, InputsLost
-from agentflow.execution.current_task import CurrentTask, enter, follow_libraries
+from agentflow.execution.current_task import CurrentTask, enter
 from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks, LockedWork
 from agentflow.execution.process_batch import ProcessBatch
 from agentflow.execution.shared_slots import SharedSlots
 from agentflow.execution.shipping import Shipper
-from agentflow.execution.slot_lending import follow_threads, set_slot
+from agentflow.execution.slot_lending import set_slot
 from agentflow.execution.work import Marked, Work
 from agentflow.executors import (
     ExecutorRunner,
@@ -139,8 +139,6 @@ class WorkerRunner:
         )
         if isinstance(runner, ThreadRunner) and owned:
             runner.share(self._gate.stack)
-        follow_threads()
-        follow_libraries()
 
     @property
     def is_idle(self) -> bool:

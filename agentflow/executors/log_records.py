@@ -11,7 +11,6 @@ In any process, a record that no handler has printed into the attempt's output i
 
 from __future__ import annotations
 
-import functools
 import logging
 import os
 import pickle
@@ -23,8 +22,8 @@ from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.forks import free_in_children, in_children
+from agentflow._util.patching import BORROWED, FOR_TASKS
 from agentflow.executors import captured_output
-from agentflow.executors.borrowed_process import set_attribute, undo_later
 from agentflow.executors.exceptions import pack_exception, unpack_exception
 from agentflow.executors.pickling import dumps, is_picklable
 from agentflow.executors.task_warnings import module_of, show_filtered
@@ -257,28 +256,24 @@ def _reset_after_fork() -> None:
 in_children(_reset_after_fork)
 
 
-@functools.cache
 def route_records() -> None:
     """Pass the records of tasks to their relay and their output. All other records are handled as usual."""
-    handle_here = logging.Logger.callHandlers
+    FOR_TASKS.once(route_records, FOR_TASKS.wrap, logging.Logger, "callHandlers", _call_handlers)
 
-    @functools.wraps(handle_here)
-    def call_handlers(self: logging.Logger, record: logging.LogRecord) -> None:
-        capture, relay = captured_output.current(), _relays.relay
-        size = 0 if capture is None else capture.size
-        if relay is None or not relay.is_for_program(self):
-            handle_here(self, record)
-            if relay is not None and relay.writes_rest(self):
-                relay.take(record)
-        else:
+
+def _call_handlers(handle_here: Any, logger: logging.Logger, record: logging.LogRecord) -> None:
+    capture, relay = captured_output.current(), _relays.relay
+    size = 0 if capture is None else capture.size
+    if relay is None or not relay.is_for_program(logger):
+        handle_here(logger, record)
+        if relay is not None and relay.writes_rest(logger):
             relay.take(record)
-            relay.call_others(self, record)
-        is_ours = self.name.partition(".")[0] == "agentflow"
-        if capture is not None and capture.attempt and capture.size == size and not is_ours:
-            _write_record(capture, record)
-
-    undo_later(route_records, route_records.cache_clear)
-    set_attribute(logging.Logger, "callHandlers", call_handlers)
+    else:
+        relay.take(record)
+        relay.call_others(logger, record)
+    is_ours = logger.name.partition(".")[0] == "agentflow"
+    if capture is not None and capture.attempt and capture.size == size and not is_ours:
+        _write_record(capture, record)
 
 
 _FORMATTER: Final = logging.Formatter(logging.BASIC_FORMAT)
@@ -312,20 +307,20 @@ def _apply(program: Settings) -> None:
     """Apply the program's levels and warning filters."""
     for name, (level, propagates) in program.levels.items():
         logger = logging.getLogger(name or None)
-        undo_later(logger, _set_level, logger, logger.level)
+        BORROWED.undo_later(logger, _set_level, logger, logger.level)
         _set_level(logger, level)
-        set_attribute(logger, "propagate", propagates)
-    undo_later(logging.disable, logging.disable, logging.root.manager.disable)
+        BORROWED.set_attribute(logger, "propagate", propagates)
+    BORROWED.undo_later(logging.disable, logging.disable, logging.root.manager.disable)
     logging.disable(program.disabled)
     if logging.lastResort is not None:
-        set_attribute(logging.lastResort, "level", program.printed)
-    undo_later(warnings, _restore_filters, list(warnings.filters))
+        BORROWED.set_attribute(logging.lastResort, "level", program.printed)
+    BORROWED.undo_later(warnings, _restore_filters, list(warnings.filters))
     if program.filters != tuple(map(_as_text, warnings.filters)):
         warnings.resetwarnings()
         for action, message, category, module, line in reversed(program.filters):
             warnings.filterwarnings(action, message, category, module, line)
     if not isinstance(warnings.showwarning, _ShowWarning):
-        set_attribute(warnings, "showwarning", _ShowWarning(warnings.showwarning))
+        BORROWED.set_attribute(warnings, "showwarning", _ShowWarning(warnings.showwarning))
 
 
 def _set_level(logger: logging.Logger, level: int) -> None:

@@ -15,7 +15,7 @@ from multiprocessing.reduction import ForkingPickler
 from types import FunctionType, ModuleType
 from typing import Any
 
-from agentflow.executors.borrowed_process import set_attribute
+from agentflow._util.patching import BORROWED
 from agentflow.executors.pickling import dumps
 
 _mains: list[ModuleType] = []
@@ -62,7 +62,7 @@ def globals_in_main(call: Any) -> Iterator[None]:
 
 def pickle_main_by_value() -> None:
     """Make `multiprocessing` pickle the functions and classes of `__main__` by value, in both directions."""
-    set_attribute(ForkingPickler, "reducer_override", _by_value)
+    BORROWED.set_attribute(ForkingPickler, "reducer_override", _by_value)
 
 
 def _by_value(pickler: ForkingPickler, value: Any) -> Any:

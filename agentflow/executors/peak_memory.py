@@ -13,7 +13,7 @@ import time
 from typing import Final
 
 from agentflow._util.forks import in_children
-from agentflow.executors.borrowed_process import is_borrowed
+from agentflow._util.patching import BORROWED
 
 __all__ = ["BRIEF_SECS", "PeakMeter", "peak_meter"]
 
@@ -81,7 +81,7 @@ def _lower_mark() -> bool:
     """Lower the mark to the current resident size (see proc(5)), and return whether that worked."""
     if sys.platform != "linux":
         return False
-    if is_borrowed() and not sys.modules.keys().isdisjoint(("distributed", "ray")):
+    if BORROWED.holders and not sys.modules.keys().isdisjoint(("distributed", "ray")):
         return False  # it cannot be raised again, and others may read it
     try:
         with open("/proc/self/clear_refs", "wb", buffering=0) as file:

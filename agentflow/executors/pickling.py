@@ -26,9 +26,9 @@ from agentflow._util.garbage import gc_paused
 from agentflow._util.global_generators import global_generator, module_of_generator
 from agentflow._util.global_names import quoted_names
 from agentflow._util.late_annotations import cloud_pickler
+from agentflow._util.patching import BORROWED
 from agentflow._util.sent_classes import reading_calls, reduce_class
 from agentflow._util.versions import check_bytecode, python_here
-from agentflow.executors.borrowed_process import undo_later
 
 BufferCallback: TypeAlias = Callable[[pickle.PickleBuffer], Any]
 
@@ -294,6 +294,6 @@ def _in_file(
 ) -> types.CodeType:
     check_bytecode(python, next(part for part in given if isinstance(part, bytes)))
     if cell is not None and name not in linecache.cache:
-        undo_later((linecache, name), linecache.cache.pop, name, None)
+        BORROWED.undo_later((linecache, name), linecache.cache.pop, name, None)
         linecache.cache[name] = sum(map(len, cell)), None, cell, name
     return make(*given).replace(co_filename=name)

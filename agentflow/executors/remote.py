@@ -5,7 +5,6 @@ Nothing that a task returns, raises or logs can break the pool that runs it.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import threading
 import time
@@ -14,10 +13,10 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from agentflow._util.patching import BORROWED, FOR_TASKS
 from agentflow.errors import AgentflowError, RemoteError
 from agentflow.executors import captured_output
 from agentflow.executors.base import Call, CallOutcome, Clock, add_terminal_hint, perform
-from agentflow.executors.borrowed_process import borrowed
 from agentflow.executors.exceptions import pack_exception, unpack_exception
 from agentflow.executors.log_records import Relay, process_id, settings
 from agentflow.executors.nested_processes import pickle_main_by_value
@@ -117,17 +116,23 @@ def run_captured(
     cpu_clock = time.process_time if owns_process else time.thread_time
     if capture is not None:
         captured_output.begin(capture)
-    with contextlib.nullcontext() if relay is None or owns_process else borrowed():
+    # An engine's thread in the program's own process may begin a call after the cluster has closed.
+    held = () if owns_process else (FOR_TASKS,) if relay is None else (FOR_TASKS, BORROWED)
+    holder = object()
+    try:
+        for patches in held:
+            patches.hold(holder)
         if relay is not None:
             pickle_main_by_value()
             relay.begin()
             peak_meter().enter()
-        try:
-            outcome = perform(call, capture=capture, thread=thread, cpu_clock=cpu_clock)
-        finally:
-            logged = b"" if relay is None else relay.end()
-            if capture is not None:
-                captured_output.end()
+        outcome = perform(call, capture=capture, thread=thread, cpu_clock=cpu_clock)
+    finally:
+        for patches in held:
+            patches.release(holder)
+        logged = b"" if relay is None else relay.end()
+        if capture is not None:
+            captured_output.end()
     if relay is not None:
         outcome.peak_bytes = peak_meter().leave(outcome.finished - outcome.started)
         if capture is None and outcome.error is not None:

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from agentflow._util import janitor
 from agentflow._util.forks import ForkGuard
+from agentflow._util.patching import FOR_TASKS
 from agentflow.executors.leaks import detector
 from agentflow.executors.log_records import deliver, settings
 from agentflow.executors.nested_processes import globals_in_main, set_start_method
@@ -214,6 +215,7 @@ def _send(kind: int, body: bytes) -> None:
 def _serve(connection: Connection, start_method: str | None, mark: int) -> None:
     janitor.carry_mark(mark)
     set_start_method(start_method)
+    FOR_TASKS.hold(_serve)  # also after a task has closed a cluster of its own
     # Jupyter sends an interrupt to the kernel's whole process group.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     unblock_sigint()

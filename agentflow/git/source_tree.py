@@ -193,6 +193,8 @@ def tree_of(commit: str, folder: str, packed: bytes) -> SourceTree:
     """Return this process's tree for a commit and folder, creating it if necessary."""
     package = package_of(commit, folder)
     with _lock:
+        if TreeFinder not in sys.meta_path:
+            sys.meta_path.append(TreeFinder)
         if package not in _trees:
             _trees[package] = SourceTree(commit, folder, packed)
         return _trees[package]
@@ -207,7 +209,7 @@ def package_of(commit: str, folder: str) -> str:
 
 
 class TreeFinder:
-    """Finds the modules of all trees. It is installed in `sys.meta_path`."""
+    """Finds the modules of all trees. It stays in `sys.meta_path`, since their functions may import at any time."""
 
     @staticmethod
     def find_spec(
@@ -256,5 +258,4 @@ def _function_of(tree: SourceTree, make: Callable[..., types.FunctionType], give
     )
 
 
-sys.meta_path.append(TreeFinder)
 add_reducer(_reduce)

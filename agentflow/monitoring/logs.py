@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterable
 from typing import Any, Final, TextIO
 
+from agentflow._util.patching import Patches
 from agentflow.errors import InvalidConfig
 from agentflow.execution.current_task import STAMP, stamp_records
 from agentflow.monitoring.log_lines import JsonFormatter, TextFormatter
@@ -22,6 +23,7 @@ __all__ = ["LineHandler", "TaskRecords", "configure_logging", "write_with"]
 
 OURS: Final = "agentflow"
 
+_stamping: Final = Patches()
 _before: Final[dict[logging.Logger, tuple[logging.Handler, int, bool]]] = {}
 """For each configured logger, the handler that was added and its previous level and `propagate`."""
 
@@ -142,7 +144,8 @@ def write_with(handler: logging.Handler, names: Iterable[str] = ()) -> None:
         logger.addHandler(handler)
         logger.setLevel(handler.level)
         logger.propagate = False  # handlers of the root would write each record a second time
-    stamp_records()
+    _stamping.hold(write_with)
+    stamp_records(_stamping)
     Host.observer = MasterLog()
 
 
@@ -153,4 +156,5 @@ def _restore() -> None:
         logger.setLevel(level)
         logger.propagate = propagate
     _before.clear()
+    _stamping.release(write_with)
     Host.observer = None

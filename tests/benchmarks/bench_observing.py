@@ -84,7 +84,7 @@ def measure(way: str, rounds: int) -> dict[str, tuple[float, float]]:
             case "sys.setprofile":
                 sys.setprofile(lambda frame, event, arg: None)
             case _:
-                PATCHES.hold(jobs)
+                PATCHES.hold(way)
         return {
             name: (plain[name], least(functools.partial(observed, job) if way == "observed" else job))
             for name, job in jobs.items()

@@ -6,13 +6,16 @@ import functools
 import gc
 import importlib
 import itertools
+import logging
 import os
+import runpy
 import sys
 import time
 from contextlib import ExitStack, contextmanager
 
 import cloudpickle
 import numpy as np
+import process_state
 import pytest
 from local_ray import local_ray, ray_node
 from polling import SOON, until
@@ -133,6 +136,32 @@ def count_values(engine):
     references = [ray.ObjectRef(bytes.fromhex(each.decode())) for each in worker.get_all_reference_counts()]
     found = ray.experimental.get_local_object_locations(references)
     return sum((each["object_size"] or 0) >= SIZE for each in found.values())
+
+
+def test_an_engines_worker_is_left_as_it_was(engine, cluster):
+    file = process_state.__file__
+
+    def remember():
+        for name in ("agentflow.execution.engine_job", "psutil", "tqdm"):
+            importlib.import_module(name)
+        work()
+        sys.process_state = runpy.run_path(file)
+        sys.process_state["remember"]()
+
+    def work():
+        logging.getLogger("etl").warning("at work")
+        return sum(sys.modules["tqdm"].tqdm(range(3)))
+
+    def changes():
+        return sys.process_state["changes"]()
+
+    def directly(fn):
+        ray = sys.modules.get("ray")
+        return ray.get(ray.remote(fn).remote()) if engine == "ray" else engine.submit(fn, pure=False).result()
+
+    directly(remember)
+    assert "logging.Logger.callHandlers" in cluster.submit(lambda: work() and changes()).result(timeout=300)
+    assert directly(changes) == []
 
 
 def test_releasing_a_run_frees_its_results_and_arguments_on_the_engine(cluster, engine):

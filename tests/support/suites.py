@@ -74,6 +74,8 @@ EXTENDED = {
     "cluster/test_machine_limits.py",
     "cluster/test_membership.py",
     "cluster/test_objects.py",
+    "cluster/test_patches.py",
+    "cluster/test_private_names.py",
     "cluster/test_runs.py",
     "cluster/test_shown_errors.py",
     "cluster/test_stream.py",

@@ -14,16 +14,14 @@ import re
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from agentflow.execution.observing.callers import Caller, caller, module_of
+from agentflow.execution.observing.catalogs import Catalogs
 from agentflow.execution.observing.facts import Aspect, shown
-from agentflow.execution.observing.file_log import file_names
+from agentflow.execution.observing.file_log import FileLog, file_names
 from agentflow.execution.observing.patches import Hook, listener
-from agentflow.execution.observing.randomness import NUMPY, PYTHON, overwrites_entropy
-
-if TYPE_CHECKING:
-    from agentflow.execution.observing.observation import Observation
+from agentflow.execution.observing.randomness import NUMPY, PYTHON, Draws, overwrites_entropy
 
 __all__ = ["HOOKS"]
 
@@ -69,7 +67,24 @@ _SQL_RANDOM: Final = re.compile(
 _SQL_SEED: Final = re.compile(r"\b(setseed|repeatable)\b|\((system|bernoulli|reservoir)\s*,", re.IGNORECASE)
 
 
-def _paths(seen: Observation, sources: Any) -> Iterator[tuple[str, Caller]]:
+class Observer(Protocol):
+    """What a hook uses of a call's observation."""
+
+    files: FileLog
+    draws: Draws
+    doubt: str
+
+    @property
+    def catalogs(self) -> Catalogs:
+        """The definitions in the call's connections to DuckDB."""
+        ...
+
+    def notice(self, hook: Hook, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Run another hook."""
+        ...
+
+
+def _paths(seen: Observer, sources: Any) -> Iterator[tuple[str, Caller]]:
     """Yield the absolute paths in an argument that count, each with the caller."""
     for source in sources if isinstance(sources, list | tuple) else (sources,):
         if path := seen.files.path_of(source):
@@ -88,7 +103,7 @@ def _argument(at: int, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
 # --- Python's files ---------------------------------------------------------------------------------------------
 
 
-def _open(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
+def _open(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
     mode = args[1] if len(args) > 1 else kwargs.get("mode", "r")
     if kwargs.get("opener"):  # it decides which file is meant, and calls `os.open`
         return
@@ -103,13 +118,13 @@ def _open(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
             seen.files.logs.add(path)
 
 
-def _open_descriptor(seen: Observation, path: Any, flags: int, mode: int = 0, *, dir_fd: Any = None) -> None:
+def _open_descriptor(seen: Observer, path: Any, flags: int, mode: int = 0, *, dir_fd: Any = None) -> None:
     if dir_fd is None and not os.path.isdir(path):
         writes = flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL)
         _open(seen, path, "a" if flags & os.O_APPEND else "w" if writes else "r")
 
 
-def _stat(seen: Observation, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
+def _stat(seen: Observer, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
     for found, by in _paths(seen, path if dir_fd is None else None):
         asked = by.between[-1].f_code.co_name if by.between else "stat"
         if _is_globbing(by):
@@ -124,7 +139,7 @@ def _stat(seen: Observation, path: Any, *, dir_fd: Any = None, **_: Any) -> None
             seen.files.test(found, by.memos)
 
 
-def _exists(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
+def _exists(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
     for path, by in _paths(seen, _argument(0, args, kwargs)):
         if by.packages <= _PATH_MODULES:
             seen.files.test(path, by.memos)
@@ -132,7 +147,7 @@ def _exists(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
             _stat(seen, path)
 
 
-def _list(seen: Observation, path: Any = None) -> None:
+def _list(seen: Observer, path: Any = None) -> None:
     for found, by in _paths(seen, path or "."):
         if _is_globbing(by):
             continue
@@ -150,7 +165,7 @@ def _is_globbing(by: Caller) -> bool:
     )
 
 
-def _glob(seen: Observation, pathname: Any, *, root_dir: Any = None, **_: Any) -> None:
+def _glob(seen: Observer, pathname: Any, *, root_dir: Any = None, **_: Any) -> None:
     pattern = os.fsdecode(pathname)
     root = "" if os.path.isabs(pattern) else seen.files.path_of(root_dir or ".")
     if root or os.path.isabs(pattern):
@@ -158,40 +173,40 @@ def _glob(seen: Observation, pathname: Any, *, root_dir: Any = None, **_: Any) -
             seen.files.read(Aspect.MATCHES, path, by.memos)
 
 
-def _change(seen: Observation, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
+def _change(seen: Observer, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
     for found, _by in _paths(seen, path if dir_fd is None else None):
         seen.files.write(found)
 
 
-def _copy(seen: Observation, src: Any, dst: Any, *_: Any, **__: Any) -> None:
+def _copy(seen: Observer, src: Any, dst: Any, *_: Any, **__: Any) -> None:
     _reads(0)(seen, src)
     _change(
         seen, os.path.join(dst, os.path.basename(src)) if os.path.isdir(dst) and os.path.isfile(src) else dst
     )
 
 
-def _make_folder(seen: Observation, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
+def _make_folder(seen: Observer, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
     for found, _by in _paths(seen, path if dir_fd is None else None):
         seen.files.make_folder(found)
 
 
-def _getcwd(seen: Observation) -> None:
+def _getcwd(seen: Observer) -> None:
     seen.files.is_relative = True
 
 
-def _start_program(seen: Observation, _process: Any, args: Any, *_: Any, cwd: Any = None, **__: Any) -> None:
+def _start_program(seen: Observer, _process: Any, args: Any, *_: Any, cwd: Any = None, **__: Any) -> None:
     words = list(map(os.fsdecode, args if isinstance(args, list | tuple) else [args]))
     words += [part for word in words for part in re.findall(r"""[^\s'"<>|;=]+""", word)]
     for path, _by in _paths(seen, [os.path.join(os.fsdecode(cwd or ""), each) for each in words]):
         seen.files.name(path, is_passed=True)
 
 
-def _send_to_process(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
+def _send_to_process(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
     for path, _by in _paths(seen, list(file_names([*args, *kwargs.values()], depth=5))):
         seen.files.name(path, is_passed=True)
 
 
-def _run_in_parallel(seen: Observation, /, *_: Any, **__: Any) -> Any:
+def _run_in_parallel(seen: Observer, /, *_: Any, **__: Any) -> Any:
     """Note the files in the calls of joblib, as it takes them from their generator."""
 
     def noted(call: Any) -> Any:
@@ -207,7 +222,7 @@ def _run_in_parallel(seen: Observation, /, *_: Any, **__: Any) -> Any:
 def _reads(at: int) -> Hook:
     """Return the hook of a function that reads the data set in the argument at this position."""
 
-    def hook(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
+    def hook(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
         source = _argument(at, args, kwargs)
         for path, by in _paths(
             seen, None if isinstance(source, bytes) else source
@@ -226,20 +241,20 @@ def _method(hook: Hook) -> Hook:
     return lambda seen, _self, /, *args, **kwargs: hook(seen, *args, **kwargs)
 
 
-def _connect(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
+def _connect(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
     database = _argument(0, args, kwargs)
     for path, by in _paths(seen, None if str(database).startswith(":") else database):
         for suffix in ("", "-wal", ".wal"):  # the latest commits may be only in the log
             seen.files.read(Aspect.DATABASE, path + suffix, by.memos)
 
 
-def _connect_engine(seen: Observation, engine: Any, *_: Any, **__: Any) -> None:
+def _connect_engine(seen: Observer, engine: Any, *_: Any, **__: Any) -> None:
     """Note the file of a SQLAlchemy engine, whose pool may have connected before the call."""
     if engine.name in ("sqlite", "duckdb"):
         _connect(seen, engine.url.database)
 
 
-def _query(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
+def _query(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
     """Note the files that a query of DuckDB names, in its text or in its parameters."""
     pending = [*args, *kwargs.values()]
     sql = next((each for each in pending if isinstance(each, str)), "")
@@ -261,14 +276,14 @@ def _query(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
             _reads(0)(seen, each)
 
 
-def _duckdb_connect(seen: Observation, /, *args: Any, **kwargs: Any) -> Any:
+def _duckdb_connect(seen: Observer, /, *args: Any, **kwargs: Any) -> Any:
     if _argument(0, args, kwargs) in (None, "", ":memory:"):
         return lambda connect: lambda *args, **kwargs: seen.catalogs.add_empty(connect(*args, **kwargs))
     _connect(seen, *args, **kwargs)
     return None
 
 
-def _duckdb_query(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
+def _duckdb_query(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
     """Note the files of a query, and those of the views that it uses."""
     _query(seen, *args, **kwargs)
     connection, sql = seen.catalogs.split(*args, *kwargs.values())
@@ -285,11 +300,11 @@ def _duckdb_query(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
             )
 
 
-def _duckdb_register(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
+def _duckdb_register(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
     seen.catalogs.replace(*seen.catalogs.split(*args, *kwargs.values()))
 
 
-def _duckdb_reads(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
+def _duckdb_reads(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
     """Note a source, which may follow a connection."""
     _reads(0)(seen, *(each for each in args if isinstance(each, str | os.PathLike | list | tuple)), **kwargs)
 
@@ -297,7 +312,7 @@ def _duckdb_reads(seen: Observation, /, *args: Any, **kwargs: Any) -> None:
 # --- Threads ----------------------------------------------------------------------------------------------------
 
 
-def _observed(seen: Observation, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+def _observed(seen: Observer, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     token = listener.set(seen)
     try:
         return fn(*args, **kwargs)
@@ -305,7 +320,7 @@ def _observed(seen: Observation, fn: Callable[..., Any], /, *args: Any, **kwargs
         listener.reset(token)
 
 
-def _start_thread(seen: Observation, thread: threading.Thread) -> None:
+def _start_thread(seen: Observer, thread: threading.Thread) -> None:
     run = thread.run
 
     def run_observed() -> None:
@@ -315,7 +330,7 @@ def _start_thread(seen: Observation, thread: threading.Thread) -> None:
     vars(thread)["run"] = run_observed
 
 
-def _submit(seen: Observation, /, *_: Any, **__: Any) -> Any:
+def _submit(seen: Observer, /, *_: Any, **__: Any) -> Any:
     """Observe a call in a pool, whose threads another task may have started."""
     return lambda submit: (
         lambda pool, /, *args, **kwargs: submit(pool, functools.partial(_observed, seen), *args, **kwargs)
@@ -325,19 +340,19 @@ def _submit(seen: Observation, /, *_: Any, **__: Any) -> Any:
 # --- Randomness -------------------------------------------------------------------------------------------------
 
 
-def _seed_python(seen: Observation, generator: Any, a: Any = None, *_: Any, **__: Any) -> None:
+def _seed_python(seen: Observer, generator: Any, a: Any = None, *_: Any, **__: Any) -> None:
     if a is None and (by := caller()).packages <= {"random"}:
         seen.draws.note("random.Random()", by)
     elif a is not None and generator is getattr(random.seed, "__self__", None):
         seen.draws.seed(PYTHON)
 
 
-def _seed_numpy(seen: Observation, seed: Any = None) -> None:
+def _seed_numpy(seen: Observer, seed: Any = None) -> None:
     if seed is not None:
         seen.draws.seed(NUMPY)
 
 
-def _take_entropy(seen: Observation, _generator: Any, k: int = 0) -> None:
+def _take_entropy(seen: Observer, _generator: Any, k: int = 0) -> None:
     by = caller()
     frame = by.between[1] if len(by.between) > 1 else by.user
     if k == 128 and not (frame and module_of(frame) == "random"):  # the size of NumPy's seeds
@@ -347,7 +362,7 @@ def _take_entropy(seen: Observation, _generator: Any, k: int = 0) -> None:
         seen.draws.note("the operating system", by)
 
 
-def _make_uuid(seen: Observation) -> Any:
+def _make_uuid(seen: Observer) -> Any:
     def note(made: Any) -> Any:
         seen.draws.identifiers.append(made.hex[:8])
         return made
@@ -355,12 +370,12 @@ def _make_uuid(seen: Observation) -> Any:
     return (lambda make: lambda: note(make())) if caller().packages <= {"uuid"} else None
 
 
-def _sample(seen: Observation, /, *_: Any, seed: Any = None, **__: Any) -> None:
+def _sample(seen: Observer, /, *_: Any, seed: Any = None, **__: Any) -> None:
     if seed is None:
         seen.draws.note("Polars", caller())
 
 
-def _choose_generator(seen: Observation, random_state: Any = None) -> None:
+def _choose_generator(seen: Observer, random_state: Any = None) -> None:
     if random_state is None:
         seen.draws.suspect(PYTHON)
 
@@ -455,4 +470,4 @@ HOOKS: Final[dict[str, dict[str, Hook]]] = {
     "h5py": {"File.__init__": _method(_open)},
     "agentflow.execution.files": {"File.__new__": _reads(1)},
 }
-"""The argument of `Patches`."""
+"""The argument of `Hooks`."""

@@ -18,12 +18,12 @@ from agentflow.execution.observing.facts import Aspect, Fact, settled
 from agentflow.execution.observing.file_log import FileLog, file_names, is_within, leaves
 from agentflow.execution.observing.hidden_reads import MemoUse
 from agentflow.execution.observing.hooks import HOOKS
-from agentflow.execution.observing.patches import Hook, Patches, listener
+from agentflow.execution.observing.patches import Hook, Hooks, listener
 from agentflow.execution.observing.randomness import NUMPY, Draws, follow_numpy
 
 __all__ = ["PATCHES", "Findings", "Hints", "Observation", "Observed"]
 
-PATCHES: Final = Patches(HOOKS, {NUMPY: follow_numpy})
+PATCHES: Final = Hooks(HOOKS, {NUMPY: follow_numpy})
 
 HASHING_SHARE: Final = 0.02
 """Hashing large files may add this share to the time of a call."""
@@ -141,4 +141,6 @@ class Observation:
                 for each in facts
                 if each.aspect is not Aspect.CONTENTS or not is_within(os.fsdecode(each.path), self._declared)
             ]
-        return Findings(settled(facts, secs * HASHING_SHARE), self.doubt or doubt, randomness)
+        return Findings(
+            settled(facts, secs * HASHING_SHARE), self.doubt or PATCHES.doubt or doubt, randomness
+        )

@@ -10,20 +10,19 @@ from __future__ import annotations
 
 import copyreg
 import functools
-import importlib
 import pkgutil
 import sys
 import threading
 import time
 import types
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from contextvars import ContextVar
 from typing import Any, Final, TypeAlias
 
-from agentflow._util.after_import import AfterImport
 from agentflow._util.forks import free_in_children
+from agentflow._util.patching import Patches, unwrapped
 
-__all__ = ["Hook", "Patches", "bypasses_hook", "listener", "original_of"]
+__all__ = ["Hook", "Hooks", "bypasses_hook", "listener", "original_of"]
 
 Hook: TypeAlias = Callable[..., Any]
 """Takes the listener's observation and the arguments. It may return a decorator, to make the call itself."""
@@ -42,105 +41,134 @@ _proxies: Final[dict[int, Proxy]] = {}
 """By the id of the original. They are kept, so that one that the program still holds works with the next cache too."""
 
 
-class Patches:
-    """The patches of this process. `hooks` has them by module, and then by dotted names that are separated by spaces."""
+class Hooks:
+    """The hooks of this process.
+
+    Parameters
+    ----------
+    hooks : mapping
+        By module, and then by dotted names that are separated by spaces.
+    extras : mapping
+        By module, a function that patches it in its own way.
+
+    Attributes
+    ----------
+    doubt : str
+        The reason not to store any result, if a function could not be hooked.
+    """
 
     def __init__(
-        self, hooks: Mapping[str, Mapping[str, Hook]], extras: Mapping[str, Callable[[], Callable[[], None]]]
+        self, hooks: Mapping[str, Mapping[str, Hook]], extras: Mapping[str, Callable[[Patches], None]]
     ) -> None:
+        self.doubt = ""
         self._hooks = hooks
         self._extras = extras
-        """By module, a function that patches it in its own way, and returns the function that undoes that."""
-        self._finder = AfterImport(dict.fromkeys(hooks, self._patch_late))
+        self._patches = Patches()
+        self._foreign: dict[tuple[str, str], Any] = {}
+        """The hooked functions that may be another library's patches, by module and dotted name."""
         self._lock = free_in_children(threading.RLock())
-        self._edit_lock = free_in_children(threading.RLock())
-        """Unlike `_lock`, it is never held while waiting for an import, so an importing thread may take it."""
-        self._holders: set[int] = set()
-        self._undo: list[Callable[[], object]] = []
-        self._patched: set[str] = set()
-        self._is_applied = self._is_lingering = False
+        self._lingering: threading.Thread | None = None
         self._released_at = 0.0
 
-    def hold(self, holder: object) -> None:
-        """Apply the patches, and keep them until `release`."""
-        with self._lock:
-            self._holders.add(id(holder))
-            if not self._is_applied:
-                self._is_applied = True
-                sys.meta_path.insert(0, self._finder)
-                # Importing waits if another thread is in the middle of it.
-                self._patch([importlib.import_module(name) for name in self._hooks if sys.modules.get(name)])
+    def hold(self, holder: Hashable) -> None:
+        """Put the hooks in place, and keep them until `release`."""
+        self._patches.hold(holder)
+        try:
+            self._patches.patch_modules(self._hooks, self._patch)
+            for place, hooked in self._foreign.copy().items() if self._foreign else ():
+                # A patch that was there before ours takes the hook with it when it is removed.
+                if _find(*place)[1] is not hooked:
+                    self._patches.once(object(), self._patch, [place[0]])
+        except BaseException:
+            self._patches.release(holder)
+            raise
 
-    def release(self, holder: object, *, lingers: bool = False) -> None:
-        """Undo the patches unless something else holds them; if it `lingers`, only after `LINGER_SECS`."""
+    def release(self, holder: Hashable, *, lingers: bool = False) -> None:
+        """Remove the hooks unless something else holds them; if it `lingers`, only after `LINGER_SECS`."""
         with self._lock:
-            self._holders.discard(id(holder))
-            if self._holders or not self._is_applied:
-                return
-            self._released_at = time.monotonic()
             if not lingers:
-                self._restore()
-            elif not self._is_lingering:
-                self._is_lingering = True
-                threading.Thread(target=self._linger, name="agentflow-unpatch", daemon=True).start()
+                self._patches.release(self)
+            elif len(self._patches.holders) <= 1 + (self in self._patches.holders):
+                self._released_at = time.monotonic()
+                self._patches.hold(self)
+                if self._lingering is None:
+                    self._lingering = threading.Thread(
+                        target=self._linger, name="agentflow-unpatch", daemon=True
+                    )
+                    self._lingering.start()
+            self._patches.release(holder)
 
     def _linger(self) -> None:
         while True:
-            time.sleep(LINGER_SECS)
             with self._lock:
-                if self._holders or time.monotonic() - self._released_at >= LINGER_SECS:
-                    self._is_lingering = False
-                    self.release(None)
+                if (left := self._released_at + LINGER_SECS - time.monotonic()) <= 0:
+                    self._lingering = None
+                    self._patches.release(self)
                     return
+            time.sleep(left)
 
-    def _restore(self) -> None:
-        with self._edit_lock:
-            self._is_applied = False
-            # A new list, because an import in another thread would skip a finder if this one got shorter.
-            sys.meta_path = [each for each in sys.meta_path if each is not self._finder]
-            while self._undo:
-                self._undo.pop()()
-            self._patched.clear()
-            _rebind({id(each): each.__wrapped__ for each in list(_proxies.values())})
-
-    def _patch_late(self, module: types.ModuleType) -> None:
-        self._patch([module])
-
-    def _patch(self, modules: list[types.ModuleType]) -> None:
-        with self._edit_lock:
-            proxies: dict[int, Proxy] = {}
-            for name, hooks in self._hooks.items():
-                if not self._is_applied or name in self._patched or sys.modules.get(name) not in modules:
-                    continue
-                self._patched.add(name)
-                for paths, hook in hooks.items():
+    def _patch(self, modules: list[str]) -> None:
+        self._patches.undo_later(self, self._restore)
+        proxies: dict[int, Proxy] = {}
+        for name in modules:
+            try:
+                for paths, hook in self._hooks[name].items():
                     for path in paths.split():
                         self._hook(name, path, hook, proxies)
                 if name in self._extras:
-                    self._undo.append(self._extras[name]())
-            if proxies:
-                _rebind(proxies)
+                    self._patches.once(name, self._extras[name], self._patches)
+            except (AttributeError, TypeError) as error:  # as for a class that has become immutable
+                self.doubt = f"this version of {name} cannot be observed ({error}); upgrade agentflow"
+        if proxies:
+            _rebind(proxies)
+        # Only now may other threads see that nothing is left to hook.
+        for name in modules:
+            for path in " ".join(self._hooks[name]).split():
+                if _is_foreign(target := _find(name, path)[1], name):
+                    self._foreign[name, path] = target
+                else:
+                    self._foreign.pop((name, path), None)
+
+    def _restore(self) -> None:
+        self.doubt = ""
+        self._foreign.clear()
+        _rebind({id(each): each.__wrapped__ for each in list(_proxies.values())})
 
     def _hook(self, module: str, path: str, hook: Hook, proxies: dict[int, Proxy]) -> None:
-        kind, _, name = path.rpartition(".")
-        owner: Any = vars(sys.modules[module]).get(kind) if kind else sys.modules[module]
-        target = original_of(getattr(owner, "__dict__", {}).get(name))
+        owner, target = _find(module, path)
         if target is None:  # this version does not have it, so nothing calls it
             return
-        target = target.__func__ if type(target) is staticmethod else target
         if type(target) is types.FunctionType:
-            self._undo.append(_divert(target, hook))
+            self._patches.once(target, _divert, self._patches, target, hook)
             return
         proxy = _proxy_of(target, f"{module}:{path}")
         proxy.hook = hook
-        if kind:
-            setattr(owner, name, proxy)
-            self._undo.append(functools.partial(setattr, owner, name, target))
+        if "." in path:
+            self._patches.set_attribute(owner, path.rpartition(".")[2], proxy)
             return
         proxies[id(target)] = proxy
-        if not isinstance(target, type) and type(target) not in copyreg.dispatch_table:
-            copyreg.pickle(type(target), _reduce_native)
-            self._undo.append(functools.partial(copyreg.dispatch_table.pop, type(target), None))
+        if not isinstance(target, type) and (kind := type(target)) not in copyreg.dispatch_table:
+            self._patches.undo_later(kind, _unregister, kind)
+            copyreg.pickle(kind, _reduce_native)
+
+
+def _find(module: str, path: str) -> tuple[Any, Any]:
+    """Return the module or class of a dotted name, and the function that is there below our own patches, or None."""
+    kind, _, name = path.rpartition(".")
+    owner: Any = sys.modules.get(module)
+    owner = getattr(owner, "__dict__", {}).get(kind) if kind else owner
+    # Our wrapper of `Thread.start` may be removed while a call is still observed.
+    target = unwrapped(original_of(getattr(owner, "__dict__", {}).get(name)))
+    return owner, target.__func__ if type(target) is staticmethod else target
+
+
+def _is_foreign(target: Any, module: str) -> bool:
+    """Return whether a function is neither native nor defined in the package of this module."""
+    if type(target) is types.FunctionType:
+        return str(target.__globals__.get("__name__")).partition(".")[0] != module.partition(".")[0]
+    # Mocks and other proxies have a class that can be imported, unlike the functions of Cython and pybind11.
+    home = getattr(sys.modules.get(str(type(target).__module__)), "__file__", None)
+    return home is not None
 
 
 def _choose(hook: Hook | None, original: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -154,14 +182,15 @@ def _choose(hook: Hook | None, original: Any, args: tuple[Any, ...], kwargs: dic
 # --- Python functions -------------------------------------------------------------------------------------------
 
 
-def _divert(fn: types.FunctionType, hook: Hook) -> Callable[[], None]:
-    """Give a function code that reports the call and then calls a copy of it. Return the function that undoes that."""
-    code, is_wrapper = fn.__code__, hasattr(fn, "__wrapped__")
+def _divert(patches: Patches, fn: types.FunctionType, hook: Hook) -> None:
+    """Give a function code that reports the call and then calls a copy of it."""
+    code = fn.__code__
     copy = types.FunctionType(code, fn.__globals__, fn.__name__, fn.__defaults__, fn.__closure__)
     copy.__kwdefaults__ = fn.__kwdefaults__
-    vars(fn).setdefault("__wrapped__", copy)  # for `inspect.signature`
+    if not hasattr(fn, "__wrapped__"):
+        patches.set_attribute(fn, "__wrapped__", copy)  # for `inspect.signature`
     # Libraries skip the frames of their own files, to warn at the user's line.
-    fn.__code__ = _filled(_detour(len(code.co_freevars)), functools.partial(_choose, hook, copy)).replace(
+    detour = _filled(_detour(len(code.co_freevars)), functools.partial(_choose, hook, copy)).replace(
         co_filename=code.co_filename,
         co_firstlineno=code.co_firstlineno,
         co_name=code.co_name,
@@ -169,11 +198,11 @@ def _divert(fn: types.FunctionType, hook: Hook) -> Callable[[], None]:
     )
 
     def undo() -> None:
-        fn.__code__ = code
-        if not is_wrapper:
-            del vars(fn)["__wrapped__"]
+        if fn.__code__ is detour:
+            fn.__code__ = code
 
-    return undo
+    patches.undo_later(undo, undo)
+    fn.__code__ = detour
 
 
 @functools.cache
@@ -267,6 +296,11 @@ def _proxy_at(address: str) -> Proxy:
 def _reduce_native(fn: Any) -> Any:
     """Pickle an original as its proxy. Otherwise pickle would refuse it, because its name leads to another object."""
     return _proxies.get(id(fn), fn).__reduce__()
+
+
+def _unregister(kind: type) -> None:
+    if copyreg.dispatch_table.get(kind) is _reduce_native:
+        del copyreg.dispatch_table[kind]
 
 
 def _rebind(replacements: Mapping[int, Any]) -> None:

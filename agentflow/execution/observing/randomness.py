@@ -17,10 +17,11 @@ import random
 import sys
 import threading
 import types
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any, Final, TypeAlias
 
 from agentflow._util.forks import free_in_children
+from agentflow._util.patching import Patches
 from agentflow.execution.observing.callers import Caller, caller, module_of
 from agentflow.execution.observing.patches import listener
 
@@ -142,8 +143,8 @@ def _note_draw(observation: Any) -> None:
         observation.draws.suspect(NUMPY)
 
 
-def follow_numpy() -> Callable[[], None]:
-    """Give NumPy's global generator a `_ReportingLock`, and return the function that undoes that."""
+def follow_numpy(patches: Patches) -> None:
+    """Give NumPy's global generator a `_ReportingLock`."""
     module = sys.modules[NUMPY]
     generator, bits = module.random.__self__, module.get_bit_generator()
 
@@ -163,11 +164,11 @@ def follow_numpy() -> Callable[[], None]:
         generator._bit_generator = bits
         use(_ReportingLock())
     except (AttributeError, TypeError, ValueError):
-        _ReportingLock.is_refused = True
+        patches.set_attribute(_ReportingLock, "is_refused", True)
         for each in _undecided.copy():
             each.suspect(NUMPY)
-        return functools.partial(setattr, _ReportingLock, "is_refused", False)
-    return functools.partial(use, bits.lock)
+    else:
+        patches.undo_later(follow_numpy, use, bits.lock)
 
 
 def overwrites_entropy(frame: types.FrameType) -> bool:

@@ -1,0 +1,247 @@
+"""A process is as it was when its last cluster has closed.
+
+The tests run in a fresh process, because other tests keep clusters open in this one.
+"""
+
+import contextlib
+import functools
+import gc
+import importlib
+import logging
+import os
+import sys
+import threading
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from multiprocessing import get_context
+from pathlib import Path
+
+import process_state
+import pytest
+from polling import SOON, until
+
+import agentflow as af
+from agentflow.cluster.run_manager import RunManager
+from agentflow.execution.observing import patches
+from agentflow.execution.observing.observation import Hints, Observation
+
+LIBRARIES = ("loky", "numpy.random", "pandas", "psutil", "sqlite3", "tqdm")
+"""They are imported first, since what a library changes on import is not ours to undo."""
+
+small_cluster = functools.partial(af.Cluster, masters=1, workers=1)
+
+
+@pytest.fixture(scope="module")
+def process():
+    with ProcessPoolExecutor(1, get_context("spawn"), initializer=prepare) as pool:
+        pool.submit(int).result()  # or the first test would seem to leave the process behind
+        yield pool
+
+
+def prepare():
+    for name in LIBRARIES:
+        importlib.import_module(name)
+    patches.LINGER_SECS = 0.0
+    work()
+    process_state.remember()
+
+
+def leaves_no_change(scenario):
+    """Make a test that runs a scenario in the fresh process, and then compares that with its state at the start."""
+
+    def test(process, tmp_path):
+        assert process.submit(run_scenario, scenario.__name__, tmp_path).result() == []
+
+    test.scenario = scenario
+    return test
+
+
+def run_scenario(name, folder):
+    with contextlib.chdir(folder):
+        globals()[name].scenario()
+    return process_state.changes()
+
+
+def work():
+    import tqdm
+
+    logging.getLogger("etl").warning("at work")
+    return sum(tqdm.tqdm(range(3)))
+
+
+def read_in_thread():
+    found = []
+    # The name is computed, so only a hook can find the file.
+    thread = threading.Thread(target=lambda: found.append(Path("INPUT".lower()).read_text()))
+    thread.start()
+    thread.join()
+    return found[0]
+
+
+def assert_follows_tasks(cluster):
+    records = []
+    logging.getLogger("etl").addHandler(handler := logging.Handler())
+    handler.emit = records.append
+    (output,) = cluster.submit(work).wait(SOON).frames.attempts().stdout
+    logging.getLogger("etl").removeHandler(handler)
+    assert (output.count("at work"), output.count("3/3"), len(records)) == (1, 1, 1)
+
+
+def assert_sees_edits(cluster):
+    for text in ("old", "newer"):
+        Path("input").write_text(text)
+        assert cluster.submit(read_in_thread).result(timeout=SOON) == text
+
+
+def patch_as_another_library(patcher, calls):
+    def wrap(owner, name):
+        original = getattr(owner, name)
+
+        @functools.wraps(original)
+        def wrapper(*args, **kwargs):
+            calls.add(name)
+            return original(*args, **kwargs)
+
+        patcher.setattr(owner, name, wrapper)
+
+    wrap(threading.Thread, "start")
+    wrap(logging.Logger, "callHandlers")
+    wrap(sys.modules["tqdm"].tqdm, "close")
+    wrap(sys.modules["io"], "open")
+
+
+@leaves_no_change
+def test_closing_undoes_every_patch():
+    with small_cluster(cache="cache") as cluster:
+        assert_follows_tasks(cluster)
+        assert list(stream := cluster.imap(abs, [-1])) == [1]
+        patched = {"builtins.open", "threading.Thread.start", "tqdm.std.tqdm.update", "settings.meta_path"}
+        assert patched <= set(process_state.changes())
+    assert process_state.changes() == [], stream
+
+
+@leaves_no_change
+def test_other_executors_leave_no_patch():
+    with ThreadPoolExecutor(1) as pool:
+        for executor in (pool, "processes"):
+            with small_cluster(executor=executor, max_tasks=1) as cluster:
+                assert cluster.submit(abs, -1).result(timeout=SOON) == 1
+
+
+@leaves_no_change
+def test_patches_last_until_the_last_of_overlapping_clusters_closes():
+    first = small_cluster()
+    assert_follows_tasks(first)
+    with small_cluster() as second:
+        assert_follows_tasks(second)
+        first.close()
+        assert_follows_tasks(second)
+
+
+@leaves_no_change
+def test_a_cache_observes_threads_after_an_older_cluster_has_closed():
+    first = small_cluster()
+    assert_follows_tasks(first)
+    with small_cluster(cache="cache") as second:
+        first.close()
+        assert_sees_edits(second)
+
+
+@leaves_no_change
+def test_a_patch_on_top_of_ours_keeps_working():
+    calls = set()
+    with pytest.MonkeyPatch.context() as patcher:
+        with small_cluster(cache="cache") as cluster:
+            assert_sees_edits(cluster)
+            patch_as_another_library(patcher, calls)
+        calls.clear()
+        assert (work(), read_in_thread()) == (3, "newer")
+        assert calls == {"start", "callHandlers", "close", "open"}
+        with small_cluster() as cluster:
+            assert_follows_tasks(cluster)
+    # The library has put our wrappers back. The next cluster removes them.
+    with small_cluster(cache="cache") as cluster:
+        assert_follows_tasks(cluster)
+
+
+@leaves_no_change
+def test_a_cache_still_observes_when_a_patch_below_ours_is_removed():
+    patch_as_another_library(patcher := pytest.MonkeyPatch(), set())
+    with small_cluster(cache="cache") as cluster:
+        cluster.submit(abs, -1).result(timeout=SOON)
+        patcher.undo()
+        assert_sees_edits(cluster)
+
+
+@leaves_no_change
+def test_a_constructor_that_fails_leaves_no_patch():
+    def interrupt(_):
+        raise KeyboardInterrupt
+
+    with pytest.raises(af.InvalidConfig):
+        small_cluster(cache="cache", executor="none such")
+    for last_step in ((RunManager, "prune"), (sys.modules["numpy.random"], "set_bit_generator")):
+        with pytest.MonkeyPatch.context() as patcher, pytest.raises(KeyboardInterrupt):  # noqa: PT012
+            patcher.setattr(*last_step, interrupt)
+            small_cluster(cache="cache")
+
+
+@leaves_no_change
+def test_a_simulation_needs_no_closing():
+    sim = af.Simulation(workers=1, seed=1)
+    assert sim.submit(work).result() == 3
+    assert process_state.changes() == []
+    assert list(sim.imap(abs, [-1])) == [1]
+    del sim
+    gc.collect()
+
+
+@leaves_no_change
+def test_a_call_that_outlasts_its_cluster_is_observed_to_its_end():
+    Path("input").write_text("text")
+    with small_cluster() as older:
+        assert_follows_tasks(older)
+        with small_cluster(cache="cache"):
+            seen = Observation(functools.partial(read_in_thread), [Hints()])
+    findings = seen.close(read_in_thread())
+    assert "input" in [Path(os.fsdecode(each.path)).name for each in findings.facts]
+    until(lambda: not process_state.changes(), process_state.changes)
+
+
+@leaves_no_change
+def test_a_task_that_is_left_running_can_finish_its_bar():
+    began, closed, items = threading.Event(), threading.Event(), []
+
+    def slow():
+        for item in sys.modules["tqdm"].tqdm(range(2)):
+            began.set()
+            closed.wait(SOON)
+            items.append(item + work())
+
+    cluster = small_cluster()
+    cluster.submit(slow)
+    assert began.wait(SOON)
+    with pytest.warns(af.LeftRunning):
+        cluster.close()
+    closed.set()
+    until(lambda: items == [3, 4] and not process_state.changes(), process_state.changes)
+
+
+@leaves_no_change
+def test_log_records_are_stamped_for_as_long_as_logging_is_configured():
+    af.configure_logging(level="ERROR")
+    for _ in range(2):
+        with small_cluster() as cluster:
+            assert cluster.submit(logging.makeLogRecord, {}).result(timeout=SOON).agentflow["try"] == 1
+    af.configure_logging(level=None)
+
+
+@leaves_no_change
+def test_a_library_that_cannot_be_hooked_costs_only_the_cache():
+    with pytest.MonkeyPatch.context() as patcher:
+        patcher.setitem(sys.modules, "h5py", library := type(sys)("h5py"))
+        library.File = dict  # a native class, whose methods cannot be replaced
+        with (
+            small_cluster(cache="cache") as cluster,
+            pytest.warns(UserWarning, match="h5py cannot be observed"),
+        ):
+            assert cluster.submit(abs, -1).result(timeout=SOON) == 1
