@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 
-from sqlalchemy import text
+from sqlalchemy import event, text
 
 NOW = {
     "sqlite": "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)",
@@ -95,18 +95,18 @@ def fence_reads_a_snapshot(engine):
 
     from agentflow.locks import FencedTable
 
-    class Plain:
-        def __init__(self, conn):
-            self.conn, self.dialect = conn, conn.dialect
-
-        def execute(self, statement, values):
-            return self.conn.execute(text(str(statement).replace("FOR UPDATE", "")), values)
+    def without_locking(conn, cursor, statement, values, context, is_many):
+        return statement.replace("FOR UPDATE", ""), values
 
     real = FencedTable.admit
 
     def admit(self, conn, name, token):
-        with suppress(NoResultFound):
-            real(self, Plain(conn), name, token)
+        event.listen(conn, "before_cursor_execute", without_locking, retval=True)
+        try:
+            with suppress(NoResultFound):
+                real(self, conn, name, token)
+        finally:
+            event.remove(conn, "before_cursor_execute", without_locking)
 
     FencedTable.admit = admit
 
