@@ -128,8 +128,12 @@ TOLD = {
 CLAIMS = {
     "00_quickstart": {
         "af.Cluster(masters=3": r"3 of 3 masters up, 4 workers, 0 tasks waiting, 0 runs",
-        "cluster.submit(flow)": r"(\d+) tasks\|done in .*✓ \1 done.*no leader for \d",
+        "flow = ": r"(\d+) tasks\|done in .*✓ \1 done",
+        "ranking = ": r"The most needed module is '(\w+)': (\d+) of the .*\n0 +\1 +\2 ",
+        "second_run = ": r"the same answer: True.*\b(\d+) tasks\|done in .*✓ \1 done.*no leader for \d",
         "plot.elections()": r"no leader for [\d.]+ m?s",
+        "backlog = ": r"2\d\d tasks waiting",
+        "frames.export": "attempts.csv .*elections.csv .*queue.csv",
         "cluster.check()": "Verdict ok",
     },
     "01_elections": {
@@ -177,7 +181,8 @@ CLAIMS = {
         "def analysis": r"12 done, 1 failed, 4 skipped.*2013-07",
         "weather.visib": r"weather +`is_bad` changed +True.*joined .* False",
         "def bootstrap": r"2 done.*1 lost with a worker",
-        "def chart": r"5:00 5%, 12:00 15%, 21:00 31%.*\|scheduled hour of departure\|",
+        "by_hour.plot": "5:00 5%, 12:00 15%, 21:00 31%.*<Figure",
+        "by_weather.plot": "<Figure",
     },
     "07_your_own_algorithm": {
         "found = af.explore": r"value=coffee.*value=tea.*violated: copies agree",
@@ -203,8 +208,8 @@ CLAIMS = {
         "Random(2)": r"\|leader 1\|candidate 1\|leader 1\|",
     },
     "11_broadcast": {
-        "class Flood": "broadcast: valid",
-        "broken = ": r"lost.*used n5.*n5 is cut off",
+        "class Flood": r"broadcast: valid.*max 0 ms\nstable latency: median 1\d\d ms, max (2\d\d|300) ms",
+        "broken = ": r"set-full.*lost.* add .*used n3.*used n5.*n5 is cut off",
         "class Retry": r"broadcast: valid.*availability 100%.*stable latency: .* max 2,\d\d\d ms",
         "class Tree": r"grid .* False +False\ntree +(2\d\.\d) .* True +False\nstar +\1 .* True +False",
         "class Batch": r"every 0\.1 s[ \d.]+True +True\nevery 0\.2 s[ \d.]+False +True",
@@ -217,7 +222,7 @@ CLAIMS = {
         "class ReadCommitted": r"G-single \(forbidden\)",
         "class Snapshot": r"G2 \(forbidden\)",
         "class StaleReads": r"G-single-realtime \(forbidden\).*real time",
-        "def row": r"NoIsolation +G0 .*Committed +✓ +✓ +G.*Snapshot( +✓){3} +G2.*Reads( +✓){4}.*Serializable +✓ +\d+%",
+        "def row": r"NoIsolation( +G0){4}.*Committed +✓ +✓ +G-single.*Snapshot( +✓){3} +G2.*Reads( +✓){4}.*Serializable +✓ +\d+%",
     },
 }
 """What the text says of single cells: a part of the cell's code, and a pattern for its output and its picture's words."""
@@ -349,8 +354,9 @@ def test_a_notebook_is_committed_as_it_is_after_a_run_and_nothing_in_it_needs_a_
     assert [cell.execution_count for cell in code] == [*range(1, len(code) + 1)], refreshing.ADVICE
     assert refreshing.pictures(code)
     check_claims(path, notebook)
-    kinds = {kind for output in refreshing.outputs(code) for kind in output.get("data", ())}
-    assert kinds <= {"text/plain", "text/html"}, "no widget, and no picture twice"
+    for output in refreshing.outputs(code):
+        kinds = {*output.get("data", ())} - {"text/plain"}
+        assert kinds in (set(), {"text/html"}, {"image/png"}), "no widget, and no picture twice"
     shown = json.dumps(refreshing.outputs(code))
     assert not re.search(r"/(home|root|tmp|usr|work)/| at 0x[0-9a-f]{6}", shown), "this machine's own"
     assert len(text) < MOST_BYTES

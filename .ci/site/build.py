@@ -102,7 +102,10 @@ def _output_html(output: dict[str, Any]) -> str:
     data = output.get("data") or {"text/plain": output["text"]}
     if "text/html" in data:
         return "".join(data["text/html"])
-    return f"<pre>{html.escape(''.join(data['text/plain']))}</pre>"
+    text = html.escape("".join(data["text/plain"]))
+    if "image/png" in data:
+        return f'<img alt="{text}" src="data:image/png;base64,{"".join(data["image/png"])}">'
+    return f"<pre>{text}</pre>"
 
 
 def _reference() -> dict[str, list[str]]:

@@ -9,6 +9,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import nbformat
+import pandas as pd
 import pytest
 from playwright.sync_api import expect
 
@@ -31,7 +32,15 @@ def test_the_quickstart_runs_is_saved_opened_again_and_converted(lab, read, conv
     pictures = sum(each.get("data", {}).get("text/html", "").count("<img ") for each in shown)
     assert pictures >= 3
     said = "\n".join(each.get("text", "") + each.get("data", {}).get("text/plain", "") for each in shown)
-    for words in ("1267650600228229401496703205376", "the leader was master-. and now is master-"):
+    exported = lab.root / "quickstart-tables"
+    top = pd.read_csv(exported / "ranking.csv").iloc[0]
+    assert pd.read_csv(exported / "elections.csv").query("outcome == 'won'").candidate.nunique() >= 2
+    for words in (
+        "1267650600228229401496703205376",
+        f"The most needed module is '{top.module}': {top.dependents} of",
+        r"the leader was (master-.) and now is (?!\1)master-",
+        "the same answer: True",
+    ):
         assert re.search(words, said), words
     assert not refreshing.stale(nbformat.read(FOLDER / NAME, as_version=4), saved), refreshing.ADVICE
     sheet.wait_for_pictures(pictures)
