@@ -499,3 +499,15 @@ def test_the_cache_agrees_with_computing_again_under_random_edits_of_code_files_
         assert got == {task: (value := names[task](value)) for task in got}
         assert outputs() == written
         assert reasons(cluster, flow) == {}
+
+
+def test_the_warning_about_a_random_result_gives_its_remedy_once(tmp_path):
+    def draw():
+        return np.random.default_rng().random()
+
+    with (
+        af.Cluster(masters=1, cache=tmp_path / "cache") as cluster,
+        pytest.warns(Warning, match="is not stored") as caught,
+    ):
+        cluster.submit(draw).result(timeout=SOON)
+    assert str(caught[0].message).count('ignore="random"') == 1

@@ -41,8 +41,6 @@ def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> t
     warned.add((name, file, line))
     if changed := re.match(r"`(\w+)` ", reason):
         reason += f". {how_to_ignore(changed[1])}"
-    elif reason.startswith(("it drew ", "its result has a random ")):
-        reason += '. To store it anyway, decorate the function with @af.cache_key(ignore="random")'
     text = (
         f"{name}() is not stored in the cache: {reason}. If it is meant to run every time, pass cache=False"
     )
