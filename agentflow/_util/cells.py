@@ -1,12 +1,13 @@
-"""Identifies notebook cells: the one that is running, and those that a traceback passes through."""
+"""Identifies notebook cells: the one that is running, and the name and source of those that have run."""
 
 from __future__ import annotations
 
+import linecache
 import re
 import sys
 from typing import Any, Final
 
-__all__ = ["cell_of", "current_cell", "with_cell_names"]
+__all__ = ["cell_lines", "cell_of", "cell_sources", "current_cell", "register_cell", "with_cell_names"]
 
 _CELL_FILE: Final = re.compile(r"[/\\]ipykernel_\d+[/\\]\d+\.py$|^<ipython-input-")
 _FILE: Final = re.compile(r'File "([^"\n]+)"(?=, line \d)')
@@ -23,7 +24,8 @@ def current_cell() -> tuple[str, int] | None:
     if shell is None or getattr(shell, "kernel", None) is None:
         return None
     parent = shell.get_parent() if hasattr(shell, "get_parent") else {}
-    cell_id = parent.get("metadata", {}).get("cellId") if isinstance(parent, dict) else None
+    metadata = parent.get("metadata", {}) if isinstance(parent, dict) else {}
+    cell_id = metadata.get("cellId") or metadata.get("colab", {}).get("cell_id")
     return (cell_id, shell.execution_count) if cell_id else None
 
 
@@ -38,12 +40,42 @@ def cell_of(file: str) -> str | None:
     ('Notebook cell', None)
     """
     shell = _shell()
-    known = None if shell is None else shell.compile.format_code_name(file)
-    if known is not None:
-        return " ".join(known)
+    if shell is not None and hasattr(shell.compile, "format_code_name"):
+        if known := shell.compile.format_code_name(file):
+            return " ".join(known)
+    elif shell is not None and (lines := cell_lines(file)):
+        # IPython 7 does not record the number of a file, so the source is looked up in `In`.
+        source, inputs = "".join(lines).rstrip("\n"), shell.history_manager.input_hist_parsed
+        if numbers := [number for number, each in enumerate(inputs) if each == source]:
+            return f"Cell In[{numbers[-1]}]"
     return "Notebook cell" if _CELL_FILE.search(file) else None
 
 
 def with_cell_names(traceback: str) -> str:
     """Replace the temporary files in a formatted traceback by the names of their cells, as IPython does."""
     return _FILE.sub(lambda found: cell_of(found[1]) or found[0], traceback)
+
+
+def cell_lines(file: str) -> list[str] | None:
+    """Return the source lines of a cell, or None for a real file. Each call returns the same list."""
+    # IPython 7 gives its entries a modification time, and keeps them in a second cache to restore them.
+    entry: Any = getattr(linecache, "_ipython_cache", {}).get(file)
+    if entry is None:
+        entry = linecache.cache.get(file, ())
+        # An entry without a modification time was registered by the code that compiled it.
+        if len(entry) != 4 or entry[1] is not None:
+            return None
+    lines: list[str] = entry[2]
+    return lines
+
+
+def cell_sources() -> dict[str, list[str]]:
+    """Return the source lines of all cells by file name, oldest first."""
+    # In IPython 7, a traceback moves its cells to the end of `linecache.cache`; the second cache keeps their order.
+    files = [*getattr(linecache, "_ipython_cache", ()), *linecache.cache]
+    return {file: lines for file in files if (lines := cell_lines(file)) is not None}
+
+
+def register_cell(file: str, lines: list[str]) -> None:
+    """Make the source of another process's cell available to tracebacks and `inspect`."""
+    linecache.cache[file] = sum(map(len, lines)), None, lines, file

@@ -192,6 +192,8 @@ def for_ipython(error: BaseException) -> list[str]:
     lines: list[str] = shell.InteractiveTB.structured_traceback(
         kind, shown, without_ours(error.__traceback__)
     )
+    if sys.modules["IPython"].version_info < (8, 14):  # it does not print notes
+        lines += getattr(shown, "__notes__", ())
     return lines
 
 

@@ -22,6 +22,7 @@ from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from typing import Any, TypeAlias
 
+from agentflow._util.cells import cell_lines, register_cell
 from agentflow._util.garbage import gc_paused
 from agentflow._util.global_generators import global_generator, module_of_generator
 from agentflow._util.global_names import quoted_names
@@ -114,7 +115,8 @@ def _pickler() -> Any:
 
     def reduce(code: types.CodeType) -> tuple[Any, ...]:
         make, given = plain[types.CodeType](code)
-        return _in_file, (make, given, code.co_filename, _cell(code.co_filename), python_here())
+        # The functions of a cell share its list of lines, so it is pickled once.
+        return _in_file, (make, given, code.co_filename, cell_lines(code.co_filename), python_here())
 
     class Pickler(cloud_pickler()):  # type: ignore[misc]
         dispatch_table = plain.new_child(
@@ -278,13 +280,6 @@ def _with(pickler: Any, reduce: Reducer) -> Any:
 _CODE = (types.FunctionType, functools._lru_cache_wrapper, type, types.ModuleType)
 
 
-def _cell(name: str) -> list[str] | None:
-    """Return the source lines of a notebook cell, or None. Its functions share the list, so it is pickled once."""
-    known: Any = linecache.cache.get(name)
-    # An entry without a modification time was registered by the code that compiled it, such as IPython.
-    return known[2] if known is not None and len(known) == 4 and known[1] is None else None
-
-
 def _in_file(
     make: Callable[..., types.CodeType],
     given: tuple[Any, ...],
@@ -295,5 +290,5 @@ def _in_file(
     check_bytecode(python, next(part for part in given if isinstance(part, bytes)))
     if cell is not None and name not in linecache.cache:
         BORROWED.undo_later((linecache, name), linecache.cache.pop, name, None)
-        linecache.cache[name] = sum(map(len, cell)), None, cell, name
+        register_cell(name, cell)
     return make(*given).replace(co_filename=name)

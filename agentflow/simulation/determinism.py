@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import linecache
 import os
 import pickle
 import subprocess
@@ -15,6 +14,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from agentflow._util.cells import cell_sources, register_cell
 from agentflow._util.text import shorten
 from agentflow._util.views import Viewable
 from agentflow.check.verdict import Outcome, Verdict, violated
@@ -168,7 +168,7 @@ def prove(trace: Trace, recipe: Recipe, *, process: bool) -> Verdict:
     if not process:
         return Verdict(PROMISE, facts=facts)
     try:
-        sent = dumps((recipe, hashes(records), _cells()))
+        sent = dumps((recipe, hashes(records), cell_sources()))
     except Exception as error:
         why = (
             f"the run holds something that cannot be sent to another process: {type(error).__name__}: {error}"
@@ -191,11 +191,6 @@ def prove(trace: Trace, recipe: Recipe, *, process: bool) -> Verdict:
     return violated(PROMISE, text, record, records[max(0, seq - CONTEXT) : seq], seq=seq)
 
 
-def _cells() -> dict[str, Any]:
-    """Return the cached source that is not in any file, such as notebook cells; tracebacks in the trace quote it."""
-    return {name: entry for name, entry in linecache.cache.items() if len(entry) > 1 and entry[1] is None}
-
-
 def _replay_in_child(sent: bytes) -> tuple[int, str] | None:
     """Replay a run in a new interpreter with a different hash seed; return its first differing event, if any."""
     here = os.environ.get("PYTHONHASHSEED", "random")
@@ -215,7 +210,8 @@ def _replay_in_child(sent: bytes) -> tuple[int, str] | None:
 def child_main() -> None:
     """In the child process: replay the run from standard input, and write any difference to standard output."""
     recipe, wanted, cells = pickle.loads(sys.stdin.buffer.read())
-    linecache.cache.update(cells)
+    for file, lines in cells.items():  # tracebacks in the trace quote them
+        register_cell(file, lines)
     out = sys.stdout.buffer
     # Keep the output of the user's functions out of the result.
     sys.stdout = sys.stderr

@@ -20,6 +20,7 @@ import types
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from agentflow._util.cells import cell_sources
 from agentflow._util.text import short_repr
 from agentflow.check import Property
 from agentflow.errors import Refused
@@ -265,9 +266,7 @@ def files_of(source: Any) -> Iterator[str]:
     if getattr(module, "__file__", None):
         yield module.__file__  # type: ignore[union-attr, misc]
     # A class without methods has no record of its cell, so the latest cell that defines it wins.
-    yield from reversed(
-        [name for name, entry in linecache.cache.items() if len(entry) > 1 and entry[1] is None]
-    )
+    yield from reversed(cell_sources())
 
 
 def parsed(name: str) -> tuple[ast.AST, list[str]]:
