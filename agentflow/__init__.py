@@ -1,6 +1,7 @@
 """agentflow: a cluster you can hold in a notebook.
 
-Start with `Cluster`, `Workflow` and `Simulation`. The page "Architecture" of the manual lists the packages.
+Start with `Cluster`, `Workflow` and `Simulation`. The page "Architecture" of the manual says which modules
+are public; all others are internal.
 
 The public names are listed in `__init__.pyi` and imported on first use, so importing the package is fast.
 """

@@ -70,7 +70,7 @@ def test_everything_that_a_guide_names_exists(package):
 
 def test_the_map_of_the_packages_leads_to_guides():
     page = (ROOT.parent / "notebooks" / "guide" / "architecture.md").read_text(encoding="utf-8")
-    named = re.findall(r"\| `(agentflow\.[\w.]+)` \|", page)
+    named = re.findall(r"\| `(agentflow\.[\w.]+)` \|", page.partition("## Package guides")[2])
     assert len(named) > 8
     for package in named:
         assert len(importlib.import_module(package).__doc__.splitlines()) > 8, package

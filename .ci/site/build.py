@@ -24,6 +24,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 NOTEBOOKS = ROOT / "notebooks"
 OUT = ROOT / ".out" / "docs"
+PUBLIC = "Import only from the [public modules](../guide/architecture.md#public-modules)."
 
 
 def main() -> None:
@@ -62,7 +63,7 @@ def _pages(outputs: list[str]) -> Iterator[tuple[str, str]]:
         text = _link_to_pages("\n\n".join(_notebook_blocks(path, outputs)))
         yield f"{path.stem}.md", f"{text}\n\n[Download this notebook]({path.name})"
     for title, names in _reference().items():
-        yield _reference_page(title), "\n\n".join([f"# {title}", *map(_directive, names)])
+        yield _reference_page(title), "\n\n".join([f"# {title}", PUBLIC, *map(_directive, names)])
 
 
 def _navigation() -> list[dict[str, Any]]:
