@@ -35,6 +35,7 @@ plugins:
             docstring_style: numpy
             docstring_section_style: list
             docstring_options: {warnings: false}
+            extensions: [../../.ci/site/defaults.py]
             inherited_members: true
             merge_init_into_class: true
             show_bases: false
