@@ -383,3 +383,13 @@ def test_the_buttons_of_workers_are_whole_beside_two_other_parts(chrome, width):
         "() => [...document.querySelectorAll('.af-part')].every(e => e.scrollWidth <= e.clientWidth)"
     )
     page.close()
+
+
+@pytest.mark.real_time
+def test_the_result_of_an_exploration_wraps_between_words(sheet):
+    book = sheet(
+        "import agentflow as af\nclass Decides:\n    def on_local(self, msg, ctx): ctx.decide(msg)\n"
+        "af.explore({'a': Decides}, [('a', 1)])"
+    )
+    assert book.run()
+    expect(book.page.locator(".agentflow pre")).to_have_css("word-break", "normal")
