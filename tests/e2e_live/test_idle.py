@@ -13,7 +13,7 @@ run = cluster.submit(end.wait)
 sim = af.Simulation(masters=3, seed=1).run_for(5)
 af.dashboard(cluster, run, cluster.watch("workers"), sim)
 """
-# Counts the paints and the started animations of all views while the run's clock advances by four seconds.
+# Returns the paints per second of each view, and the number of animations, while the run's clock advances by four seconds.
 COUNT = """() => new Promise((done) => {
     const views = [...document.querySelectorAll(".af-live")];
     const clock = () => {

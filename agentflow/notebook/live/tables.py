@@ -141,6 +141,7 @@ class WorkersScene(TableScene):
     """The workers, how busy they are, and their CPU and memory use."""
 
     title = "workers"
+    idle_secs = 4.0
     columns = (
         "worker",
         "status",
@@ -167,6 +168,10 @@ class WorkersScene(TableScene):
             )
             for w in found[:WORKERS]
         ]
+
+    def essentials(self, data: Mapping[str, Any]) -> Any:
+        """Include the number of running tasks."""
+        return super().essentials(data), [row[self.columns.index("running")] for row in data["rows"]]
 
 
 class LocksScene(TableScene):
