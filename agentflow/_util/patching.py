@@ -132,8 +132,9 @@ class Patches:
 
         finder = AfterImport(names, patch_late)
         self.once((patch, AfterImport), self.add_finder, finder)
-        # Importing waits if another thread is in the middle of it.
-        loaded = [name for name in names if sys.modules.get(name) and importlib.import_module(name)]
+        loaded = [name for name in names if sys.modules.get(name)]
+        for name in loaded:
+            importlib.import_module(name)  # it waits if another thread is in the middle of that
         self.once(patch, patch, loaded)
 
 

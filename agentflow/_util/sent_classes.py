@@ -90,8 +90,11 @@ def reduce_class(cls: type, reduced: tuple[Any, ...], version_of: Callable[[type
     version_of : callable
         Returns the version of a class that was defined in this process.
     """
-    make, (*args, definition, extra), state, _, _, set_state = reduced
-    state[0].pop("__slotnames__", None)  # a cache that pickling an instance adds
+    match reduced:
+        case make, (*args, str(definition), extra), (dict(attributes), _) as state, None, None, set_state:
+            attributes.pop("__slotnames__", None)  # a cache that pickling an instance adds
+        case _:  # this version has another layout, and tracks the class itself
+            return reduced
     identity = _identities.get(cls)
     is_original = identity is None
     if identity is None:

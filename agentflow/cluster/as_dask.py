@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 import warnings
 from collections.abc import Mapping
 from typing import Any, Final, Self
@@ -12,7 +13,7 @@ from agentflow.cluster.results import raised_by, wait_for
 from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.core.scheduling import TaskHandle
-from agentflow.errors import AgentflowError, MissingExtra, TaskFailed
+from agentflow.errors import AgentflowError, MissingExtra, Refused, TaskFailed
 from agentflow.execution.dask_tasks import DaskData
 from agentflow.ids import TaskId
 from agentflow.observe.waiting import Watcher
@@ -24,6 +25,11 @@ try:
 
     from agentflow.cluster.dask_graph import translate
 except ImportError as error:
+    if sys.modules.get("dask"):
+        raise Refused(
+            f"as_dask() does not support this version of Dask ({error}); upgrade agentflow and Dask, or use one of "
+            "Dask's own schedulers"
+        ) from error
     raise MissingExtra.of("dask", "dask", "as_dask(), of the extra 'dask',") from error
 
 __all__ = ["DaskScheduler"]

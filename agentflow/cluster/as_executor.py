@@ -378,7 +378,8 @@ def _finish_at_exit() -> None:
 
     Those are shut down by hooks that run before non-daemon threads are joined, the last one registered first.
     """
-    with contextlib.suppress(RuntimeError):  # the hooks have run already; the thread is still joined
+    # This Python may have no such hooks, or have run them already. The thread is still joined.
+    with contextlib.suppress(AttributeError, RuntimeError):
         for pool in ("thread", "process"):
             importlib.import_module(f"concurrent.futures.{pool}")
         close_at_exit()

@@ -28,6 +28,8 @@ __all__ = ["ClusterBackend", "joblib_config"]
 _OF_BATCHES: Final = frozenset({"cache", "group", "priority", "requires", "resources"})
 """The settings that mean the same for a batch as for each of its calls."""
 
+_READER_STATE: Final = frozenset({"_aborting", "_lock", "_original_iterator"})
+
 
 def joblib_config(
     runs: RunManager, n_jobs: int | None, options: dict[str, Any]
@@ -171,21 +173,26 @@ class ClusterBackend(ParallelBackendBase):  # type: ignore[misc]
 
 
 class _Source:
-    """Reads batches from a `Parallel` object as joblib's own callback does, which has no public equivalent."""
+    """Reads batches from a `Parallel` object as joblib's own callback does, which has no public equivalent.
+
+    If a version lacks these private names, only joblib reads, which gives smaller runs.
+    """
 
     def __init__(self, parallel: Any) -> None:
         self._parallel = parallel
 
     @property
     def has_failed(self) -> bool:
-        return bool(self._parallel._aborting)
+        return bool(getattr(self._parallel, "_aborting", False))
 
     @property
     def is_exhausted(self) -> bool:
-        return self._parallel._original_iterator is None
+        return getattr(self._parallel, "_original_iterator", ()) is None
 
     def read(self) -> None:
         parallel = self._parallel
+        if not vars(parallel).keys() >= _READER_STATE:
+            return
         with parallel._lock:
             if parallel._original_iterator is not None and not parallel._aborting:
                 parallel.dispatch_next()

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import functools
 import socket
+import sys
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-# Schedulers have no public way to convert the tuples that many graphs still contain.
-from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef, convert_legacy_graph
-from dask.core import toposort
+from dask.core import convert_legacy_graph, toposort  # type: ignore[attr-defined]
 from dask.utils import key_split
 
 from agentflow._util.text import a_kind, shorten
@@ -24,6 +23,11 @@ from agentflow.core.value_copies import library_of
 from agentflow.errors import Refused
 from agentflow.execution.dask_tasks import DaskCall, DaskData, DaskNode
 from agentflow.objects.sizes import size_bytes
+
+try:
+    from dask.task_spec import Alias, DataNode, GraphNode, Task, TaskRef
+except ImportError:  # in early versions, the public module lacks `Alias`
+    from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef
 
 __all__ = ["translate"]
 
@@ -45,12 +49,20 @@ def translate(
     flow, calls, counts = Workflow("dask"), functools.cache(DaskCall), Counter[str]()
     made: dict[Hashable, TaskHandle | DaskData] = {}
     shuffle_folders: set[TaskHandle] = set()
+    # If a version has renamed the functions, any task may use storage.
+    arrays = sys.modules.get("dask.array.core")
+    hides_storage = arrays is not None and not vars(arrays).keys() >= {"getter", "load_store_chunk"}
     for key in toposort(nodes, {key: node.dependencies for key, node in nodes.items()}):
         node = nodes[key]
         if isinstance(node, Alias | DataNode):
             made[key] = made[node.target] if isinstance(node, Alias) else DaskData(node.value)
             continue
         steps, name = _Steps(node, made), _task_name(key)
+        if is_sent and hides_storage and "store" in str(key):
+            raise Refused(
+                "this version of Dask does not show where the computation stores its result, so nothing was written; "
+                "upgrade agentflow, or use a cluster on threads"
+            )
         if is_sent:
             _check_targets(steps.arguments(_WRITERS, 1))
         inputs = [made[each] for each in steps.inputs]
@@ -63,7 +75,7 @@ def translate(
             shuffle_folders.add(handle)
         for setting, value in settings.items():
             setattr(handle.node, setting, value)
-        if is_shuffle or steps.uses_storage:
+        if is_shuffle or hides_storage or steps.uses_storage:
             handle.node.cache = False
         if name != "finalize":
             flow.name = f"dask {name}"
@@ -161,7 +173,7 @@ class _Steps:
         if not isinstance(node, Task):  # an unknown kind of node is compared whole, with its keys
             return _Operand("node", (node, {key: lookup(key) for key in node.dependencies}))
         name, library = _origin(node.func)
-        if (name, library) == ("_execute_subgraph", "dask"):
+        if library == "dask" and _is_subgraph(node.args):
             return self._read_fused(lookup, *node.args)
         if (name, library) == ("p2p_barrier", "distributed"):
             raise Refused(
@@ -194,6 +206,12 @@ class _Steps:
             ):
                 lookup(key)
         return lookup(result)
+
+
+def _is_subgraph(args: tuple[Any, ...]) -> bool:
+    """Return whether these are the arguments of a fused task, whose function has only a private name."""
+    graph = args[0] if args else None
+    return type(graph) is dict and bool(graph) and all(isinstance(each, GraphNode) for each in graph.values())
 
 
 def _origin(fn: Any) -> tuple[str, str]:

@@ -385,13 +385,29 @@ def _table_version(value: Any) -> list[Any] | None:
         return None
     if type(value) not in (pd.DataFrame, pd.Series) or value.attrs:
         return None
-    blocks = value._mgr.blocks
-    for block in blocks:
-        if block.dtype == object and not all(map(is_constant, set(map(type, block.values.flat)))):
-            return None
-        if not block.refs.has_reference() and _is_borrowed([getattr(block.values, "_ndarray", block.values)]):
-            return None
-    return [*(block.values for block in blocks), *value.axes]
+    try:
+        blocks = value._mgr.blocks
+        is_protected = all(_is_protected(block, pd) for block in blocks)
+        return [*(block.values for block in blocks), *value.axes] if is_protected else None
+    except AttributeError:  # this version has other internals, so the table is compared by its contents
+        return None
+
+
+def _is_protected(block: Any, pd: Any) -> bool:
+    if block.dtype == object and not all(map(is_constant, set(map(type, block.values.flat)))):
+        return False
+    if block.refs.has_reference():
+        return True
+    kinds = pd.arrays
+    wrappers = (
+        kinds.Categorical,
+        kinds.DatetimeArray,
+        kinds.NumpyExtensionArray,
+        kinds.PeriodArray,
+        kinds.TimedeltaArray,
+    )
+    is_wrapped = isinstance(block.values, wrappers) or hasattr(block.values, "_ndarray")
+    return not _is_borrowed([block.values._ndarray if is_wrapped else block.values])
 
 
 def _is_borrowed(box: list[Any]) -> bool:

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from agentflow._util.bytecode import instructions, nested_code
 from agentflow._util.global_names import global_names
+from agentflow._util.memoized import MEMOIZED
 from agentflow.core.scheduling.signatures import PassesKeywords
 from agentflow.errors.user_code import is_library, is_library_module, is_ours
 from agentflow.execution.once_per_process import OncePerProcess
@@ -68,7 +69,7 @@ def _parts(value: Any, names: Names, is_kept: bool) -> Iterator[Reached]:
         fn = value.__func__ if kind is MethodType else value.func
         parts = [fn, value.__self__] if kind is MethodType else [fn, *value.args, *value.keywords.values()]
         names |= _mentioned(fn)
-    elif kind is OncePerProcess or kind is functools._lru_cache_wrapper:
+    elif kind is OncePerProcess or kind is MEMOIZED:
         yield value.__wrapped__, names, True
     elif issubclass(kind, PassesKeywords):
         parts = [value.fn]

@@ -4,8 +4,7 @@ A task runs with the caller's settings on any thread and in any process, and res
 afterwards. Only non-default settings of libraries that are already imported are captured.
 
 pandas options are global to a process. An option that a running task has set is therefore never changed for
-another task, which gets a warning instead. pandas has no public API to list its options, or to set a
-deprecated one without a warning, so this module uses its private one.
+another task, which gets a warning instead.
 """
 
 from __future__ import annotations
@@ -13,7 +12,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib.util
-import operator
 import sys
 import threading
 import warnings
@@ -24,6 +22,7 @@ from types import CoroutineType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.forks import free_in_children
+from agentflow.execution.pandas_options import pandas_options
 from agentflow.execution.tqdm_bars import add_pandas_methods, has_pandas_methods
 from agentflow.executors.log_records import process_id
 from agentflow.executors.pickling import is_picklable
@@ -214,8 +213,9 @@ def _apply_printing(values: Values) -> AbstractContextManager[Any]:
 
 
 def _read_sklearn() -> Values:
-    config = importlib.import_module("sklearn._config")
-    return _changed(config.get_config(), config._global_config)  # the latter is what a new thread starts with
+    config = importlib.import_module("sklearn").get_config()
+    # This is what a new thread starts with. Without it, every setting counts as changed.
+    return _changed(config, getattr(sys.modules.get("sklearn._config"), "_global_config", {}))
 
 
 def _apply_sklearn(values: Values) -> AbstractContextManager[Any]:
@@ -244,30 +244,6 @@ _lock: Final = free_in_children(threading.Lock())
 _overrides: Final[dict[str, _Override]] = {}
 
 
-def _read_pandas() -> dict[str, Any]:
-    """Return this process's pandas options that differ from their defaults."""
-    keys, holders, names, defaults = _option_locations(len(_pandas_config()._registered_options))
-    values = tuple(map(operator.getitem, holders, names))
-    if values == defaults:
-        return {}
-    return {
-        key: value
-        for key, value, default in zip(keys, values, defaults, strict=True)
-        if value is not default and value != default
-    }
-
-
-@functools.cache
-def _option_locations(count: int) -> list[tuple[Any, ...]]:
-    """Return the keys, holding dicts, names there and defaults of the first `count` options. They are read for every call."""
-    options = list(_pandas_config()._registered_options.items())[:count]
-    # Importing `dask.dataframe` turns this one off. Without numexpr it has no effect, and must not change cache keys.
-    if importlib.util.find_spec("numexpr") is None:
-        options = [each for each in options if each[0] != "compute.use_numexpr"]
-    rows = [(key, *_pandas_config()._get_root(key), option.defval) for key, option in options]
-    return list(zip(*rows, strict=True)) or [()] * 4  # there are none while pandas is being imported
-
-
 def has_pandas_overrides() -> bool:
     """Return whether a task in this process is running with pandas options from another process."""
     return bool(_overrides)
@@ -276,12 +252,12 @@ def has_pandas_overrides() -> bool:
 @contextlib.contextmanager
 def pandas_overrides(options: Mapping[str, Any]) -> Iterator[None]:
     """Set pandas options, and restore each when the last task that uses it has finished."""
-    options = {key: value for key, value in options.items() if key in _pandas_config()._registered_options}
+    options = {key: value for key, value in options.items() if key in pandas_options().known}
     with _lock:
         for key, value in options.items():
             if key not in _overrides:
-                _overrides[key] = _Override(_get_option(key))
-                _set_option(key, value)
+                _overrides[key] = _Override(pandas_options().get(key))
+                pandas_options().set(key, value)
             _overrides[key].tasks += 1
         wanted = {key: options.get(key, override.replaced) for key, override in _overrides.items()}
     try:
@@ -294,7 +270,7 @@ def pandas_overrides(options: Mapping[str, Any]) -> Iterator[None]:
             for key in options:
                 _overrides[key].tasks -= 1
                 if not _overrides[key].tasks:
-                    _set_option(key, _overrides.pop(key).replaced)
+                    pandas_options().set(key, _overrides.pop(key).replaced)
 
 
 def _check_pandas(
@@ -303,32 +279,12 @@ def _check_pandas(
 ) -> None:
     """Warn about each option that affects results and differs from its value at submission."""
     for key, value in options.items():
-        if not key.startswith(_COSMETIC) and _get_option(key) != value:
+        if not key.startswith(_COSMETIC) and (now := pandas_options().get(key)) != value:
             warnings.warn(
-                f"the pandas option {key!r} was {value!r} when the task was submitted, but is {_get_option(key)!r}: {why}",
+                f"the pandas option {key!r} was {value!r} when the task was submitted, but is {now!r}: {why}",
                 RuntimeWarning,
                 stacklevel=1,
             )
-
-
-def _get_option(key: str) -> Any:
-    values, name = _pandas_config()._get_root(key)
-    return values[name]
-
-
-def _set_option(key: str, value: Any) -> None:
-    values, name = _pandas_config()._get_root(key)
-    values[name] = value
-    if callback := _pandas_config()._registered_options[key].cb:
-        callback(key)
-
-
-@functools.cache
-def _pandas_config() -> Any:
-    # The package comes first. Otherwise this thread would hold the submodule's import lock while it waits for another
-    # thread's `import pandas`, and Python would break the deadlock by handing out half-imported modules.
-    importlib.import_module("pandas")
-    return importlib.import_module("pandas._config.config")
 
 
 class _Kind(NamedTuple):
@@ -344,5 +300,5 @@ _KINDS: Final = {
     "NumPy error handling": _Kind("numpy", _read_errors, _apply_errors),
     "NumPy print options": _Kind("numpy", _read_printing, _apply_printing),
     "scikit-learn configuration": _Kind("sklearn", _read_sklearn, _apply_sklearn),
-    _PANDAS: _Kind("pandas", _read_pandas, None),
+    _PANDAS: _Kind("pandas", lambda: pandas_options().changed(), None),
 }

@@ -266,7 +266,11 @@ def _has_callbacks(*values: Any) -> bool:
             continue
         seen.add(id(value))
         if is_estimator(value):
-            if vars(value).get("_skl_callbacks"):
+            # scikit-learn keeps them in a private list, `_skl_callbacks`, whose name may change.
+            if any(
+                "callback" in name and type(each) in (list, tuple) and each
+                for name, each in vars(value).items()
+            ):
                 return True
             # The grid of a search is left out: each fit has its own candidate.
             waiting += [each for name, each in vars(value).items() if not name.startswith("param_")]

@@ -10,6 +10,7 @@ from __future__ import annotations
 import copyreg
 import enum
 import functools
+import os
 import pickle
 import sys
 import threading
@@ -19,6 +20,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from agentflow._util.memoized import MEMOIZED
 from agentflow._util.slots import slots_of
 from agentflow._util.text import a_kind
 from agentflow.execution.cache_key import how_to_ignore
@@ -324,7 +326,8 @@ _BY_TYPE: Final[dict[type, Callable[[Any], Parts]]] = {
     classmethod: lambda each: (each.__func__,),
     functools.cached_property: lambda each: (each.func,),
     functools.singledispatchmethod: lambda each: (each.func, each.dispatcher),
-    functools._lru_cache_wrapper: lambda each: (each.__wrapped__, each.cache_parameters()),
+    MEMOIZED: lambda each: (each.__wrapped__, each.cache_parameters()),
+    type(os.environ): lambda variables: tuple(sorted(variables.items())),
     typing.TypeVar: _type_variable,
     typing.ParamSpec: _type_variable,
     typing.NewType: lambda each: (each.__name__, each.__supertype__),
@@ -338,7 +341,6 @@ _BY_NAME: Final[dict[str, Callable[[Any], Parts]]] = {
     "agentflow.OncePerProcess": lambda each: (each.__wrapped__,),
     "agentflow.WritableMap": lambda each: each.parts(),
     "numpy.vectorize": lambda each: (each.pyfunc, each.otypes, each.excluded, each.signature),
-    "os._Environ": lambda variables: tuple(sorted(variables.items())),
     "typing.TypeAliasType": lambda alias: (alias.__name__, alias.__value__),
 }
 """Like `_BY_TYPE`, for classes that cannot be imported here. The key is the package and the class name."""

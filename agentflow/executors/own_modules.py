@@ -68,8 +68,8 @@ class Reloads:
 
     def count(self) -> int:
         """Return the number of reloads since the first call."""
-        reloaded_at = _autoreloaded()
-        for name, file in self._own.files().items():
+        reloaded_at = _autoreloaded(files := self._own.files())
+        for name, file in files.items():
             if name not in self._edited_at:
                 self._edited_at[name] = _edited_at(file)
             if reloaded_at.get(name, 0.0) > self._edited_at[name]:
@@ -82,7 +82,7 @@ class Reloads:
         return self._count
 
 
-def _autoreloaded() -> Mapping[str, float]:
+def _autoreloaded(files: Mapping[str, str]) -> Mapping[str, float]:
     """Return the modification time of each module's file as `%autoreload` last saw it.
 
     From IPython 9 on, autoreload patches edited functions in place, so the module itself shows no sign of a
@@ -92,7 +92,10 @@ def _autoreloaded() -> Mapping[str, float]:
         return {}
     shell = sys.modules["IPython"].get_ipython()
     magics = None if shell is None else shell.magics_manager.registry.get("AutoreloadMagics")
-    return {} if magics is None else magics._reloader.modules_mtimes
+    try:
+        return {} if magics is None else magics._reloader.modules_mtimes
+    except AttributeError:  # this version does not tell, so every edit counts as reloaded
+        return {name: _edited_at(file) for name, file in files.items()}
 
 
 def _edited_at(file: str) -> float:

@@ -17,6 +17,7 @@ import linecache
 import pickle
 import sys
 import types
+from collections import ChainMap
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
@@ -27,6 +28,7 @@ from agentflow._util.garbage import gc_paused
 from agentflow._util.global_generators import global_generator, module_of_generator
 from agentflow._util.global_names import quoted_names
 from agentflow._util.late_annotations import cloud_pickler
+from agentflow._util.memoized import MEMOIZED
 from agentflow._util.patching import BORROWED
 from agentflow._util.sent_classes import reading_calls, reduce_class
 from agentflow._util.versions import check_bytecode, python_here
@@ -118,14 +120,11 @@ def _pickler() -> Any:
         # The functions of a cell share its list of lines, so it is pickled once.
         return _in_file, (make, given, code.co_filename, cell_lines(code.co_filename), python_here())
 
+    own = {types.CodeType: reduce, MEMOIZED: _reduce_cached, functools.cached_property: _reduce_property}
+    table = ChainMap(own, plain)
+
     class Pickler(cloud_pickler()):  # type: ignore[misc]
-        dispatch_table = plain.new_child(
-            {
-                types.CodeType: reduce,
-                functools._lru_cache_wrapper: _reduce_cached,
-                functools.cached_property: _reduce_property,
-            }
-        )
+        dispatch_table = table
 
         def reducer_override(self, obj: Any) -> Any:
             if module := module_of_generator(obj):
@@ -137,8 +136,9 @@ def _pickler() -> Any:
                 return reduced
             if isinstance(obj, type):
                 return reduce_class(obj, reduced, _version_of)
-            _, slots = reduced[2]
-            slots["__globals__"].update(_quoted_globals(obj))
+            match reduced[2]:  # with another layout, a quoted name raises a NameError that says what to do
+                case (_, {"__globals__": dict(sent)}):
+                    sent.update(_quoted_globals(obj))
             return reduced
 
     return functools.reduce(_with, _reducers, Pickler)
@@ -277,7 +277,7 @@ def _with(pickler: Any, reduce: Reducer) -> Any:
     return Pickler
 
 
-_CODE = (types.FunctionType, functools._lru_cache_wrapper, type, types.ModuleType)
+_CODE = (types.FunctionType, MEMOIZED, type, types.ModuleType)
 
 
 def _in_file(

@@ -9,11 +9,11 @@ import signal
 import sys
 from collections.abc import Iterator
 from types import ModuleType
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from agentflow._util import cgroups
 
-__all__ = ["core_count", "import_loky", "sigint_blocked", "thread_limits", "unblock_sigint"]
+__all__ = ["core_count", "import_loky", "loky_process", "sigint_blocked", "thread_limits", "unblock_sigint"]
 
 THREAD_VARIABLES: Final = (
     "OMP_NUM_THREADS",
@@ -40,12 +40,21 @@ def import_loky() -> ModuleType:
     If joblib starts its workers with the other copy, they report to the wrong resource tracker, which prints
     tracebacks and keeps joblib's shared arrays until the program ends.
     """
-    contexts = vars(multiprocessing.context)["_concrete_contexts"]
+    contexts = getattr(multiprocessing.context, "_concrete_contexts", {})
     before = dict(contexts)
     import loky
 
     contexts.update(before)
     return cast("ModuleType", loky)
+
+
+def loky_process() -> Any:
+    """Return loky's class of processes."""
+    backend = import_loky().backend
+    try:
+        return backend.process.LokyProcess
+    except AttributeError:  # the public way comes second, because that start method may be joblib's
+        return backend.get_context("loky").Process
 
 
 def thread_limits(processes: int) -> dict[str, str]:

@@ -49,7 +49,8 @@ def printed_warning() -> TaskWarning | None:
     frame: FrameType | None = sys._getframe(1)
     for _ in range(WRAPPERS):
         if (frame := frame and frame.f_back) is not None and frame.f_code.co_name == "_showwarnmsg_impl":
-            shown = frame.f_locals["msg"]
+            if (shown := frame.f_locals.get("msg")) is None:  # the warning is then only part of the output
+                return None
             classes = tuple(
                 (each.__module__, each.__name__)
                 for each in shown.category.__mro__

@@ -28,7 +28,7 @@ from agentflow.executors.log_records import deliver, settings
 from agentflow.executors.nested_processes import globals_in_main, set_start_method
 from agentflow.executors.pickling import dumps, unpack_call
 from agentflow.executors.remote import Packed, pack_outcome, run_captured
-from agentflow.executors.spawning import import_loky, sigint_blocked, thread_limits, unblock_sigint
+from agentflow.executors.spawning import loky_process, sigint_blocked, thread_limits, unblock_sigint
 from agentflow.executors.threads import end_child
 
 __all__ = ["ProcessDied", "WorkerProcess", "on_idle", "receive_from_program", "send_to_program"]
@@ -75,8 +75,7 @@ class WorkerProcess:
         self._connection, child_end = multiprocessing.Pipe()
         method = multiprocessing.get_start_method(allow_none=True)
         self._mark = janitor.new_mark()
-        # By its class, because the start method of that name may be joblib's.
-        self._process = import_loky().backend.process.LokyProcess(
+        self._process = loky_process()(
             target=_serve,
             args=(child_end, method, self._mark),
             name="agentflow-worker",

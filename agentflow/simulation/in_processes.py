@@ -53,7 +53,7 @@ def in_processes(
                 yield from _ended(waiting)
         except BaseException:
             # The results are not needed, and waiting for the running calls could take long.
-            for process in list(pool._processes.values()):
+            for process in list(getattr(pool, "_processes", {}).values()):
                 process.kill()
             raise
 

@@ -3,7 +3,6 @@
 The tests run in a fresh process, because other tests keep clusters open in this one.
 """
 
-import contextlib
 import functools
 import gc
 import importlib
@@ -11,12 +10,12 @@ import logging
 import os
 import sys
 import threading
-from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from multiprocessing import get_context
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import process_state
 import pytest
+from fresh_process import fresh_process, in_fresh_process
 from polling import SOON, until
 
 import agentflow as af
@@ -27,13 +26,14 @@ from agentflow.execution.observing.observation import Hints, Observation
 LIBRARIES = ("loky", "numpy.random", "pandas", "psutil", "sqlite3", "tqdm")
 """They are imported first, since what a library changes on import is not ours to undo."""
 
+pytestmark = pytest.mark.real_time
+
 small_cluster = functools.partial(af.Cluster, masters=1, workers=1)
 
 
 @pytest.fixture(scope="module")
 def process():
-    with ProcessPoolExecutor(1, get_context("spawn"), initializer=prepare) as pool:
-        pool.submit(int).result()  # or the first test would seem to leave the process behind
+    with fresh_process(prepare) as pool:
         yield pool
 
 
@@ -48,17 +48,12 @@ def prepare():
 def leaves_no_change(scenario):
     """Make a test that runs a scenario in the fresh process, and then compares that with its state at the start."""
 
-    def test(process, tmp_path):
-        assert process.submit(run_scenario, scenario.__name__, tmp_path).result() == []
+    @functools.wraps(scenario)
+    def body():
+        scenario()
+        assert not (left := process_state.changes()), left
 
-    test.scenario = scenario
-    return test
-
-
-def run_scenario(name, folder):
-    with contextlib.chdir(folder):
-        globals()[name].scenario()
-    return process_state.changes()
+    return in_fresh_process(body)
 
 
 def work():

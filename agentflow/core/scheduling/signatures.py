@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.late_annotations import signature_of
+from agentflow._util.memoized import MEMOIZED
 from agentflow.core.scheduling.check_settings import SPELLINGS, nearest
 from agentflow.core.scheduling.suggestions import OF_OPTIONS
 from agentflow.errors import InvalidConfig
@@ -178,7 +179,7 @@ def inspect_function(fn: Any) -> FunctionInfo:
 def _inspect(fn: Any) -> FunctionInfo:
     is_async = inspect.iscoroutinefunction(fn)
     names = keywords_of(fn)
-    while isinstance(fn, functools._lru_cache_wrapper):
+    while isinstance(fn, MEMOIZED):
         fn = fn.__wrapped__
     if hasattr(fn, "__signature__"):
         return FunctionInfo(names, is_async)  # A custom signature may not match what it accepts.

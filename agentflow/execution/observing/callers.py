@@ -7,6 +7,7 @@ import sys
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
 
+from agentflow._util.memoized import MEMOIZED
 from agentflow.errors.user_code import is_library, is_ours
 
 __all__ = ["Caller", "caller", "is_users", "memo_name", "module_of"]
@@ -91,7 +92,7 @@ def is_users(file: str) -> bool:
 def memo_name(code: CodeType, namespace: dict[str, Any]) -> str:
     """Identify a function that is wrapped as by `functools.cache` or `once_per_process`; return "" for any other."""
     kind = type(namespace.get(code.co_name))
-    is_memo = kind.__name__ in ("_lru_cache_wrapper", "OncePerProcess")
+    is_memo = kind is MEMOIZED or kind.__name__ == "OncePerProcess"
     return f"{code.co_filename}:{code.co_name}" if is_memo else ""
 
 

@@ -148,7 +148,7 @@ class Hooks:
             return
         proxies[id(target)] = proxy
         if not isinstance(target, type) and (kind := type(target)) not in copyreg.dispatch_table:
-            self._patches.undo_later(kind, _unregister, kind)
+            self._patches.undo_later((copyreg, kind), _unregister, kind)
             copyreg.pickle(kind, _reduce_native)
 
 

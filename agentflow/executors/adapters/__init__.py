@@ -29,7 +29,10 @@ def adapter_for(executor: Any, keywords: Mapping[str, Any] | None = None) -> Ada
         return None
     if isinstance(executor, distributed.Client):
         executor = executor.get_executor()
-    if type(executor) is distributed.cfexecutor.ClientExecutor:
-        # It has no public way back to its client and its options.
+    # It has no public way back to its client and its options. Without them, it is used as any other executor.
+    if type(executor) is distributed.cfexecutor.ClientExecutor and vars(executor).keys() >= {
+        "_client",
+        "_kwargs",
+    }:
         return DaskAdapter(executor._client, {**executor._kwargs, **(keywords or {})})
     return None
