@@ -12,6 +12,7 @@ import importlib
 import re
 import weakref
 from collections.abc import Callable, Mapping
+from types import SimpleNamespace
 from typing import Any, ClassVar, Final, TypeVar
 
 from agentflow._util.text import visible_lines
@@ -121,14 +122,17 @@ class Viewable:
 
     def _ipython_display_(self) -> None:
         """Display the live view if the front end supports it. Raising makes IPython use the static forms."""
-        shown = False
+        if not self._try_live_view("display"):
+            raise NotImplementedError
+
+    def _try_live_view(self, kind: str) -> Any:
+        """Return the result of a view, or None if there is no such view or it fails."""
         try:
-            show = find("display", type(self))
-            shown = show is not None and show(self)
+            show = find(kind, type(self))
+            return None if show is None else show(self)
         except Exception as error:
             _live_view_errors[id(self)] = f"(live view failed: {type(error).__name__}: {error})"
-        if not shown:
-            raise NotImplementedError
+            return None
 
 
 class Watchable(Viewable):
@@ -149,3 +153,7 @@ class Watchable(Viewable):
         if make is None:
             raise InvalidConfig(f"{type(self).__name__} has no live view {part!r}", field="part")
         return make(self)
+
+    def _display_(self) -> Any:
+        """Return what marimo displays: the live view, or else an object with only the static forms."""
+        return self._try_live_view("marimo") or SimpleNamespace(_repr_mimebundle_=self._repr_mimebundle_)

@@ -473,19 +473,31 @@ def _live(kind: str, subject: Any) -> Any:
     return kinds.live(kind, subject)
 
 
+def _has_live_view(kind: str, subject: Any) -> bool:
+    # The live panel needs masters.
+    return HAS_THREADS and not (kind == "cluster" and has_only_custom_nodes(subject))
+
+
 def _displayed(kind: str, subject: Any) -> bool:
-    if not HAS_THREADS or (
-        kind == "cluster" and has_only_custom_nodes(subject)
-    ):  # the live panel needs masters
+    if not _has_live_view(kind, subject):
         return False
     from agentflow.notebook.live import kinds
 
     return kinds.displayed(kind, subject)
 
 
+def _for_marimo(kind: str, subject: Any) -> Any:
+    if not _has_live_view(kind, subject):
+        return None
+    from agentflow.notebook.live import kinds
+
+    return kinds.for_marimo(kind, subject)
+
+
 for _subject, _kind in ((ClusterAPI, "cluster"), (Run, "run"), (Simulation, "player")):
     view("widget", _subject)(partial(_live, _kind))
     view("display", _subject)(partial(_displayed, _kind))
+    view("marimo", _subject)(partial(_for_marimo, _kind))
 
 for _part in ("line", "runs", "queue", "workers", "locks", "agents", "messages", "refused"):
     view(f"widget {_part}", ClusterAPI)(partial(_live, _part))

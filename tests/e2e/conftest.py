@@ -29,9 +29,14 @@ class Reader(Sheet):
         The kernel sends the last pictures when it ends. JupyterLab may let go of it before it has read them, so here they
         are sent a moment earlier.
         """
-        assert self.execute("from agentflow.notebook.live import session; session._end()") == ""
+        assert (
+            self.execute(
+                "from agentflow.notebook.live import outputs, session; outputs.freeze_all(); session._end()"
+            )
+            == ""
+        )
         limit = time.monotonic() + SOON_MS / 1000
-        while "vnd.agentflow.view+json" in nbformat.writes(saved := self.save()):
+        while "<agentflow-view" in nbformat.writes(saved := self.save()):
             assert time.monotonic() < limit, "a live view has left no picture"
             time.sleep(0.2)
         self.page.evaluate(

@@ -56,9 +56,10 @@ def sheet(lab, chrome, page):
     """Open notebooks; none may end with an error on the console or a request that left the machine."""
     opened, contexts = [], []
 
-    def open_sheet(*cells, width=1280, height=1500, dark=False, **how):
+    def open_sheet(*cells, width=1280, height=1500, dark=False, without=(), **how):
         here = page
-        if how:
+        lab.disable(without)
+        if how or without:
             contexts.append(chrome.new_context(**how))
             here = contexts[-1].new_page()
         here.set_viewport_size({"width": width, "height": height})
@@ -67,6 +68,7 @@ def sheet(lab, chrome, page):
         return opened[-1]
 
     yield open_sheet
+    lab.disable(())
     for sheet in opened:
         sheet.close()
     for context in contexts:

@@ -5,15 +5,13 @@ import subprocess
 import sys
 import time
 
-import nbformat
 import pytest
-from lab import SOON_MS
+from lab import SOON_MS, write_notebook
 from playwright.sync_api import expect
 
 pytestmark = pytest.mark.timeout(600)
 
 WIDGET = "application/vnd.jupyter.widget-view+json"
-KEPT = "application/vnd.agentflow.view+json"
 RUN = """
 import agentflow as af
 def price(row):
@@ -61,7 +59,7 @@ def test_a_view_outlives_its_run_its_cluster_and_the_page(sheet):
     expect(book.at("af-traceback")).to_contain_text("ValueError: row 3 has no price")
     book.page.evaluate(RESTART)
     book.open()
-    expect(book.page.locator(".agentflow img")).to_have_count(2)
+    expect(book.page.locator(".agentflow img:visible")).to_have_count(2)
     assert book.page.locator(".af-live").count() == 0
 
 
@@ -81,7 +79,7 @@ def test_dashboards_and_layouts_keep_their_pictures_when_the_kernel_restarts(she
     assert first["text/html"].count("<img") == 2
     assert "worker-1" in second["text/html"]
     book.open()
-    expect(book.page.locator(".agentflow img")).to_have_count(3)
+    expect(book.page.locator(".agentflow img:visible")).to_have_count(3)
     assert "model not found" not in book.page.content()
 
 
@@ -91,24 +89,8 @@ def test_an_orderly_shutdown_of_the_kernel_leaves_pictures(sheet):
     assert book.run()
     expect(book.at("af-cluster")).to_contain_text("quorum 3 of 3")
     book.page.evaluate(SHUTDOWN)
-    expect(book.page.locator(".agentflow img")).to_have_count(1)
+    expect(book.page.locator(".agentflow img:visible")).to_have_count(1)
     pictured(book, 1)
-
-
-UNKNOWN = f"""() => {{
-    const panel = window.jupyterapp.shell.currentWidget;
-    panel.removeClass("af-kept");
-    panel.content.rendermime.removeMimeType("{KEPT}");
-}}"""
-
-
-@pytest.mark.real_time
-def test_a_front_end_without_our_extension_is_given_the_picture_at_the_end_of_a_run(sheet):
-    book = sheet(RUN, "run.wait()")
-    book.page.evaluate(UNKNOWN)
-    assert book.run()
-    expect(book.page.locator(".agentflow img")).to_have_count(2)
-    assert not any(WIDGET in each for each in outputs(book.save()))
 
 
 @pytest.mark.real_time
@@ -178,12 +160,8 @@ def test_two_tabs_on_one_notebook_show_the_same(sheet, lab, chrome):
 @pytest.mark.parametrize("store", [True, False], ids=["with widget state", "without"])
 def test_a_notebook_executed_with_nobody_looking_has_pictures_as_html(tmp_path, store):
     cells = [RUN, "cluster", "run.wait()", "af.dashboard(cluster, run)", "cluster.close()"]
-    notebook = nbformat.v4.new_notebook(
-        cells=[nbformat.v4.new_code_cell(each) for each in cells],
-        metadata={"kernelspec": {"name": "python3", "display_name": "Python 3"}},
-    )
     source = tmp_path / "executed.ipynb"
-    nbformat.write(notebook, source)
+    write_notebook(source, cells)
     done = subprocess.run(
         [
             *(sys.executable, "-m", "nbconvert", "--execute", "--to", "html", str(source)),

@@ -71,6 +71,22 @@ def chromium():
     return found
 
 
+def free_port():
+    """Return a local port that is free at the moment."""
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return probe.getsockname()[1]
+
+
+def write_notebook(path, cells):
+    """Write a notebook with these code cells."""
+    notebook = nbformat.v4.new_notebook(
+        cells=[nbformat.v4.new_code_cell(each) for each in cells],
+        metadata={"kernelspec": {"name": "python3", "display_name": "Python 3", "language": "python"}},
+    )
+    nbformat.write(notebook, path)
+
+
 class Lab:
     """A JupyterLab server in a separate folder. Its kernels use the same Python as the server."""
 
@@ -84,9 +100,6 @@ class Lab:
             place.parent.mkdir(parents=True)
             place.write_text(json.dumps(chosen))
         self.themes = settings / "@jupyterlab/apputils-extension/themes.jupyterlab-settings"
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            free = probe.getsockname()[1]
         own = {
             f"JUPYTER{name}_DIR": str(self.folder / name.strip("_").lower())
             for name in ("_CONFIG", "_DATA", "_RUNTIME", "LAB_WORKSPACES")
@@ -97,7 +110,7 @@ class Lab:
             own["JUPYTER_PATH"] = str(self.folder / "first")
         options = {
             "ServerApp.ip": "127.0.0.1",
-            "ServerApp.port": free,
+            "ServerApp.port": free_port(),
             "IdentityProvider.token": "",
             "ServerApp.password": "",
             "ServerApp.disable_check_xsrf": True,
@@ -147,6 +160,12 @@ class Lab:
                 name,
             )
 
+    def disable(self, extensions):
+        """Serve new pages without these extensions, as a server would that does not have them."""
+        config = self.folder / "config" / "labconfig" / "page_config.json"
+        config.parent.mkdir(parents=True, exist_ok=True)
+        config.write_text(json.dumps({"disabledExtensions": dict.fromkeys(extensions, True)}))
+
     def close(self):
         """Stop the server and its kernels."""
         self.process.terminate()
@@ -172,11 +191,7 @@ class Sheet:
         for event, listener in self.listeners.items():
             page.on(event, listener)
         if cells is not None:
-            notebook = nbformat.v4.new_notebook(
-                cells=[nbformat.v4.new_code_cell(each) for each in cells],
-                metadata={"kernelspec": {"name": "python3", "display_name": "Python 3"}},
-            )
-            nbformat.write(notebook, self.path)
+            write_notebook(self.path, cells)
         # A dialog from an earlier test, such as the one about a dead kernel, would keep the focus from the notebook.
         if page.url.startswith(lab.url) and not page.locator(".jp-Dialog").count():
             assert self.command("docmanager:open", {"path": name})

@@ -7,7 +7,6 @@ around the cursor. The run's scene uses `run_analysis` for what it derives from 
 and `task_card`. `programs` has the scene of a workload whose servers are programs, and displays it.
 
 `feed` reads a cluster once for all its views and runs their actions, using `tail` to read new trace records.
-`widget` is the only module that imports anywidget, and `frontend` bundles the JavaScript. `session` displays
-views in the notebook and replaces finished ones with static pictures. `dashboard` stacks several views in one
-widget.
+`widget` is the only module that imports anywidget, and `frontend` bundles the JavaScript. `outputs` displays
+views in the notebook, and `session` static pictures. `dashboard` stacks several views in one widget.
 """

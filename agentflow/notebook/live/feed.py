@@ -27,7 +27,7 @@ from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.run import Run, cluster_of
 from agentflow.errors import AgentflowError, Closed, InvalidConfig, Refused
 from agentflow.notebook.graph_layout import is_warm
-from agentflow.notebook.live import session
+from agentflow.notebook.live import outputs, session
 from agentflow.notebook.live.scene import ClusterReading, Scene, short
 from agentflow.notebook.live.tail import Tail
 
@@ -76,8 +76,6 @@ PICTURE_SHARE: Final = 0.01
 
 LINGER_SECS: Final = 0.5
 """How long the action thread waits for another job before it exits."""
-GRACE_SECS: Final = 10.0
-"""How long to wait for the browser to report whether it saves the picture of a finished view."""
 
 _log = logging.getLogger("agentflow")
 
@@ -93,12 +91,9 @@ class ViewState:
         self.behind = False
         self.due = 0.0
         self.bytes = 0
-        self.kept = False
-        """Whether the front end saves the view's picture in the notebook itself."""
         self.picture_due = 0.0
-        self.ended_at: float | None = None
-        self.still: dict[str, Any] = {}
-        """The final static picture, once the subject has ended."""
+        self.is_finished = False
+        """Whether the final snapshot has been sent."""
 
 
 class Feed:
@@ -125,6 +120,18 @@ class Feed:
         with self._lock:
             self._views.setdefault(id(view), ViewState(view)).seen_at = time.monotonic()
         self.wake()
+
+    def resume(self, view: View) -> None:
+        """Update a view again if its subject has changed since its final snapshot, as a retried run has."""
+        scene = view.scene
+        if scene.subject is not None and scene.version != scene.last_version:
+            self.add(view)
+
+    def catch_up(self, view: View) -> None:
+        """Resume a view, visible or not. If its subject has ended, send the final snapshot before returning."""
+        self.resume(view)
+        if (shown := self._views.get(id(view))) is not None and view.scene.ended:
+            self._finish(shown)
 
     def drop(self, view: View) -> None:
         """Stop updating a view."""
@@ -162,17 +169,17 @@ class Feed:
             self._submit(lambda: self._do(view, content, requester))
         if what == "resync" and (shown is None or requester is not view):
             self._submit(lambda: self._send_history(view, requester))
+        if what == "seen":
+            # The reply lets the browser distinguish a dead kernel from a blocked cluster loop.
+            self._submit(lambda: requester.send({"what": "here"}))
         if shown is None:
             if what == "seen":
-                self._revive(view, content)
+                self.resume(view)
             return
         shown.seen_at = -float("inf") if what == "hidden" else time.monotonic()
-        shown.kept = shown.kept or content.get("kept") is True
         if what == "resync":
             shown.behind = requester is view
         elif what == "seen":
-            # The reply lets the browser distinguish a dead kernel from a blocked cluster loop.
-            self._submit(lambda: requester.send({"what": "here"}))
             shown.called += 1
         shown.due = 0.0 if what in ("seen", "resync") else shown.due
         if what != "hidden":
@@ -188,23 +195,11 @@ class Feed:
     def _do(self, view: View, content: Mapping[str, Any], requester: Requester) -> None:
         """Run an action, send its outcome, and refresh the view."""
         requester.send({"what": "done", **self._answer(view.scene, content, requester)})
-        self._revive(view, content)
+        self.resume(view)
+        outputs.refresh()
         if (shown := self._views.get(id(view))) is not None:
             shown.due = 0.0
             self.wake()
-
-    def _revive(self, view: View, content: Mapping[str, Any]) -> None:
-        """Resume updating a finished view if its subject has changed since, as a run does when it is retried."""
-        scene = view.scene
-        if scene.subject is None or scene.version == scene.last_version:
-            return
-        with self._lock:
-            shown = self._views.get(id(view))
-            if shown is not None and shown.ended_at is None:
-                return
-            shown = self._views[id(view)] = ViewState(view)
-            shown.kept = content.get("kept") is True
-        self.wake()
 
     def _answer(self, scene: Scene, content: Mapping[str, Any], requester: Requester) -> dict[str, Any]:
         """Run an action and return its line of Python with its result or error."""
@@ -244,16 +239,15 @@ class Feed:
             began = time.monotonic()
             with self._lock:
                 self._wake.clear()
-                shown = [each for each in self._views.values() if each.ended_at is None]
+                shown = list(self._views.values())
                 seen = [each for each in shown if began - each.seen_at < UNSEEN_SECS]
                 over = [each for each in shown if each.view.scene.ended]
-                if not seen and len(shown) == len(self._views) and not over:
+                if not seen and not over:
                     self._thread = None
                     return
             self._tick([each for each in seen if each.due <= began and each not in over])
             for each in over:
                 self._finish(each)
-            self._retire_finished()
             self._draw(seen)
             self._wake.wait(TICK_SECS)
             left = TICK_SECS - (time.monotonic() - began)
@@ -262,41 +256,28 @@ class Feed:
 
     def _finish(self, shown: ViewState) -> None:
         """Send the final snapshot and picture of a view whose subject has ended."""
-        if shown.ended_at is not None:
+        if shown.is_finished:
             return
-        shown.view.scene.last_version = shown.view.scene.version
+        view, scene = shown.view, shown.view.scene
+        version = scene.version
         self._tick([shown], final=True)
-        shown.ended_at = time.monotonic()
-        if shown.view.scene.subject is None or not shown.view.has_still:
-            return  # The browser already has the final state.
-        # A picture that fails must not keep a cluster from closing.
-        with contextlib.suppress(Exception):
-            shown.still = shown.view.scene.still()
-            shown.view.picture = shown.still["text/html"]
-
-    def _retire_finished(self) -> None:
-        """Stop updating finished views.
-
-        Replace each with its still, unless the front end saves the picture itself.
-        """
-        now = time.monotonic()
-        for shown in list(self._views.values()):
-            if shown.ended_at is None:
-                continue
-            if not shown.kept:
-                silent = not shown.called and now - shown.ended_at < GRACE_SECS
-                if silent and session.is_displayed(shown.view):
-                    continue
-                session.replace(shown.view, shown.still)
-            with self._lock:
-                if self._views.get(id(shown.view)) is shown:  # it may have been revived meanwhile
-                    del self._views[id(shown.view)]
+        if scene.subject is not None and view.has_still:
+            # A picture that fails must not keep a cluster from closing.
+            with contextlib.suppress(Exception):
+                view.picture = scene.still()["text/html"]
+        self.drop(view)
+        # If the snapshot failed, the old `last_version` makes the next heartbeat try again.
+        if shown.is_finished:
+            scene.last_version = version
+            self.resume(view)  # it may have been retried meanwhile
 
     def _draw(self, seen: list[ViewState]) -> None:
         """Redraw one picture that is due, because the notebook may be saved at any time."""
         now = time.monotonic()
-        due = [each for each in seen if each.kept and each.ended_at is None and each.picture_due <= now]
-        if not due or not is_warm():
+        due = [
+            each for each in seen if each.view.has_still and not each.is_finished and each.picture_due <= now
+        ]
+        if not due or not outputs.front_end.saves_pictures or not is_warm():
             return
         shown, began = due[0], time.thread_time()
         with contextlib.suppress(AgentflowError):
@@ -309,7 +290,8 @@ class Feed:
         if cluster is None or not due:
             return
         with self._update_lock:
-            self._update(cluster, due, final=final)
+            # Closing the cluster finishes views on another thread, and nothing may follow a final snapshot.
+            self._update(cluster, [each for each in due if not each.is_finished], final=final)
 
     def _update(self, cluster: ClusterAPI, due: list[ViewState], *, final: bool) -> None:
         # Measure CPU time: by the wall clock, views would slow down whenever tasks keep the cores busy.
@@ -338,8 +320,12 @@ class Feed:
             self._send(shown, reading, final=final)
             shown.view.failed = ""
         except Exception as error:
-            # If the subject has just ended, the still will show its final state.
-            if not shown.view.scene.ended:
+            scene = shown.view.scene
+            if scene.subject is None:
+                shown.view.failed = f"no variable refers to the {scene.label}"
+            elif reading.cluster.closed:
+                shown.view.failed = "the cluster is closed"
+            else:
                 self._report(shown.view, error)
             return False
         return True
@@ -378,6 +364,7 @@ class Feed:
         encoded = msgspec.json.encode(data)
         shown.bytes = len(encoded)
         view.snapshot = encoded
+        shown.is_finished = final
 
 
 _feeds: weakref.WeakKeyDictionary[ClusterAPI, Feed] = weakref.WeakKeyDictionary()

@@ -26,6 +26,8 @@ def text_of(name: str) -> str:
 def module(name: str) -> str:
     """Return a module bundled with its imports, each file once and before its importers.
 
+    Its default export gains the `initialize` hook of `mount.js`.
+
     Examples
     --------
     >>> "import {" in text_of("cluster.js"), "import {" in module("cluster.js")
@@ -40,8 +42,9 @@ def module(name: str) -> str:
                 add(needed)
             found[each] = _EXPORT.sub("", _IMPORT.sub("", source))
 
+    add("mount.js")
     add(name)
-    return "\n".join(found.values())
+    return "\n".join(found.values()).replace("\nexport default {", "\nexport default {\n  initialize,")
 
 
 @functools.cache

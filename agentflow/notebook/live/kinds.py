@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Any, Final
 
-from agentflow.cluster.api import backend_of
-from agentflow.notebook.live import session
+from agentflow.cluster.api import ClusterAPI, backend_of
+from agentflow.notebook.live import outputs, session
 from agentflow.notebook.live.cluster import ClusterScene
 from agentflow.notebook.live.line import LineScene
 from agentflow.notebook.live.nodes import NodesScene
@@ -35,10 +36,10 @@ def scene_of(kind: str, subject: Any) -> type[Scene]:
 
 
 def live(kind: str, subject: Any) -> LiveView:
-    """Return the live view of an object."""
-    from agentflow.notebook.live.widget import widget_of  # importing anywidget is slow
-
-    return widget_of(scene_of(kind, subject), subject)
+    """Return the live view of an object, for the user's code to keep."""
+    view = _widget(kind, subject)
+    view.is_handed_out = True
+    return view
 
 
 def displayed(kind: str, subject: Any) -> bool:
@@ -48,6 +49,20 @@ def displayed(kind: str, subject: Any) -> bool:
     """
     if session.shell() is None:
         return False
-    view = live(kind, subject) if session.is_interactive() else None
-    scene = scene_of(kind, subject)(subject) if view is None else view.scene
-    return session.show(subject, view, scene.still, pin=scene.subject is scene.cluster)
+    pin = isinstance(subject, ClusterAPI)
+    if session.is_interactive():
+        outputs.show(subject, lambda: _widget(kind, subject), pin=pin)
+    else:
+        session.show(subject, scene_of(kind, subject)(subject).still, pin=pin)
+    return True
+
+
+def for_marimo(kind: str, subject: Any) -> LiveView | None:
+    """Return the live view for marimo to display, or None if it should display the picture."""
+    return live(kind, subject) if session.is_marimo() and os.environ.get(session.MODE) != "still" else None
+
+
+def _widget(kind: str, subject: Any) -> LiveView:
+    from agentflow.notebook.live.widget import widget_of  # importing anywidget is slow
+
+    return widget_of(scene_of(kind, subject), subject)

@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 
 from agentflow._util.views import view
 from agentflow.cluster.api import ClusterAPI, backend_of
-from agentflow.notebook.live import session
+from agentflow.notebook.live import outputs, session
 from agentflow.notebook.live.cluster import ClusterScene, flights_of, master_row
 from agentflow.notebook.live.scene import Action, ClusterReading
 from agentflow.observe.status import MasterStatus
@@ -55,11 +55,11 @@ def shown(cluster: ClusterAPI) -> Iterator[None]:
     from agentflow.notebook.live.widget import Dashboard, widget_of  # importing anywidget is slow
 
     views = Dashboard([widget_of(ProgramsScene, cluster), cluster.watch("messages")])
-    display = session.Display(cluster, views)
-    display.publish(views.bundle(), update=False)
+    display = outputs.show(cluster, lambda: views, pin=False)
     try:
         yield
     finally:
+        outputs.forget(lambda each: each is display)
         display.publish({"text/plain": "", "text/html": ""}, update=True)
         for widget in (*views.children, views):
             widget.close()

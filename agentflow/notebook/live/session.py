@@ -1,11 +1,7 @@
-"""Displays objects in the notebook: as live views while the kernel runs, and as pictures in the saved file.
+"""The kernel's session, and its outputs that show static pictures. `outputs` has those with live views.
 
-A saved notebook must show its outputs without a kernel. In JupyterLab and Notebook 7, `notebook/labextension`
-saves the pictures, and a view stays interactive after its subject has ended. Other front ends save the last
-output that they received, so there the view is replaced by its picture when its subject ends or the kernel
-shuts down. In a non-interactive session, such as a scheduled run, all displays are pictures.
-
-A pinned display keeps the picture from when it was shown. Other pictures are refreshed at the end of each cell.
+In a non-interactive session, such as a scheduled run, all displays are pictures. A pinned display keeps the
+picture from when it was shown. Other pictures are refreshed at the end of each cell.
 """
 
 from __future__ import annotations
@@ -18,8 +14,8 @@ import sys
 import threading
 import uuid
 import weakref
-from collections.abc import Callable
-from typing import Any, Final, Protocol
+from collections.abc import Callable, Iterable
+from typing import Any, Final
 
 from agentflow._util.forks import free_in_children, in_children
 from agentflow.cluster.cluster import open_clusters
@@ -41,30 +37,15 @@ Bundle = dict[str, Any]
 """A MIME bundle: the representations of one output, by MIME type."""
 
 
-class Widget(Protocol):
-    """A live view or a dashboard."""
-
-    def bundle(self, pinned: Bundle | None = None) -> Bundle:
-        """Return the widget's MIME bundle; `pinned` is the static picture to save."""
-        ...
-
-
 class Display:
-    """One notebook output that shows an object. `pinned` is its picture if that must not change."""
+    """One notebook output that shows an object. `still` draws its picture."""
 
-    def __init__(
-        self,
-        subject: Any,
-        view: Widget | None = None,
-        still: Callable[[], Bundle] = dict,
-        pinned: Bundle | None = None,
-    ) -> None:
+    def __init__(self, subject: Any, still: Callable[[], Bundle] = dict) -> None:
         self.id = f"agentflow-{uuid.uuid4().hex}"
         self._subject = weakref.ref(subject)
-        self.view = view
         self.still = still
-        self.pinned = pinned
-        self._content = ""
+        self.metadata: Bundle = {}
+        self._content: Bundle = {}
 
     @property
     def subject(self) -> Any:
@@ -81,22 +62,20 @@ class Display:
         """Send a bundle to the front end, unless it is unchanged."""
         from IPython.display import publish_display_data
 
-        text = bundle["text/plain"] + bundle.get("text/html", "")
-        if update and self.view is None and text == self._content:
+        if update and bundle == self._content:
             return
-        self._content = text
-        publish_display_data(bundle, transient={"display_id": self.id}, update=update)  # type: ignore[no-untyped-call]
+        self._content = bundle
+        publish_display_data(bundle, self.metadata, transient={"display_id": self.id}, update=update)  # type: ignore[no-untyped-call]
 
     def freeze(self) -> None:
         """Replace the output with its static picture."""
-        if self.pinned or self.subject is not None:
-            self.publish(self.pinned or self.still(), update=True)
+        if self.subject is not None:
+            self.publish(self.still(), update=True)
 
 
 _lock = free_in_children(threading.Lock())
 _displays: list[Display] = []
 in_children(_displays.clear)
-_hooked: list[Any] = []
 
 
 def shell() -> Any:
@@ -106,6 +85,14 @@ def shell() -> Any:
     return found if getattr(found, "kernel", None) is not None else None
 
 
+def request() -> dict[str, Any]:
+    """Return the Jupyter message that the kernel is handling. It is empty if there is no ipykernel."""
+    get_parent = getattr(getattr(shell(), "kernel", None), "get_parent", dict)
+    message: dict[str, Any] = get_parent() or {}
+    # Other kernels, such as xeus-python, return only the header.
+    return message if "msg_type" in message else {}
+
+
 def is_interactive() -> bool:
     """Whether the session is interactive, judging by whether the front end accepts `input()`."""
     text = os.environ.get(MODE)
@@ -113,86 +100,65 @@ def is_interactive() -> bool:
         return text == "live"
     if os.environ.get("SERVER_SOFTWARE", "").startswith("voila"):
         return True
-    kernel = getattr(shell(), "kernel", None)
-    return bool(getattr(kernel, "_allow_stdin", False))
+    message = request()
+    # Only the request to execute a cell has the field. Any other, such as a click on a widget, comes from a user.
+    return bool(message and message["content"].get("allow_stdin", message["msg_type"] != "execute_request"))
 
 
-def show(subject: Any, view: Widget | None, still: Callable[[], Bundle], *, pin: bool) -> bool:
-    """Display a view, or the result of `still` if there is none. Return False outside a notebook.
+def is_marimo() -> bool:
+    """Whether the code runs in a marimo notebook, which has no IPython shell."""
+    module = sys.modules.get("marimo")
+    return module is not None and bool(module.running_in_notebook())
 
-    With `pin`, the saved notebook keeps the picture of this moment.
-    """
-    if subject is None or shell() is None:
-        return False
-    _hook()
-    display = Display(subject, view if is_interactive() else None, still, still() if pin else None)
-    bundle = (display.pinned or still()) if display.view is None else display.view.bundle(display.pinned)
-    if display.view is not None or not pin:
+
+def show(subject: Any, still: Callable[[], Bundle], *, pin: bool) -> None:
+    """Display the result of `still`. With `pin`, it is never refreshed."""
+    after_each_cell(_after_cell)
+    display = Display(subject, still)
+    display.publish(still(), update=False)
+    if not pin:
         with _lock:
             _displays.append(display)
             del _displays[:-MAX_DISPLAYS]
-    display.publish(bundle, update=False)
-    return True
 
 
 def freeze(subject: Any) -> None:
     """Refresh an object's static pictures for the last time."""
     with _lock:
-        mine = [each for each in _displays if each.view is None and each.subject is subject]
+        mine = [each for each in _displays if each.subject is subject]
         _displays[:] = [each for each in _displays if each not in mine]
-    for display in mine:
+    freeze_each(mine)
+
+
+def freeze_each(displays: Iterable[Display]) -> None:
+    """Replace outputs with their static pictures."""
+    for display in displays:
         # A closed front end or a failing picture must not affect the cluster.
         with contextlib.suppress(Exception):
             display.freeze()
 
 
-def is_displayed(view: object) -> bool:
-    """Whether a view is a notebook output by itself, rather than part of a user's layout."""
-    with _lock:
-        return any(each.view is view for each in _displays)
-
-
-def replace(view: object, still: Bundle) -> None:
-    """Replace a live view with a static picture wherever it is displayed."""
-    with _lock:
-        mine = [each for each in _displays if each.view is view]
-        _displays[:] = [each for each in _displays if each not in mine]
-    for display in mine:
-        if picture := display.pinned or still:
-            with contextlib.suppress(Exception):
-                display.publish(picture, update=True)
-
-
 def _end() -> None:
     """Send the final pictures at exit, and close open clusters, while pyzmq can still send large messages."""
-    freeze_all()
+    with _lock:
+        left, _displays[:] = list(_displays), []
+    freeze_each(left)
     for cluster in open_clusters():
         with contextlib.suppress(Exception):
             cluster.close()
 
 
-def freeze_all() -> None:
-    """Replace every display with its static picture."""
-    with _lock:
-        left, _displays[:] = list(_displays), []
-    for display in left:
-        with contextlib.suppress(Exception):
-            display.freeze()
-
-
-def _hook() -> None:
-    """Register the callback that runs after each cell, once per shell."""
+def after_each_cell(callback: Callable[[Any], None]) -> None:
+    """Register a callback with the kernel's shell, once."""
     found = shell()
-    if found in _hooked:
-        return
-    _hooked.append(found)
-    found.events.register("post_run_cell", _after_cell)
+    if found is not None and callback not in found.events.callbacks["post_run_cell"]:
+        found.events.register("post_run_cell", callback)
 
 
 def _after_cell(_: Any) -> None:
     """Refresh static pictures before the cell ends, because notebook runners ignore later output."""
     with _lock:
-        stills = [each for each in _displays if each.view is None]
+        stills = list(_displays)
     for display in stills:
         with contextlib.suppress(AgentflowError):
             display.freeze()

@@ -7,9 +7,10 @@ may call the handler on its main thread or on a subshell's.
 from __future__ import annotations
 
 import functools
+import sys
 import weakref
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 import anywidget
 import ipywidgets
@@ -18,15 +19,11 @@ import traitlets
 from agentflow._util.forks import in_children
 from agentflow._util.views import find
 from agentflow.notebook.graph_layout import is_warm
-from agentflow.notebook.html import escape
+from agentflow.notebook.live import outputs, session
 from agentflow.notebook.live.feed import Feed, feed_of
 from agentflow.notebook.live.frontend import module, style
 from agentflow.notebook.live.scene import Scene
-from agentflow.notebook.live.session import Bundle, is_interactive, shell, show
-
-WIDGET_MIME: Final = "application/vnd.jupyter.widget-view+json"
-KEPT_MIME: Final = "application/vnd.agentflow.view+json"
-"""The MIME type that `labextension` renders: the widget while the kernel has it, otherwise its picture."""
+from agentflow.notebook.live.session import Bundle, is_interactive, shell
 
 
 class LazyWidget(ipywidgets.DOMWidget):  # type: ignore[misc]
@@ -57,6 +54,9 @@ class LazyWidget(ipywidgets.DOMWidget):  # type: ignore[misc]
             self.open()
         return super().model_id
 
+    def _repr_mimebundle_(self, **kwargs: Any) -> tuple[Bundle, dict[str, Any]]:
+        return outputs.widget_bundle(self.model_id, self.preview()), self.display_metadata
+
 
 class LiveView(LazyWidget, anywidget.AnyWidget):
     """A live view, as returned by `watch()`. It can be placed in any ipywidgets layout."""
@@ -70,6 +70,8 @@ class LiveView(LazyWidget, anywidget.AnyWidget):
 
     has_still = True
     may_change = True
+    is_handed_out = False
+    """Whether `watch()` has returned it, so that a variable or a layout may refer to it."""
 
     def __init__(self, scene: Scene, feed: Feed) -> None:
         self._esm = module(scene.module)
@@ -93,27 +95,55 @@ class LiveView(LazyWidget, anywidget.AnyWidget):
         widget.
         """
         super().open()
-        if self.comm is not None and hasattr(self.comm, "_reply_subshell_for"):
-            self.comm._reply_subshell_for = lambda data, named: _subshell()
+        # Neither name has a public equivalent. Without them, clicks wait for the end of the cell.
+        if hasattr(self.comm, "_reply_subshell_for") and hasattr(_subshell_manager(), "_create_subshell"):
+            self.comm._reply_subshell_for = lambda *_: _subshell()
 
     def _heard(self, _: Any, content: Any, buffers: Any) -> None:
+        outputs.on_message(content)
         self._feed.on_message(self, content)
 
-    def bundle(self, pinned: Bundle | None = None) -> Bundle:
-        """Return the MIME bundle of the widget and its static fallback. `pinned` is the picture to save."""
-        if pinned or is_warm() or self.scene.subject is None or not is_interactive():
-            return _bundle(self, pinned or self.scene.still(), is_pinned=bool(pinned))
-        # Show the live view at once, instead of waiting for Graphviz to compile for the static picture.
-        draw = find("text", type(self.scene.subject))
-        text = repr(self.scene.subject) if draw is None else draw(self.scene.subject)
-        return _bundle(self, {"text/plain": text, "text/html": f"<pre>{escape(text)}</pre>"})
+    @property
+    def display_metadata(self) -> Bundle:
+        """The metadata that anywidget gives an output. Colab draws the widget only with it."""
+        shown = anywidget.AnyWidget._repr_mimebundle_(self)
+        return shown[1] if shown else {}
 
-    def _repr_mimebundle_(self, **kwargs: Any) -> tuple[dict[str, Any], dict[str, Any]]:
-        return self.bundle(), {}
+    @property
+    def is_simulation(self) -> bool:
+        """Whether the subject is a simulation."""
+        return self.scene.is_simulation
+
+    @property
+    def version(self) -> int:
+        """A counter that changes when a finished subject changes again."""
+        return self.scene.version
+
+    def still(self) -> Bundle:
+        """Return the current picture."""
+        return self.scene.still()
+
+    def preview(self) -> Bundle:
+        """Return the current picture, or text if the live view would have to wait for Graphviz to compile."""
+        if is_warm() or self.scene.subject is None or not is_interactive():
+            return self.still()
+        draw = find("text", type(self.scene.subject)) or repr
+        text = {"text/plain": draw(self.scene.subject)}
+        return {**text, "text/html": outputs.text_html(text)}
+
+    def catch_up(self) -> None:
+        """Bring the view up to date with a subject that has ended or was retried."""
+        self._feed.catch_up(self)
+
+    def release(self) -> None:
+        """Close the view and its layout, unless the user's code may refer to it."""
+        if not self.is_handed_out:
+            self._feed.drop(self)
+            self.close()
+            self.layout.close()
 
     def _ipython_display_(self) -> None:
-        if not show(self.scene.subject, self, self.scene.still, pin=self.scene.is_simulation):
-            raise NotImplementedError
+        _display(self.scene.subject, self)
 
     def __repr__(self) -> str:
         return f"<live view of {self.scene.subject!r}>"
@@ -127,17 +157,40 @@ class Dashboard(LazyWidget, ipywidgets.VBox):  # type: ignore[misc]
         return [each for each in self.children if isinstance(each, LiveView)]
 
     @property
+    def display_metadata(self) -> Bundle:
+        """The metadata that its views need, which is the same for all."""
+        return next((view.display_metadata for view in self._views), {})
+
+    @property
     def done(self) -> bool:
         """Whether the subjects of all views have ended."""
         return all(view.scene.ended for view in self._views)
 
+    @property
+    def is_simulation(self) -> bool:
+        """Whether all views show simulations."""
+        return all(view.is_simulation for view in self._views)
+
+    @property
+    def version(self) -> int:
+        """A counter that changes when a finished subject changes again."""
+        return sum(view.version for view in self._views)
+
     def still(self) -> Bundle:
         """Return the pictures of its views, in order."""
-        return self._together(lambda view: view.scene.still())
+        return self._together(LiveView.still)
 
-    def bundle(self, pinned: Bundle | None = None) -> Bundle:
-        """Return the MIME bundle of the widget and its views' static fallbacks. `pinned` is the picture to save."""
-        return _bundle(self, pinned or self._together(LiveView.bundle), is_pinned=bool(pinned))
+    def preview(self) -> Bundle:
+        """Return the previews of its views, in order."""
+        return self._together(LiveView.preview)
+
+    def catch_up(self) -> None:
+        """Bring its views up to date."""
+        for view in self._views:
+            view.catch_up()
+
+    def release(self) -> None:
+        """Stay open: the code that made the dashboard may display it again."""
 
     def _together(self, draw: Callable[[LiveView], Bundle]) -> Bundle:
         """Concatenate the views' bundles. A view whose subject was garbage collected has only text."""
@@ -147,12 +200,23 @@ class Dashboard(LazyWidget, ipywidgets.VBox):  # type: ignore[misc]
             "text/html": "\n".join(each.get("text/html", "") for each in drawn),
         }
 
-    def _repr_mimebundle_(self, **kwargs: Any) -> tuple[Bundle, dict[str, Any]]:
-        return self.bundle(), {}
-
     def _ipython_display_(self) -> None:
-        if not show(self, self, self.still, pin=all(view.scene.is_simulation for view in self._views)):
-            raise NotImplementedError
+        # Without a live view it is an ordinary box: it has no picture, and nothing loads `mount.js`.
+        _display(self if self._views else None, self)
+
+    def _display_(self) -> Any:
+        """Return the stack for marimo, which has no ipywidgets layouts."""
+        return sys.modules["marimo"].vstack(self.children)
+
+
+def _display(subject: Any, view: outputs.Widget) -> None:
+    """Display a widget. Raising makes IPython use `_repr_mimebundle_`."""
+    if subject is None or shell() is None:
+        raise NotImplementedError
+    if is_interactive():
+        outputs.show(subject, lambda: view, pin=view.is_simulation)
+    else:
+        session.show(subject, view.still, pin=view.is_simulation)
 
 
 _widgets: weakref.WeakValueDictionary[tuple[type[Scene], int], LiveView] = weakref.WeakValueDictionary()
@@ -162,7 +226,8 @@ in_children(_widgets.clear)
 def widget_of(kind: type[Scene], subject: Any) -> LiveView:
     """Return the widget that shows an object with a kind of scene. All displays of the pair share one widget."""
     key = (kind, id(subject))
-    view = _widgets.get(key)
+    # marimo closes a widget when the cell that created it runs again, so cells cannot share one.
+    view = None if session.is_marimo() else _widgets.get(key)
     if view is None or view.is_closed or view.scene.subject is not subject:
         scene = kind(subject)
         view = _widgets[key] = LiveView(scene, feed_of(scene.cluster))
@@ -170,14 +235,13 @@ def widget_of(kind: type[Scene], subject: Any) -> LiveView:
     return view
 
 
-def _bundle(widget: Any, still: Bundle, *, is_pinned: bool = False) -> Bundle:
-    """Combine the representations for the JupyterLab extension, other widget front ends, and static front ends."""
-    view = {"version_major": 2, "version_minor": 0, "model_id": widget.model_id}
-    kept = {"model_id": widget.model_id} | ({"pinned": True} if is_pinned else {})
-    return {KEPT_MIME: kept, WIDGET_MIME: view, **still}
+def _subshell_manager() -> Any:
+    """Return ipykernel's manager of subshells, or None."""
+    thread = getattr(getattr(shell(), "kernel", None), "shell_channel_thread", None)
+    return getattr(thread, "manager", None)
 
 
 @functools.cache
 def _subshell() -> str:
     """Create the subshell that all views share. Only the thread that routes replies may call this."""
-    return str(shell().kernel.shell_channel_thread.manager._create_subshell())
+    return str(_subshell_manager()._create_subshell())

@@ -40,9 +40,6 @@ export function view(model, el, { name, draw, keep, history }) {
   let asked = 0;
   let frozen = false;
 
-  // Whether `labextension` saves this view's picture.
-  const isKept = () => root.closest(".af-kept") !== null;
-
   // Sending to a stopped kernel fails. Show that in the view rather than on the console.
   function send(what) {
     const asked = what.what === "do" || what.what === "ask";
@@ -56,7 +53,7 @@ export function view(model, el, { name, draw, keep, history }) {
   state.do = (name, given) => {
     state.last = { line: "…", error: "" };
     root.used = true; // from here on, `labextension` saves the latest picture
-    send({ what: "do", do: name, kept: isKept(), ...given });
+    send({ what: "do", do: name, ...given });
     paint();
   };
   /** Like `do`, but for the view's own queries, which do not replace the line of Python in the footer. */
@@ -77,8 +74,16 @@ export function view(model, el, { name, draw, keep, history }) {
     const go = () => {
       waiting = false;
       if (!root.isConnected && state.data) return;
+      state.stale = staleness();
       if (state.data) {
+        const isHidden = !root.clientWidth;
         draw(state);
+        if (isHidden) {
+          // JupyterLab hides its page for a moment to change the theme. Observing anew reports the return of the width.
+          drawn = appearance();
+          size.unobserve(root);
+          size.observe(root);
+        }
         root.dataset.n = String((Number(root.dataset.n) || 0) + 1);
       } else if (state.stale) {
         patch(root, [foot(state)]);
@@ -103,6 +108,7 @@ export function view(model, el, { name, draw, keep, history }) {
   }
   function message(content, buffers) {
     state.answeredAt = performance.now();
+    state.dead = false; // sending also fails while the connection is being restored
     if (content.what === "done" || content.what === "answer") {
       if (content.what === "done" || content.error) state.last = content;
       if (state.answered) state.answered(content);
@@ -119,18 +125,21 @@ export function view(model, el, { name, draw, keep, history }) {
     state.dead = true;
     updateStale();
   }
-  // Update the message that explains why the view is stale.
-  function updateStale() {
+  // Return why the view is stale, or "".
+  function staleness() {
     const now = performance.now();
-    const before = state.stale;
     const failed = model.get("failed");
     const last = state.data ? " This is the last state that it sent." : "";
-    if (state.dead) state.stale = state.page.gone + last;
-    else if (now - state.answeredAt > PATIENCE_MS && now - state.updatedAt > PATIENCE_MS) state.stale = state.page.silent + last;
-    else if (failed) state.stale = `This view is out of date, because it could not be drawn: ${failed}`;
-    else if (now - state.updatedAt > PATIENCE_MS) state.stale = "The kernel is responding, but the cluster is not: its event loop is blocked.";
-    else state.stale = "";
-    if (before !== state.stale) paint();
+    if (state.dead) return state.page.gone + last;
+    if (frozen) return "";
+    // A view that is out of sight asks for no updates.
+    const isLate = seen() && now - state.updatedAt > PATIENCE_MS;
+    if (isLate && now - state.answeredAt > PATIENCE_MS) return state.page.silent + last;
+    if (failed) return `This view is out of date, because it could not be drawn: ${failed}`;
+    return isLate ? "The kernel is responding, but the cluster is not: its event loop is blocked." : "";
+  }
+  function updateStale() {
+    if (staleness() !== state.stale) paint();
   }
   function failure() {
     state.answeredAt = performance.now();
@@ -154,7 +163,7 @@ export function view(model, el, { name, draw, keep, history }) {
     const now = entries[entries.length - 1].isIntersecting;
     if (now !== visible) {
       visible = now;
-      sendHeartbeat();
+      onVisibility();
     }
   });
   observer.observe(root);
@@ -166,9 +175,16 @@ export function view(model, el, { name, draw, keep, history }) {
       if (!frozen) gone();
       return;
     }
-    if (seen()) send({ what: "seen", kept: isKept() });
+    if (seen()) send({ what: "seen" });
   }
-  document.addEventListener("visibilitychange", sendHeartbeat);
+  function onVisibility() {
+    if (!seen()) return;
+    // The time out of sight is no silence of the kernel's, and the last snapshot may not have been painted.
+    if (!state.stale) state.updatedAt = performance.now();
+    sendHeartbeat();
+    paint();
+  }
+  document.addEventListener("visibilitychange", onVisibility);
   const beat = setInterval(() => {
     // On the web page, keep polling a finished run: another client may retry it.
     if (!seen() || (frozen && !model.page)) return;
@@ -202,7 +218,7 @@ export function view(model, el, { name, draw, keep, history }) {
     size.disconnect();
     theme.disconnect();
     scheme.removeEventListener("change", onRestyle);
-    document.removeEventListener("visibilitychange", sendHeartbeat);
+    document.removeEventListener("visibilitychange", onVisibility);
     model.off("change:picture", picture);
     model.off("change:fixed", fixed);
     model.off("change:snapshot", snapshot);
@@ -215,8 +231,7 @@ export function view(model, el, { name, draw, keep, history }) {
 
 /** Draw the footer: the line of Python for the last click, or why the view is stale. */
 export function foot(state) {
-  const last = state.last;
-  const stale = state.data && state.data.frozen && !state.dead ? "" : state.stale;
+  const { last, stale } = state;
   if ((state.page.readonly || !state.hint) && !last && !stale) return null;
   return h("div", { key: "foot", class: "af-foot", "aria-live": "polite" },
     stale ? h("span", { key: "rest", class: "af-bad", "data-testid": "af-stale" }, stale) : null,

@@ -12,6 +12,7 @@ from polling import until
 import agentflow as af
 from agentflow.notebook.live import feed as feeds
 from agentflow.notebook.live.cluster import ClusterScene
+from agentflow.notebook.live.run import RunScene
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.live.widget import widget_of
@@ -305,6 +306,17 @@ def test_the_retry_button_brings_a_finished_view_back_and_it_stays_live(cluster)
     view, feed = run.watch(), feeds.feed_of(cluster)
     until(lambda: shown(view).get("frozen") and not feed._views)
     assert shown(view)["failed"] == 1
-    view._heard(view, {"what": "do", "do": "retry", "kept": True}, [])
+    view._heard(view, {"what": "do", "do": "retry"}, [])
     until(lambda: shown(view).get("frozen") and shown(view)["counts"][3] == 1)
     assert shown(view)["causes"] == []
+
+
+@pytest.mark.real_time
+def test_a_final_snapshot_that_failed_is_sent_at_the_next_heartbeat(cluster, monkeypatch, caplog):
+    run = cluster.submit(abs, -1).wait(60)
+    with monkeypatch.context() as patch:
+        patch.setattr(RunScene, "snapshot", lambda scene, reading: 1 / 0)
+        view = run.watch()
+        until(lambda: view.failed and not view._feed._views)
+    view._heard(view, {"what": "seen"}, [])
+    until(lambda: shown(view).get("frozen") and not view.failed)

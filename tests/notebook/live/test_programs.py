@@ -20,7 +20,7 @@ def test_a_cell_shows_the_programs_and_their_partitions_until_the_run_ends(monke
     monkeypatch.setattr(session.Display, "publish", lambda self, bundle, update: shown.append((self, bundle)))
     command = [sys.executable, "-S", node_program.__file__, "correct"]
     assert af.workload("echo", command, nodes=2, seconds=1).valid
-    (display, first), (_, last) = shown
+    (display, first), *_, (_, last) = shown
     assert "application/vnd.jupyter.widget-view+json" in first
     assert not any(last.values())
     ring = json.loads(display.view.children[0].snapshot)

@@ -1,0 +1,88 @@
+// Shows a live view in place of its picture in JupyterLab and Notebook 7. `live/outputs.py` is the kernel's side.
+//
+// The output is plain HTML that ends with an empty <agentflow-view> element, which names a widget. If the page has that
+// widget, its view is mounted beside the HTML, and the HTML is hidden. The kernel can then update the picture without
+// disturbing the view.
+
+const MARKER_TAG = "agentflow-view";
+/** How long an output must stay removed to count as cleared. JupyterLab also removes one to render it again. */
+const CLEARED_MS = 1000;
+
+/** Create the class of the marker. Every widget has a copy of this module, and the first one defines it for the page. */
+function markerClass() {
+  const managers = new Set();
+  /** The live views, by the element that holds their picture. */
+  const mounted = new Map();
+  const markers = () => [...document.querySelectorAll(MARKER_TAG)];
+
+  function managerOf(id) {
+    // The manager of a closed notebook still has its models, but no connection.
+    for (const each of managers) if (each.isDisposed) managers.delete(each);
+    return [...managers].find((each) => each.kernel && each.has_model(id));
+  }
+
+  async function mount(marker) {
+    const picture = marker.parentElement;
+    const manager = managerOf(marker.dataset.model);
+    if (!manager || mounted.has(picture)) return;
+    mounted.set(picture, null);
+    const view = await manager.create_view(await manager.get_model(marker.dataset.model));
+    const host = document.createElement("div");
+    host.className = "jp-OutputArea-output";
+    mounted.set(picture, view);
+    view.once("remove", () => {
+      mounted.delete(picture);
+      picture.style.display = "";
+      host.remove();
+    });
+    picture.after(host);
+    picture.style.display = "none";
+    const widget = view.luminoWidget;
+    if (host.isConnected) widget.constructor.attach(widget, host);
+    unmountIfGone(picture);
+  }
+
+  function unmountIfGone(picture) {
+    const view = mounted.get(picture);
+    if (!view || (picture.isConnected && picture.querySelector(MARKER_TAG))) return;
+    // Lumino refuses to detach a widget that has already left the page.
+    document.body.append(view.el);
+    view.remove();
+  }
+
+  async function reportIfCleared(picture, { model, output }) {
+    // The outputs of a collapsed cell or a closed notebook leave the page too, but they stay in their output area.
+    if (picture.closest(".jp-OutputArea") || markers().some((each) => each.dataset.output === output)) return;
+    (await managerOf(model)?.get_model(model))?.send({ what: "cleared", output });
+  }
+
+  return class extends HTMLElement {
+    /** Mount the views whose outputs were rendered before their widgets were loaded. */
+    static addManager(manager) {
+      managers.add(manager);
+      markers().forEach(mount);
+    }
+
+    connectedCallback() {
+      this.picture = this.parentElement;
+      mount(this);
+    }
+
+    disconnectedCallback() {
+      // An update of the picture replaces the marker, so wait for the new one.
+      setTimeout(() => unmountIfGone(this.picture));
+      setTimeout(() => reportIfCleared(this.picture, this.dataset), CLEARED_MS);
+    }
+  };
+}
+
+/** Report that the page can show live views. anywidget calls this when it has loaded a widget, visible or not. */
+export function initialize({ model }) {
+  // The manager of ipywidgets 7 has no `kernel`. Outputs then get the widget's MIME type instead of a marker.
+  const mounts = Boolean(model.widget_manager?.kernel);
+  if (mounts) {
+    if (!customElements.get(MARKER_TAG)) customElements.define(MARKER_TAG, markerClass());
+    customElements.get(MARKER_TAG).addManager(model.widget_manager);
+  }
+  model.send({ what: "loaded", mounts, kept: document.querySelector(".af-kept") !== null });
+}
