@@ -11,7 +11,7 @@ from typing import Any
 from agentflow.check.verdict import Verdict, violated
 from agentflow.core.record import Record
 
-RUNNING = "no node raises"
+RUNNING = "no node fails"
 ADDRESSED = "messages go to nodes that exist"
 LINKED = "messages go to neighbours"
 
@@ -37,7 +37,7 @@ def judge_running(records: Iterable[Record], look: Callable[[int], Record | None
     --------
     >>> report = {"error": "KeyError: 'votes'", "doing": "on 'VOTE' from b", "line": "on_VOTE, line 9: x"}
     >>> judge_running([Record(4, 0.25, "a", "error", payload=report)], {}.get)
-    <Verdict violated: no node raises: a raised KeyError: 'votes' on 'VOTE' from b at t=0.25 s, in on_VOTE,
+    <Verdict violated: no node fails: a raised KeyError: 'votes' on 'VOTE' from b at t=0.25 s, in on_VOTE,
     line 9: x>
     """
     errors = [record for record in records if record.kind == "error"]

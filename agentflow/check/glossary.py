@@ -28,7 +28,7 @@ MEANINGS: Final[dict[str, str]] = {
     "fifo per pair": "Messages from one agent to another are handled in the order in which they were sent.",
     "at most once": "No message is handled twice.",
     "answers to their own caller": "A reply reaches only the agent that sent the request, while it is still waiting.",
-    "no node raises": "No callback of a node raises an exception.",
+    "no node fails": "No callback of a node raises an exception.",
     "messages go to nodes that exist": "Every message is addressed to a node that exists or has existed.",
     "nodes share only messages": "Nodes share no mutable state, such as a list in a class attribute or a global variable.",
     "messages go to neighbours": "A node sends only to its neighbours in the topology.",

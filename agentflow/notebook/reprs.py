@@ -16,6 +16,7 @@ from agentflow._util.text import plural
 from agentflow._util.views import view
 from agentflow.agents.agent import AgentCommunication, status_of
 from agentflow.check import Outcome, Verdict
+from agentflow.check.custom_nodes import RUNNING
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.handles import MasterHandle, WorkerHandle, backend_of_node
 from agentflow.cluster.raftnode import RaftNode
@@ -351,11 +352,16 @@ def verdict_html(verdict: Verdict) -> str:
 def _outcome_html(verdict: Verdict) -> str:
     """Return a headline, followed by the names of the properties if all hold, or else by the explanation."""
     if verdict:
-        names = " · ".join(dict.fromkeys(each.promise for each in verdict.promises()))
+        names = " · ".join(dict.fromkeys(map(_property_label, verdict.promises())))
         return f"<h4 class='good'>✓ No violations</h4><p class='sub'>Checked: {escape(names)}</p>"
     first, _, rest = verdict.explanation.partition("\n")
     start = "<h4 class='bad'>✗ violated: " if verdict.is_violated else "<h4>? unknown: "
     return f"{start}{escape(first)}</h4>" + (f"<pre><code>{escape(rest)}</code></pre>" if rest else "")
+
+
+def _property_label(verdict: Verdict) -> str:
+    # After a node was killed, "no node fails" would read as untrue. Programs compare that name, so only the label differs.
+    return "no node raises" if verdict and verdict.promise == RUNNING else verdict.promise
 
 
 def _properties_table(verdict: Verdict) -> str:
@@ -368,7 +374,7 @@ def _properties_table(verdict: Verdict) -> str:
         for each, text in OUTCOME_LABELS.items()
         if counts[each]
     )
-    rows = [(each.promise, OUTCOME_LABELS[each.outcome], verdict_summary(each)) for each in single]
+    rows = [(_property_label(each), OUTCOME_LABELS[each.outcome], verdict_summary(each)) for each in single]
     return folded(summary, table("properties", ("property", "outcome", ""), rows, len(rows)))
 
 

@@ -7,7 +7,7 @@ import agentflow as af
 pytestmark = pytest.mark.real_time
 
 EVERYTHING = {
-    "no node raises",
+    "no node fails",
     "raft",
     "linearizable",
     "replicas agree",

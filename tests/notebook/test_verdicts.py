@@ -38,7 +38,7 @@ def test_a_run_without_masters_has_no_promises_of_theirs():
     sim.ask("a", "red")
     told = {each.promise for each in sim.check().promises()}
     assert told == {
-        "no node raises",
+        "no node fails",
         "messages go to nodes that exist",
         "agreement",
         "validity",
@@ -70,3 +70,12 @@ def test_a_notebook_shows_the_outcome_and_what_was_checked_without_a_click():
         assert headline in shown
         assert "&lt;i&gt;" in shown
         assert "✓" not in shown
+
+
+def test_a_verdict_after_a_kill_does_not_display_that_no_node_fails():
+    sim = af.Simulation(masters=3)
+    sim.run_until(lambda s: s.leader)
+    sim.kill(sim.leader)
+    verdict = sim.check()
+    assert "Checked: no node raises" in verdict._repr_html_()
+    assert verdict.promises()[0].promise == "no node fails"

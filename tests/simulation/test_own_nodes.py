@@ -71,11 +71,11 @@ def test_a_sweep_and_a_judged_run_tell_of_it_with_what_reproduces_it():
         return Simulation(seed=seed, nodes={"a": Typo, "b": Typo}).run_for(3)
 
     (row,) = sweep(scenario, range(1)).itertuples()
-    assert (row.verdict, row.violated) == ("violated", "no node raises")
+    assert (row.verdict, row.violated) == ("violated", "no node fails")
     assert row.first_bad >= 0
     with pytest.raises(InvariantViolated, match="no attribute 'count'"):
         exec(row.line, {"Typo": Typo})
-    with pytest.raises(InvariantViolated, match="no node raises"):
+    with pytest.raises(InvariantViolated, match="no node fails"):
         two(Typo, judged=True).run_for(3)
 
 

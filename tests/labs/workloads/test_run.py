@@ -145,7 +145,7 @@ def test_nonsense_gets_a_verdict_and_is_never_valid(name, is_well_typed):
 
     result = af.workload(name, replying(answer), nodes=2, seconds=0.8)
     assert result.verdict.is_violated
-    assert "no node raises" not in result.verdict.explanation
+    assert "no node fails" not in result.verdict.explanation
 
 
 def test_a_server_that_raises_is_the_explanation():
