@@ -126,6 +126,8 @@ def renew_after_expiry(engine):
 
 def sequence_before_wait(engine):
     """A token is drawn when the wait begins, and used when it ends."""
+    from agentflow.locks.dialects.sqlite import FIRST_TOKEN
+
     dialect = dialect_class(engine)
     drawn = {}
     if engine == "mariadb":
@@ -137,7 +139,8 @@ def sequence_before_wait(engine):
         sql = str(dialect.statements.acquire).replace(
             f"fencing_token = {table}.fencing_token +", "fencing_token = :token + 0 *"
         )
-    sql = sql.replace("(:key, :holder, 1,", "(:key, :holder, :token,")
+    first = FIRST_TOKEN if engine == "sqlite" else 1
+    sql = sql.replace(f"(:key, :holder, {first},", "(:key, :holder, :token,")
     assert sql.count(":token") == 2, sql
     dialect.statements = dialect.statements._replace(acquire=text(sql))
     real = dialect.acquire
