@@ -11,6 +11,7 @@ import os
 import runpy
 import sys
 import time
+import warnings
 from contextlib import ExitStack, contextmanager
 
 import cloudpickle
@@ -140,9 +141,12 @@ def count_values(engine):
 
 def test_an_engines_worker_is_left_as_it_was(engine, cluster):
     file = process_state.__file__
+    # What a library changes on import is not ours to undo. A call imports those that the program's settings name.
+    libraries = ["numpy", "pandas", "psutil", "tqdm", *(each[2].__module__ for each in warnings.filters)]
+    libraries += sys.modules.keys() & {"sklearn"}
 
     def remember():
-        for name in ("agentflow.execution.engine_job", "psutil", "tqdm"):
+        for name in ("agentflow.execution.engine_job", *libraries):
             importlib.import_module(name)
         work()
         sys.process_state = runpy.run_path(file)
@@ -161,7 +165,7 @@ def test_an_engines_worker_is_left_as_it_was(engine, cluster):
 
     directly(remember)
     assert "logging.Logger.callHandlers" in cluster.submit(lambda: work() and changes()).result(timeout=300)
-    assert directly(changes) == []
+    assert not (left := directly(changes)), ", ".join(left)
 
 
 def test_releasing_a_run_frees_its_results_and_arguments_on_the_engine(cluster, engine):

@@ -9,6 +9,9 @@ import sys
 import types
 import warnings
 
+_SKIPPED = ("agentflow", "__main__", "__mp_main__", "test", "_cython_")
+"""Our own modules, and the one to which Cython's extensions add their shared types on import."""
+
 _ABSENT = object()
 _before = {}
 
@@ -53,9 +56,7 @@ def _state():
         "recursion": sys.getrecursionlimit(),
     }
     found = {0: ("settings", None, settings)}
-    waiting = [
-        each for each in sys.modules.copy().items() if not each[0].startswith(("agentflow", "__m", "test"))
-    ]
+    waiting = [each for each in sys.modules.copy().items() if not each[0].startswith(_SKIPPED)]
     for label, owner in waiting:
         if id(owner) in found:
             continue
