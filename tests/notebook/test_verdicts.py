@@ -77,5 +77,5 @@ def test_a_verdict_after_a_kill_does_not_display_that_no_node_fails():
     sim.run_until(lambda s: s.leader)
     sim.kill(sim.leader)
     verdict = sim.check()
-    assert "Checked: no node raises" in verdict._repr_html_()
+    assert "Checked: no node raises" in verdict._repr_mimebundle_()["text/html"]
     assert verdict.promises()[0].promise == "no node fails"
