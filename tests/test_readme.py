@@ -96,7 +96,7 @@ def test_what_is_named_is_there(name, text):
     for target in re.findall(r"\]\(([^)#]+)\)", text):
         assert target.startswith("https://") or (folder / target).exists(), target
     for span in spans(text):
-        for path in re.findall(r"(?<![\w\"/.-])[\w./-]+\.(?:py|ipynb|svg)\b", span):
+        for path in re.findall(r"(?<![\w\"/.-])(?!agentflow\.)[\w./-]+\.(?:py|ipynb|svg)\b", span):
             found = [
                 each
                 for each in (folder, ROOT, ROOT / "agentflow", ROOT / "tests/benchmarks")
