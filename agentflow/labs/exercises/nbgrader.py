@@ -163,7 +163,8 @@ def score_for(outcomes: Sequence[Outcome], caller: FrameType) -> float:
 
 def _is_cell_result(shell: Any, source: str, caller: FrameType) -> bool:
     """Return whether the cell's last statement is `....score`, and `caller` is evaluating it."""
-    if caller.f_globals is not shell.user_global_ns or caller.f_code.co_name != "<module>":
+    # IPython 7.34 changes the co_name of a cell to "<cell line: 1>", but not its co_qualname.
+    if caller.f_globals is not shell.user_global_ns or caller.f_code.co_qualname != "<module>":
         return False
     match ast.parse(shell.transform_cell(source)).body:
         case [*_, ast.Expr(ast.Attribute(attr="score")) as last]:
