@@ -113,7 +113,7 @@ def test_views_are_live_in_notebook_7(serve, tmp_path, pictures):
         "notebook --no-browser --allow-root --ip=127.0.0.1 --IdentityProvider.token= --expose-app-in-browser",
         "notebooks/views.ipynb",
     )
-    page.wait_for_function(IS_READY, arg="views.ipynb")
+    page.wait_for_function(IS_READY, arg="views.ipynb", timeout=START_SECS * 1000)
     page.evaluate("() => { window.jupyterapp.commands.execute('notebook:run-all-cells'); }")
     finish_the_run_and_open_a_card(page)
     page.screenshot(path=pictures / "notebook-7.png")

@@ -116,6 +116,19 @@ def test_a_run_that_was_grey_while_the_kernel_was_silent_is_not_after_its_end(sh
     open_card_and_retry(book)
 
 
+def test_a_view_that_loaded_after_the_deadline_of_anywidget_gets_its_updates(sheet):
+    book = sheet(SETUP + "gate.set()", RUN)
+    book.page.evaluate("""() => {
+        const create = URL.createObjectURL;
+        URL.createObjectURL = (module) => {
+            URL.createObjectURL = create;
+            return create(new Blob(["await new Promise((done) => setTimeout(done, 2500));", module], {type: module.type}));
+        };
+    }""")
+    assert book.run()
+    open_card_and_retry(book)
+
+
 def test_a_run_without_a_variable_is_shown_to_its_end(sheet):
     book = sheet(SETUP, "display(cluster.map(price, range(20)))", "import gc; gc.collect(); gate.set()")
     assert book.run()

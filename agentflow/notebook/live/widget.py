@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import sys
+import uuid
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -67,6 +68,8 @@ class LiveView(LazyWidget, anywidget.AnyWidget):
     """The error that prevented the last snapshot, or ""."""
     picture = traitlets.Unicode("").tag(sync=True)
     """The static picture as HTML, for the saved notebook."""
+    _id = traitlets.Unicode().tag(sync=True)
+    """The `model_id`, which anywidget does not pass to the module."""
 
     has_still = True
     may_change = True
@@ -78,7 +81,8 @@ class LiveView(LazyWidget, anywidget.AnyWidget):
         self._css = style()
         self.scene = scene
         self._feed = feed
-        super().__init__()
+        model_id = uuid.uuid4().hex
+        super().__init__(model_id=model_id, _id=model_id)
         self.on_msg(self._heard)
 
     @traitlets.default("layout")  # type: ignore[untyped-decorator, unused-ignore]

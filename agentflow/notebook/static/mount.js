@@ -76,6 +76,19 @@ function markerClass() {
   };
 }
 
+/**
+ * Reconnect a widget that a busy page took over two seconds to load. anywidget 0.11 draws such a widget, but rejects
+ * every message to it. There is no public way round that, and nothing is done if the private name is missing.
+ */
+function reconnectIfLate(widget) {
+  const inherited = Object.getPrototypeOf(widget.constructor.prototype)._handle_comm_msg;
+  // A message without a method has no effect, unless it is rejected.
+  widget._handle_comm_msg?.({ content: { data: {} } }).catch(() => {
+    widget.comm?.on_msg(inherited.bind(widget));
+    widget.comm?.send({ method: "request_state" });
+  });
+}
+
 /** Report that the page can show live views. anywidget calls this when it has loaded a widget, visible or not. */
 export function initialize({ model }) {
   // The manager of ipywidgets 7 has no `kernel`. Outputs then get the widget's MIME type instead of a marker.
@@ -83,6 +96,7 @@ export function initialize({ model }) {
   if (mounts) {
     if (!customElements.get(MARKER_TAG)) customElements.define(MARKER_TAG, markerClass());
     customElements.get(MARKER_TAG).addManager(model.widget_manager);
+    model.widget_manager.get_model(model.get("_id")).then(reconnectIfLate);
   }
   model.send({ what: "loaded", mounts, kept: document.querySelector(".af-kept") !== null });
 }
