@@ -7,7 +7,7 @@ listed (`pip install pysyncobj==0.3.17`). Masters keep their logs in memory, and
 every entry.
 
 * Graph: 50 layers of 100 no-op tasks, each of which depends on two random tasks of the previous layer.
-  The thread pool stores nothing and has no dependencies, so it runs one layer at a time.
+  This program times building it, and `bench_data.py` running it.
 * Growth: the CPU time per task of such a graph with 100,000 tasks, compared with one of 10,000.
 * Mixed lengths: 80 tasks of 1 ms to 1 s, all ready at once, on four workers with one slot each. The
   baseline is a longest-first schedule without overhead.
@@ -29,7 +29,7 @@ from concurrent.futures import ThreadPoolExecutor
 from heapq import heapreplace
 
 import networkx as nx
-from bench_cluster import idle, layered, noop, on_pool, workflow
+from bench_cluster import idle, layered, noop, workflow
 from bench_exploring import own_messages
 from bench_growth import child
 from bench_raft import agentflow_commits, pysyncobj_commits, simulator_speed
@@ -42,8 +42,6 @@ FULL = 20_000
 """So many open commands fill a client's window."""
 
 QUANTITIES = {
-    "graph 3": Quantity("tasks/s of a graph, three masters", aims={"thread pool": 0.6}),
-    "graph 1": Quantity("tasks/s of a graph, one master", aims={"thread pool": 0.75}),
     "trip": Quantity("round trip of a task, ms", more=False, aims={"thread pool": 0.25}),
     "build": Quantity("building a graph, tasks/s", aims={"networkx": 0.5}),
     "growth": Quantity("a task among 100,000, µs", more=False, aims={"among 10,000": 0.91}),
@@ -58,40 +56,17 @@ QUANTITIES = {
 
 @contextlib.contextmanager
 def kernel() -> Iterator[Measures]:
-    """A cluster of three masters, and one of a single master."""
-    tasks = layered()
-    with af.Cluster(masters=3, workers=4) as three, af.Cluster(masters=1, workers=4) as one:
-
-        def graph(cluster: af.Cluster) -> float:
-            flow = workflow(tasks)
-            began = time.perf_counter()
-            run = cluster.submit(flow).wait(120)
-            assert run.ok, run
-            return len(tasks) / (time.perf_counter() - began)
-
-        for cluster in (three, one):
-            cluster.submit(noop).wait(30)
-        yield {
-            "graph 3": lambda: graph(three),
-            "graph 1": lambda: graph(one),
-            "trip": lambda: trip(lambda: three.submit(noop).result(timeout=10)),
-        }
+    """A cluster of three masters."""
+    with af.Cluster(masters=3, workers=4) as cluster:
+        cluster.submit(noop).wait(30)
+        yield {"trip": lambda: trip(lambda: cluster.submit(noop).result(timeout=10))}
 
 
 @contextlib.contextmanager
 def thread_pool() -> Iterator[Measures]:
     """A bare pool of as many threads."""
-    tasks = layered()
     with ThreadPoolExecutor(16) as pool:
-
-        def graph() -> float:
-            return len(tasks) / on_pool(tasks)
-
-        yield {
-            "graph 3": graph,
-            "graph 1": graph,
-            "trip": lambda: trip(lambda: pool.submit(noop).result()),
-        }
+        yield {"trip": lambda: trip(lambda: pool.submit(noop).result())}
 
 
 def trip(once: Callable[[], object]) -> float:
