@@ -29,15 +29,25 @@ from agentflow.storage.database_lock import connect_exclusively
 
 _APPLICATION = 0x61664453  # "afDS", in the file's header
 _VERSION = 5
-"""The file format. All formats have the same tables.
+"""The file format. All formats have the same tables and columns.
 
 Older releases would derive different task placements from a log of format 2, cannot read the identity
 in format 3, and would ignore the rate limits and shared slots in format 4 and the scheduler's rules in format 5.
 """
 
+# Not WITHOUT ROWID, as it is in older files. There SQLite reads a whole row to compare its key, so saving a vote reads
+# the snapshot, and with a large one no election ends in time.
+_CREATE_STATE = "CREATE TABLE state (name TEXT PRIMARY KEY, body BLOB NOT NULL, crc INTEGER NOT NULL)"
 _SCHEMA = (
-    "CREATE TABLE state (name TEXT PRIMARY KEY, body BLOB NOT NULL, crc INTEGER NOT NULL) WITHOUT ROWID",
+    _CREATE_STATE,
     "CREATE TABLE entries (idx INTEGER PRIMARY KEY, body BLOB NOT NULL, crc INTEGER NOT NULL)",
+)
+_UPGRADE = (
+    "ALTER TABLE state RENAME TO old_state",
+    _CREATE_STATE,
+    "INSERT INTO state SELECT name, body, crc FROM old_state",
+    "DROP TABLE old_state",
+    f"PRAGMA user_version = {_VERSION}",
 )
 _PUT_STATE = "INSERT OR REPLACE INTO state VALUES (?, ?, ?)"
 _PUT_ENTRY = "INSERT INTO entries VALUES (?, ?, ?)"
@@ -130,7 +140,8 @@ class SqliteDisk:
                 last = check_write(write, self._base, self._last, follows)
                 connection.execute("BEGIN IMMEDIATE")
                 if self._is_outdated:
-                    connection.execute(f"PRAGMA user_version = {_VERSION}")
+                    for statement in _UPGRADE:
+                        connection.execute(statement)
                 if write.snapshot is not None:
                     up_to = write.snapshot.index if follows else self._last
                     connection.execute("DELETE FROM entries WHERE idx <= ?", (up_to,))
@@ -193,7 +204,8 @@ class SqliteDisk:
             connection.execute("PRAGMA checkpoint_fullfsync = ON")
             if application == _APPLICATION:
                 self._recognise(connection)
-                self._is_outdated = version < _VERSION
+                (state,) = connection.execute("SELECT sql FROM sqlite_master WHERE name = 'state'").fetchone()
+                self._is_outdated = version < _VERSION or state != _CREATE_STATE
             else:
                 self._create(connection)
         except sqlite3.OperationalError as error:

@@ -10,6 +10,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
+import psutil
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -316,3 +317,29 @@ def test_a_disk_stays_locked_after_its_own_process_has_copied_the_file(tmp_path,
         )
         assert "database is locked" in other.stderr
     SqliteDisk(path, "m1", wait_secs=0).close()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts the bytes read from its page cache")
+@pytest.mark.parametrize("is_old", [False, True])
+def test_saving_a_vote_does_not_read_the_snapshot(is_old, path, open_disk):
+    snapshot = Snapshot(index=1, term=1, data=bytes(10_000_000))
+    with closing(open_disk()) as disk:
+        disk.save(Write(snapshot=snapshot, hard_state=HardState(1, commit=1)))
+    if is_old:
+        with closing(sqlite3.connect(path)) as connection:
+            connection.executescript("""
+                ALTER TABLE state RENAME TO new;
+                CREATE TABLE state (name TEXT PRIMARY KEY, body BLOB NOT NULL, crc INTEGER NOT NULL) WITHOUT ROWID;
+                INSERT INTO state SELECT * FROM new;
+                DROP TABLE new;
+                PRAGMA user_version = 4;""")
+    with closing(open_disk()) as disk:
+        disk.save_stable({"starts": 1})
+        disk.save(Write(hard_state=HardState(2, "m2", 1)))
+        before = psutil.Process().io_counters().read_chars
+        for term in range(3, 10):
+            disk.save(Write(hard_state=HardState(term, "m2", 1)))
+        assert psutil.Process().io_counters().read_chars - before < len(snapshot.data)
+    disk = open_disk()
+    assert disk.load() == Stored(HardState(9, "m2", 1), snapshot, ())
+    assert disk.load_stable() == {"starts": 1}
