@@ -221,7 +221,7 @@ def test_a_task_behind_an_abandoned_call_is_explained(cluster, gate, caplog):
     queued = cluster.submit(abs, -1, timeout=TIMEOUT)
     until(lambda: "may still occupy that executor" in cluster.diagnose())
     assert "may still occupy that executor" in queued.explain("abs")
-    assert "later tasks wait" in caplog.text
+    until(lambda: "later tasks wait" in caplog.text)
     gate.touch()
     assert queued.result(timeout=SOON) == 1
     assert "occupy" not in cluster.diagnose()
