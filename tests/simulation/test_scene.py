@@ -48,8 +48,8 @@ def test_a_notebook_shows_all_of_the_explanation_and_text_stays_text():
 
 def test_a_verdict_without_a_run_is_shown_in_words():
     verdict = Verdict("election safety", Outcome.VIOLATED, "two leaders")
-    assert verdict._repr_mimebundle_()["text/html"] == (
-        "<pre>&lt;Verdict violated: election safety: two leaders&gt;</pre>"
+    assert verdict._repr_mimebundle_()["text/html"].endswith(
+        "<pre><code>&lt;Verdict violated: election safety: two leaders&gt;</code></pre></div>"
     )
     with pytest.raises(af.Refused, match="has no run to draw"):
         verdict.diagram()
