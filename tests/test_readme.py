@@ -124,7 +124,9 @@ def test_commands_and_their_options_are_those_of_the_program():
     commands = {
         each
         for line in lines
-        for each in re.findall(r"(?<!%)\bagentflow ([a-z]+(?: (?:serve|run|list|free|test))?)", line)
+        for each in re.findall(
+            r"(?<!%)(?<!import )\bagentflow ([a-z]+(?: (?:serve|run|list|free|test))?)", line
+        )
     }
     assert {"demo", "lab", "fuzz"} <= commands
     for command in commands:

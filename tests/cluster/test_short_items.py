@@ -73,6 +73,7 @@ def test_items_in_batches_end_as_items_that_run_alone_do(kind, tmp_path):
         assert repr(values) == repr({task: run.result(task) for task in values})
         assert sum(bool(row.batch) for row in cluster.plane().runs[run.id].history) > len(items) / 2
         assert seen(run.retry()) == seen(alone.retry())
+        cluster.shutdown()
 
 
 def test_a_small_result_is_captured_when_its_call_returns_and_copied_for_each_reader():

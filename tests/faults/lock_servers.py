@@ -285,7 +285,7 @@ class MariaServer(Server):
     def initialise(self) -> None:
         self.run(
             *("mariadb-install-db", "--no-defaults", f"--datadir={self.folder / 'data'}"),
-            *("--auth-root-authentication-method=normal", "--skip-test-db"),
+            *("--auth-root-authentication-method=normal", "--skip-test-db", f"--tmpdir={self.folder}"),
         )
 
     def command(self) -> list[str]:
@@ -294,6 +294,8 @@ class MariaServer(Server):
             *("--bind-address=127.0.0.1", f"--socket={self.folder / 'my.sock'}", "--skip-name-resolve"),
             *(
                 f"--pid-file={self.folder / 'my.pid'}",
+                # A starting server deletes all temporary tables in this folder, also those of other servers.
+                f"--tmpdir={self.folder}",
                 "--innodb-buffer-pool-size=32M",
                 "--max-connections=200",
             ),

@@ -77,8 +77,10 @@ def test_commands_that_take_effect_twice_are_found():
         said = tried(
             "--kind", "kernel", "--seconds", 10, "--seed", seed, "--faults", "loss", mutant="sessions"
         )
-        if not said["ok"]:
+        if "linearizable" in broken(said):
             break
+        if not said["ok"]:  # the check of the log found it, but no client read the value in time
+            shutil.rmtree(said["evidence"])
     assert "linearizable" in broken(said), described(said)
     evidence = Path(said["evidence"])
     assert list((evidence / "notes").glob("chapter-*/*.notes"))
