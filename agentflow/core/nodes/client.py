@@ -160,6 +160,7 @@ class Client:
         self.retry = retry
         self.leader: NodeId = masters[0]
         self._term = 0
+        self._has_heard = False
         self._number = self._floor = first
         self._pending: dict[int, _Pending] = {}
         self._watching: dict[RunId, _Watching] = {}
@@ -255,6 +256,7 @@ class Client:
     # --- replies ------------------------------------------------------------------------------------------
 
     def _receive(self, source: NodeId, message: Any, now: float) -> None:
+        self._has_heard = self._has_heard or source in self.masters
         if source not in self.masters:
             self._effects.append(Note("forged", (source, type(message).__name__)))
         elif type(message) is Progress:
@@ -402,6 +404,11 @@ class Client:
                 if pending.copies_sent in pending.open:
                     self._try_next_master(pending.target)
                 self._send(number, pending, now)
+        # A new leader greets only the clients that it knows. One that merely watches must leave a silent master itself.
+        if not (self._has_heard or self._pending) and any(
+            now >= each.due for each in self._watching.values()
+        ):
+            self._try_next_master(self.leader)
         if renews_all := now >= self._renew_watches.due:
             self._renew_watches.due = math.inf
         for run, watching in self._watching.items():

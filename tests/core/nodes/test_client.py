@@ -436,3 +436,12 @@ def test_a_failure_comes_with_its_attempt_and_worker(client):
     failure = TaskFailure(4, "worker-2", ErrorReport("ValueError", "boom"))
     c.hear("m1", Progress("run-1", 0, (1,), bytes([4]), (-1,), {1: failure}, {}, 3, (), False))
     assert answer(c).errors == {1: failure}
+
+
+def test_a_new_client_that_only_watches_leaves_a_silent_master(client):
+    c = client()
+    c.take(Local(1, Watch("run-1", 3)))
+    c.wake()
+    c.hear("m2", progress(0))
+    c.wake()
+    assert [effect.to for effect in c.all(Send)] == ["m1", "m2", "m2"]
