@@ -256,10 +256,11 @@ class Client:
     # --- replies ------------------------------------------------------------------------------------------
 
     def _receive(self, source: NodeId, message: Any, now: float) -> None:
-        self._has_heard = self._has_heard or source in self.masters
         if source not in self.masters:
             self._effects.append(Note("forged", (source, type(message).__name__)))
-        elif type(message) is Progress:
+            return
+        self._has_heard = True
+        if type(message) is Progress:
             self._progress(message)
         elif type(message) is Tell:
             self._resolve(message, now)
