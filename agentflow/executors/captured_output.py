@@ -29,6 +29,7 @@ from typing import Any, Final
 from agentflow._util.forks import free_in_children, in_children
 from agentflow.core.control.commands import MAX_WARNINGS, TaskWarning
 from agentflow.executors.output_buffer import BufferPool, OutputBuffer
+from agentflow.executors.stream_proxies import proxy_for
 from agentflow.executors.task_warnings import printed_warning
 
 LIMIT = 64 * 1024
@@ -390,7 +391,7 @@ def _install_proxies() -> None:
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
         if type(stream) is not _StreamProxy:
-            setattr(sys, name, _StreamProxy(stream))
+            setattr(sys, name, proxy_for(stream, _StreamProxy))
 
 
 def _remove_proxies() -> None:

@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Any, TextIO
 
+from agentflow.executors.stream_proxies import proxy_for
+
 __all__ = ["aloud", "quietly"]
 
 _is_quiet: ContextVar[bool] = ContextVar("agentflow.quiet", default=False)
@@ -42,7 +44,7 @@ def quietly() -> Iterator[None]:
     for the first time
     """
     before = sys.stdout
-    sys.stdout = _Output(before)
+    sys.stdout = proxy_for(before, _Output)
     token = _is_quiet.set(True)
     try:
         yield
