@@ -25,6 +25,7 @@ from agentflow.executors.own_modules import Reloads
 from agentflow.executors.packing import pack
 from agentflow.executors.remote import unpack_outcome
 from agentflow.executors.threads import ThreadRunner
+from agentflow.executors.variables import variables_here
 from agentflow.executors.worker_process import ProcessDied, WorkerProcess
 
 log = logging.getLogger("agentflow.executors")
@@ -129,9 +130,9 @@ class ProcessRunner:
             job.process.send(message)
 
     def environment(self) -> object:
-        """Return a value that changes when the running processes become outdated."""
+        """Return a value that changes when a new call would get other modules, paths or variables than a running one."""
         with self._lock:
-            return self._environment()
+            return self._environment(), frozenset(variables_here().items())
 
     def is_waiting(self, key: int) -> bool:
         """Return whether a call is waiting for a process."""

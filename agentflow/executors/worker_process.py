@@ -30,6 +30,7 @@ from agentflow.executors.pickling import dumps, unpack_call
 from agentflow.executors.remote import Packed, pack_outcome, run_captured
 from agentflow.executors.spawning import loky_process, sigint_blocked, thread_limits, unblock_sigint
 from agentflow.executors.threads import end_child
+from agentflow.executors.variables import Changes, apply_changes, changes_between, variables_here
 
 __all__ = ["ProcessDied", "WorkerProcess", "on_idle", "receive_from_program", "send_to_program"]
 
@@ -72,6 +73,7 @@ class WorkerProcess:
         self.environment = environment
         self.leaked_bytes = 0
         self._is_ready = False
+        self._variables = variables_here()
         self._connection, child_end = multiprocessing.Pipe()
         method = multiprocessing.get_start_method(allow_none=True)
         self._mark = janitor.new_mark()
@@ -110,8 +112,10 @@ class WorkerProcess:
         Meanwhile, log records go to this program's handlers, and messages from `send_to_program` go to
         `receive`.
         """
+        before, self._variables = self._variables, variables_here()
+        changes = changes_between(before, self._variables)
         try:
-            self._connection.send_bytes(pickle.dumps((call, capture, dumps(settings()), setup)))
+            self._connection.send_bytes(pickle.dumps((call, capture, dumps(settings()), setup, changes)))
         except OSError:
             raise self._death() from None
         while True:
@@ -245,11 +249,17 @@ def _reply(outcome: bytes) -> None:
 
 
 def _run_call(
-    fork_guard: ForkGuard, data: bytes, capture: int, program: bytes, setup: Callable[[], None] | None
+    fork_guard: ForkGuard,
+    data: bytes,
+    capture: int,
+    program: bytes,
+    setup: Callable[[], None] | None,
+    changes: Changes,
 ) -> bytes:
     """Unpack a call, run it, and return its pickled outcome."""
 
     def work() -> Any:
+        apply_changes(changes)
         if setup is not None:
             setup()
         call = unpack_call(data)

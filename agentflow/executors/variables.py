@@ -1,0 +1,41 @@
+"""Keeps the environment variables of a worker process up to date with the program's.
+
+Only changes are sent, so the process keeps its own variables, such as the limits of its thread pools. It is not restarted,
+because importing some libraries sets a variable, and the process may have loaded a model.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import TypeAlias
+
+__all__ = ["Changes", "apply_changes", "changes_between", "variables_here"]
+
+Changes: TypeAlias = dict[str, str | None]
+"""The new value of each variable, or None if it was deleted."""
+
+
+def variables_here() -> dict[str, str]:
+    """Return this process's variables. Unlike `os.environ.copy`, it works while another thread deletes one."""
+    return {name: value for name in os.environ if (value := os.environ.get(name)) is not None}
+
+
+def changes_between(before: Mapping[str, str], after: Mapping[str, str]) -> Changes:
+    """Return what turns one set of variables into another.
+
+    Examples
+    --------
+    >>> changes_between({"A": "1", "B": "2", "C": "3"}, {"A": "1", "B": "4"})
+    {'B': '4', 'C': None}
+    """
+    return {name: after.get(name) for name in {**before, **after} if before.get(name) != after.get(name)}
+
+
+def apply_changes(changes: Changes) -> None:
+    """Change this process's variables."""
+    for name, value in changes.items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
