@@ -12,6 +12,8 @@ import math
 import time
 import weakref
 from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import takewhile
+from operator import itemgetter
 from types import CoroutineType
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -229,6 +231,16 @@ class CallRunner:
         return largest < len(parts) and any(
             parts[largest] is part for each in others for part in _parts_of(each)
         )
+
+    def split(self, orders: Sequence[Order]) -> tuple[list[Completion], Sequence[Order]]:
+        """End a batch at the first order of another workflow. Return completions that give the rest back, and the batch.
+
+        The masters batch the tasks of a run, but each workflow that a task has returned has its own table of calls.
+        """
+        payload, now = orders[0].payload, self.clock()
+        own = list(takewhile(lambda order: order.payload == payload, orders))
+        returned = [Completion(order.attempt, Settlement.RETURNED, now, now) for order in orders[len(own) :]]
+        return returned, own
 
     def serve(self, orders: Sequence[Order]) -> tuple[list[Completion], Sequence[Order]]:
         """Complete the orders of a batch that are in the cache; return their completions, and the rest as a batch.
@@ -454,7 +466,9 @@ class CallRunner:
             for end in table.ends.values()
         ]
         if len(ends) == 1:
-            return ends[0]
+            (end,) = ends
+            # A value that was read from a file or the cache is for one reader. `combine` gives each reader a copy.
+            return combine([end], itemgetter(0)) if isinstance(end, StoredValue) else end
         names = list(table.ends)
         return joined(ends, lambda values: dict(zip(names, values, strict=True)) or None)
 

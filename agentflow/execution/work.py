@@ -68,6 +68,7 @@ class Work:
         *,
         has_pipe: bool,
     ) -> None:
+        assert len({each.payload for each in orders}) == 1, "the orders share one table of calls"
         self.key = orders[0].attempt
         self.orders = orders
         self.runner = runner

@@ -164,7 +164,9 @@ class WorkerRunner:
 
     def start(self, given: Order | Sequence[Order]) -> None:
         """Start an order or a batch. Completions are passed to `done`."""
-        orders = (given,) if isinstance(given, Order) else given
+        returned, orders = self._calls.split((given,) if isinstance(given, Order) else given)
+        if returned:
+            self._done([(each.attempt, each) for each in returned])
         if not self._is_here:  # a cached result is not worth the way to an executor
             served, orders = self._calls.serve(orders)
             if served:
