@@ -208,7 +208,10 @@ def _describe_key(keys: Mapping[str, Any], key: str) -> str:
 
 
 def task_facts(plane: Plane) -> Iterable[TaskFact]:
-    """Yield the facts about every task in a control plane, in order."""
+    """Yield the facts about every task in a control plane, in order.
+
+    Placeholders for the tasks of other runs are left out: they have no attempts, and only their latest state is recorded.
+    """
     started: dict[RunId, list[TaskFact]] = {run: [] for run in plane.runs}
     for attempt, live in plane.live.items():
         fact = TaskFact(
@@ -216,13 +219,16 @@ def task_facts(plane: Plane) -> Iterable[TaskFact]:
         )
         started[live.run.id].append(fact)
     for run in plane.runs.values():
+        placeholders = {run.ids[task] for task in run.borrowed}
         for task, name in enumerate(run.ids):
+            if name in placeholders:
+                continue
             strict = run.option(task).when == "all_success"
             ends = run.grafts[task].ends if task in run.grafts else ()
-            first = [each for each in run.dependencies[task] if each not in ends]
+            first = [each for each in run.dependencies[task] if each not in ends and each not in run.borrowed]
             needs = tuple(run.ids[each] for each in first) if strict else ()
             yield TaskFact(run.submitted_at, "submitted", run.id, name, deps=needs)
-        yield from _facts_of(run, started[run.id])
+        yield from (fact for fact in _facts_of(run, started[run.id]) if fact.task not in placeholders)
 
 
 _END = {StateCode.FAILED: "failed", StateCode.CANCELLED: "cancelled", StateCode.SKIPPED: "skipped"}
@@ -246,9 +252,7 @@ def _facts_of(run: RunState, started: list[TaskFact]) -> Iterable[TaskFact]:
         at = max(at, row.assigned, run.settled_at[row.task] if mine else 0.0)
         ends.append(TaskFact(at, "completed" if done else "lost", run.id, name, row.attempt))
     for time, attempt, task in run.reopened:
-        # A task that reuses another run's result may get it back at the same time.
-        if task not in run.borrowed or run.settled_at[task] != time:
-            started.append(TaskFact(time, "reopened", run.id, run.ids[task], attempt))
+        started.append(TaskFact(time, "reopened", run.id, run.ids[task], attempt))
     # Put each reopening before the attempts that follow it.
     started.sort(key=lambda fact: (fact.attempt, fact.kind != "started"))
     over = [

@@ -127,3 +127,11 @@ def test_a_property_is_asked_of_a_live_cluster_through_its_replay():
         with pytest.raises(af.Refused, match=r"af\.Simulation\.replay\(cluster\)\.check"):
             cluster.check(stays_small)
     assert af.Simulation.replay(cluster).check(stays_small).is_violated
+
+
+@pytest.mark.parametrize("text", ["7", "seven"])
+def test_retries_of_a_run_that_takes_another_run_violate_nothing(cluster, text):
+    run = cluster.submit(str, cluster.submit(int, text)).wait()
+    for failed_only in (True, False, False, True):
+        run.retry(failed_only=failed_only).wait()
+        assert cluster.check()
