@@ -79,6 +79,8 @@ def version_of(module: str) -> str:
 def _version(top: str) -> str:
     if top in sys.stdlib_module_names:
         return ""
+    if top == "agentflow":
+        return ""  # an upgrade keeps the results of tasks that use it; see `cache.keys.KEY_VERSION`
     try:
         return metadata.version(top)
     except (metadata.PackageNotFoundError, ValueError):

@@ -421,21 +421,6 @@ def test_patches_change_no_behaviour_and_end_with_the_last_cache(book):
     assert [*drawn, np.random.randn()] == list(np.random.RandomState(1).randn(4))
 
 
-def test_a_folder_of_format_1_is_listed_and_computed_again(book):
-    shutil.copytree(Path(__file__).parent / "testdata" / "cache_format_1", book.cache)
-    for path in (book.cache, *book.cache.rglob("*")):
-        path.chmod(0o700)
-    flow = af.Workflow("old")
-    flow.add(abs, -1)
-    with book.cluster() as cluster:
-        assert cluster.cache.entries().task.tolist() == ["abs"]
-        assert "earlier agentflow" in reasons(cluster, flow)["abs"]
-        assert [cluster.submit(flow).wait(SOON).explain("abs").cause for _ in range(2)] == [
-            "completed",
-            "cached",
-        ]
-
-
 # --- against computing again ------------------------------------------------------------------------------------
 
 FILES = ["in/a.txt", "in/b.txt", "in/c.dat", "in/sub/d.txt"]

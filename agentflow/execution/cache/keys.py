@@ -22,11 +22,10 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow import __version__
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.cache.ambient import Ambient
-from agentflow.execution.cache.folder import FORMAT, CacheFolder, Entry, folder_at
+from agentflow.execution.cache.folder import CacheFolder, Entry, folder_at
 from agentflow.execution.cache.survey import Reach, Survey, Watch, file_digest
 from agentflow.execution.cache.values import CachedValue, Receipt
 from agentflow.execution.caller_settings import CallerSettings
@@ -50,11 +49,14 @@ __all__ = [
     "gathered",
 ]
 
+KEY_VERSION: Final = 1
+"""Part of every key. Raise it only if stored results may be wrong: every user then computes all of them again."""
+
 _VERSIONS: Final = {
     "the version of Python": zlib.crc32(platform.python_version().encode()),
-    "the version of agentflow": zlib.crc32(__version__.encode()),
+    "the version of agentflow": KEY_VERSION,
 }
-_SALT: Final = f"{FORMAT} {__version__}".encode()
+_SALT: Final = f"keys {KEY_VERSION}".encode()
 _INPUTS: Final = Workflow("inputs")
 """The workflow of the numbered handles that replace those of a call."""
 
@@ -266,7 +268,7 @@ class RunKeys(msgspec.Struct, dict=True):
 
     def items_key(self, source: Receipt | None) -> bytes:
         """Return the key of the list of items in a value; empty unless that value is in the cache."""
-        return digest_of("items", source.digest) if source and source.token else b""
+        return digest_of(_SALT, "items", source.digest) if source and source.token else b""
 
 
 def combined(digests: Sequence[bytes]) -> bytes:
