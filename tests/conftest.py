@@ -6,12 +6,9 @@ import os
 import shutil
 import signal
 import sys
-from pathlib import Path
 
 import pytest
 from leaks import watch
-
-HERE = Path(__file__).resolve().parent
 
 pytest_plugins = ["suites", "retries", "cluster_fixtures"]
 
@@ -44,15 +41,6 @@ def nothing_left_behind(watched):
 def watched():
     """The leak check as a context manager, for tests that share something that is slow to start."""
     return watch
-
-
-@pytest.fixture(scope="session")
-def shared_data():
-    """The folder of external test data, next to the project. A test that needs it is skipped if it is missing."""
-    folder = HERE.parents[1] / "shared" / "data"
-    if not folder.is_dir():
-        pytest.skip(f"outside test data is not at {folder}")
-    return folder
 
 
 @pytest.fixture(scope="module")

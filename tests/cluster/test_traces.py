@@ -1,8 +1,10 @@
 """Recorded workflows of scientists: each runs to its end, with the tasks, edges and critical path on record."""
 
-import re
+import graphlib
+import json
 
 import pytest
+from conformance import conformance_files
 
 import agentflow as af
 
@@ -10,25 +12,22 @@ CALM = af.HealthCheckConfig(heartbeat_interval_secs=60, suspect_after_secs=180, 
 
 
 @pytest.fixture(scope="module")
-def recorded(shared_data):
-    """File name to (tasks, edges, critical path in seconds), as the folder's README has them."""
-    folder = shared_data / "wfinstances"
-    if not folder.is_dir():
-        pytest.skip(f"recorded workflows are not at {folder}")
-    facts = {}
-    for line in (folder / "README.md").read_text().splitlines():
-        cells = [cell.strip() for cell in line.strip("|").split("|")]
-        if re.fullmatch(r"\S+\.json", cells[0]):
-            if len(cells) > 6:
-                facts[cells[0]] = [int(cells[1]), int(cells[2])]
-            else:
-                facts[cells[0]].append(float(cells[2]))
+def recorded():
+    """The folder, and each file's tasks, edges and critical path in seconds, computed without agentflow."""
+    folder, facts = conformance_files("wfinstances"), {}
+    for path in sorted(folder.glob("*.json")):
+        workflow = json.loads(path.read_text())["workflow"]
+        parents = {task["id"]: task["parents"] for task in workflow["specification"]["tasks"]}
+        ends = {task["id"]: task["runtimeInSeconds"] for task in workflow["execution"]["tasks"]}
+        for task in graphlib.TopologicalSorter(parents).static_order():
+            ends[task] += max((ends[each] for each in parents[task]), default=0)
+        facts[path.name] = len(parents), sum(map(len, parents.values())), max(ends.values())
+    assert facts, f"{folder} has no workflows"
     return folder, facts
 
 
 def test_every_trace_has_the_tasks_edges_and_critical_path_on_record(recorded):
     folder, facts = recorded
-    assert set(facts) == {path.name for path in folder.glob("*.json")}
     for name, (tasks, edges, seconds) in facts.items():
         flow = af.Workflow.from_wfformat(folder / name, scale=0)
         graph = af.TaskDependencyGraph.from_workflow(flow)

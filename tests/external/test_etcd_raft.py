@@ -7,12 +7,12 @@ import sys
 from pathlib import Path
 
 import pytest
+from conformance import conformance_files
 
 pytestmark = pytest.mark.real_time
 
 HERE = Path(__file__).resolve().parent
 SCRIPT = HERE / "etcd_raft.py"
-DATA = HERE.parents[1] / ".." / "shared" / "data" / "etcd_raft"
 
 
 def run(directory: Path) -> subprocess.CompletedProcess[str]:
@@ -27,9 +27,7 @@ def run(directory: Path) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.parametrize("suite", ["quorum", "confchange", "interaction"])
 def test_etcds_own_data_finds_no_difference(suite):
-    if not (DATA / suite).is_dir():
-        pytest.skip("etcd's test data is not beside the project")
-    done = run(DATA / suite)
+    done = run(conformance_files(f"etcd_raft/{suite}"))
     lines = done.stdout.splitlines()
     assert done.returncode == 0, done.stdout
     assert lines[-1].endswith("passed, 0 failed")

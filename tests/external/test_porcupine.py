@@ -7,11 +7,11 @@ from pathlib import Path
 
 import porcupine
 import pytest
+from conformance import conformance_files
 
 pytestmark = pytest.mark.real_time
 
 HERE = Path(__file__).resolve()
-DATA = HERE.parents[2] / ".." / "shared" / "data" / "porcupine"
 
 
 REGISTER = "\n".join(
@@ -119,8 +119,7 @@ def test_not_knowing_has_failed(folder, capsys, monkeypatch):
     assert "verdict=unknown" in capsys.readouterr().out
 
 
-@pytest.mark.skipif(not DATA.is_dir(), reason="the histories are not beside this checkout")
 def test_every_history_of_others_gets_their_verdict():
-    status, lines = run(str(DATA))
+    status, lines = run(str(conformance_files("porcupine")))
     assert status == 0
     assert lines[-1].endswith(" passed, 0 failed")

@@ -7,6 +7,7 @@ import random
 
 import pandas as pd
 import pytest
+from conformance import conformance_files
 from transaction_stores import run_store
 
 import agentflow as af
@@ -35,8 +36,8 @@ NEMESIS = {"type": "info", "process": "nemesis", "f": "start", "time": 5}
         ("cas_register", "cas-register", True),
     ],
 )
-def test_jepsens_histories_get_their_published_verdicts(shared_data, name, model, is_valid):
-    path = shared_data / "jepsen" / f"{name}.json"
+def test_jepsens_histories_get_their_published_verdicts(name, model, is_valid):
+    path = conformance_files(f"jepsen/{name}.json")
     for history in (path, pd.read_json(path)):
         assert af.check_history(history, model).outcome == ("ok" if is_valid else "violated")
 

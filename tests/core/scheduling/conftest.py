@@ -1,15 +1,13 @@
 """What the tests of scheduling share: graphs drawn at random, and the outside traces."""
 
 import pytest
+from conformance import conformance_files
 from hypothesis import strategies as st
 
 
 @pytest.fixture(scope="session")
-def wfinstances(shared_data):
-    folder = shared_data / "wfinstances"
-    if not folder.is_dir():
-        pytest.skip(f"recorded workflows are not at {folder}")
-    return folder
+def wfinstances():
+    return conformance_files("wfinstances")
 
 
 @st.composite
