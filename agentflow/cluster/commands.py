@@ -10,11 +10,11 @@ from agentflow._util import validate
 from agentflow.core.control.commands import ClientCommand, SubmitRun
 from agentflow.core.nodes.client import Command
 from agentflow.deploy.backend import Backend, Callback
-from agentflow.errors import TimedOut, Unknown
+from agentflow.errors import Refused, TimedOut, Unknown
 from agentflow.ids import NodeId
 from agentflow.runtime.wait import OneTimeGate
 
-__all__ = ["Commands", "Pipeline", "UpdateBuffer"]
+__all__ = ["Commands", "Pipeline"]
 
 MAX_IN_FLIGHT: Final = 1000
 """Commands that a pipeline keeps in flight: enough to keep the masters busy, few enough to avoid timeouts."""
@@ -25,11 +25,14 @@ MAX_BYTES_IN_FLIGHT: Final = 4 * 2**20
 SMALL_BYTES: Final = 4096
 """Commands up to this size are bundled into shared messages."""
 
+INTERRUPTED_SECS: Final = 0.5
+"""How long an interrupt waits for the reply to a command that changes a run, so that the next line sees its effect."""
+
 _PENDING: Final = object()
 
 
 class Commands:
-    """Sends commands through a client node, which finds the leader and retries."""
+    """Sends commands through a client node, which finds the leader and retries. Any thread may use it."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -40,30 +43,40 @@ class Commands:
         command: ClientCommand,
         timeout: float | None = None,
         *,
-        updates: UpdateBuffer | None = None,
+        on_reply: Callback | None = None,
     ) -> Any:
         """Send a command and return its result, or raise the error in the reply.
 
-        With `updates`, the command is a `SubmitRun`, and the client follows the new run without a further request.
+        `on_reply` gets the result on the loop before this returns, and also if the wait was interrupted. It gets an error
+        on any thread. After the reply to a `SubmitRun` it gets the updates of the run, unless that reply is final.
         """
-        limit = self._check((command,), timeout)
+        backend = self._backend
         replies: list[Any] = []
         gate = OneTimeGate()
 
-        def on_reply(reply: Any, final: bool) -> None:
-            if replies:
-                assert updates is not None, "only a client that follows a run replies more than once"
-                updates(reply, final)
-                return
-            if updates is not None and final:
-                updates.is_unused = True
-            replies.append(reply)
-            gate.open()
+        def receive(reply: Any, final: bool) -> None:
+            try:
+                if on_reply is not None:
+                    on_reply(reply, final)
+            finally:
+                if not replies:
+                    replies.append(reply)
+                    gate.open()
 
-        known = len(command.ids) if updates is not None and isinstance(command, SubmitRun) else -1
-        self._backend.ask(client, Command(command, limit, known), on_reply)
-        # No timeout here: the client replies when its own expires, and the host replies if the cluster is closed.
-        self._backend.wait(gate, lambda: bool(replies), None)
+        try:
+            limit = self._check((command,), timeout)
+        except Refused as error:
+            receive(error, True)
+            raise
+        known = len(command.ids) if on_reply is not None and isinstance(command, SubmitRun) else -1
+        try:
+            backend.ask(client, Command(command, limit, known), receive)
+            # No timeout here: the client replies when its own expires, and the host replies if the cluster is closed.
+            backend.wait(gate, lambda: bool(replies), None)
+        except KeyboardInterrupt:
+            if on_reply is not None and not backend.moves_time:
+                backend.wait(gate, lambda: bool(replies), INTERRUPTED_SECS)
+            raise
         if not replies:
             raise self._no_reply(client)
         if isinstance(replies[0], BaseException):
@@ -109,40 +122,6 @@ class Commands:
         return TimedOut(
             f"{client} is {state} and does not answer; resume it, then read whether the command took effect"
         )
-
-
-class UpdateBuffer:
-    """Holds the progress updates of a new run until it has a listener, and then forwards them in order.
-
-    Attributes
-    ----------
-    is_unused : bool
-        Whether the client declined to follow the run, so that no updates will arrive here.
-    """
-
-    __slots__ = ("_early", "_listener", "_lock", "is_unused")
-
-    def __init__(self) -> None:
-        self.is_unused = False
-        self._early: list[tuple[Any, bool]] = []
-        self._listener: Callback | None = None
-        self._lock = threading.Lock()
-
-    def __call__(self, update: Any, final: bool) -> None:
-        """Buffer or forward one update."""
-        with self._lock:
-            if self._listener is None:
-                self._early.append((update, final))
-                return
-        self._listener(update, final)
-
-    def forward_to(self, listener: Callback) -> None:
-        """Pass the buffered updates and all later ones to a listener."""
-        with self._lock:
-            for update, final in self._early:
-                listener(update, final)
-            self._early.clear()
-            self._listener = listener
 
 
 class Pipeline:

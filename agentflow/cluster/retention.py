@@ -102,7 +102,8 @@ def checked_limit(field: str, value: Any) -> int:
 class RunRegistry(MutableMapping[RunId, Run]):
     """All runs of a cluster by id, holding the `Run` objects weakly.
 
-    A `Run` that was collected is recreated around the same `RunProgress` when it is looked up.
+    A `Run` that was collected is recreated around the same `RunProgress` when it is looked up. Any thread may look
+    runs up; `_lock` guards every change.
 
     Parameters
     ----------
@@ -119,8 +120,9 @@ class RunRegistry(MutableMapping[RunId, Run]):
         self._lock = free_in_children(threading.RLock())  # reentrant: a collection in here may run any code
 
     def __setitem__(self, run_id: RunId, run: Run) -> None:
-        self._prototypes[run_id] = run if self._on_drop is None else _shallow_copy(run)
-        self._held[run_id] = weakref.ref(run, functools.partial(self._dropped, run_id))
+        with self._lock:
+            self._prototypes[run_id] = run if self._on_drop is None else _shallow_copy(run)
+            self._held[run_id] = weakref.ref(run, functools.partial(self._dropped, run_id))
 
     def __getitem__(self, run_id: RunId) -> Run:
         with self._lock:
@@ -172,7 +174,7 @@ def _shallow_copy(run: Run) -> Run:
 
 
 class _Sizes:
-    """The sizes of runs, oldest first, and their total."""
+    """The sizes of runs, oldest first, and their total. The loop owns it."""
 
     def __init__(self) -> None:
         self.runs: OrderedDict[RunId, int] = OrderedDict()
@@ -187,7 +189,7 @@ class _Sizes:
 
 
 class _Records:
-    """The unreferenced runs that still have records, and the choice of those that must lose them.
+    """The unreferenced runs that still have records, and the choice of those that must lose them. The loop owns it.
 
     Runs are grouped, and the group that takes the most bytes gives up its oldest run. So a series of large maps does
     not displace a few small runs. The newest run of each group stays, whatever its size.
@@ -247,6 +249,9 @@ def _records_limit(max_bytes: int, max_runs: int) -> float:
 class Retention:
     """Frees the values and tables of unreferenced runs.
 
+    The loop owns its state. Other threads may call only `is_freed`, `has_freed` and `release_calls`, and report a dropped
+    run through the queue `_dropped`.
+
     Parameters
     ----------
     backend : RealtimeBackend
@@ -270,6 +275,8 @@ class Retention:
         self._backend = backend
         self._dropped: deque[RunId] = deque()
         self._released: deque[RunProgress] = deque()
+        self._released_bytes: deque[int] = deque()
+        """The sizes of the calls that any thread has released since the last sweep."""
         self._is_sweep_scheduled = self._is_awaiting_tables = False
         self._tables: Mapping[RunId, RunState] = {}
         self._values = _Sizes()
@@ -330,14 +337,18 @@ class Retention:
         run = self.registry.progress(run_id)
         if run is not None:
             self._backend.calls.objects.delete(("payload", run.key))
-            self._garbage.size_bytes += _calls_size(run.flow)
+            self._released_bytes.append(_calls_size(run.flow))
             run.flow = outline(run.flow)
 
     def _on_drop(self, run_id: RunId) -> None:
         self._dropped.append(run_id)
         if not self._is_sweep_scheduled:
-            self._is_sweep_scheduled = True
-            self._backend.driver.call_threadsafe(self._sweep_later)
+            try:
+                self._is_sweep_scheduled = True
+                self._backend.driver.call_threadsafe(self._sweep_later)
+            except KeyboardInterrupt:
+                self._is_sweep_scheduled = False  # or no drop would ever schedule a sweep again
+                raise
 
     def _sweep_later(self) -> None:
         self._backend.driver.call_later(SWEEP_DELAY_SECS, self.sweep)
@@ -368,6 +379,8 @@ class Retention:
                 state = self._tables.get(run_id)
                 if (state is not None and state.within) or _calls_size(run.flow) > SMALL_CALLS_BYTES:
                     self.release_calls(run_id)
+        while self._released_bytes:
+            self._garbage.size_bytes += self._released_bytes.popleft()
         self._garbage.collect_if_due()
 
     def _account_for_dropped(self, needed: set[RunId]) -> None:
@@ -431,9 +444,9 @@ class Retention:
         """Delete a run's values, except those that other runs have taken."""
         run_id = run.id
         own = self._attempts_of(run_id)
-        self._freed[run_id] = max(filter(FIRST_CACHED.__gt__, own), default=-1)
         taken = {attempt for attempt in self._borrowers.keys() & own if self._borrowers[attempt]}
-        self._orphans |= taken
+        self._orphans |= taken  # first, or `is_freed` on another thread would report them
+        self._freed[run_id] = max(filter(FIRST_CACHED.__gt__, own), default=-1)
         self._delete(own - taken)
         self._return_taken_values(run)
         if (state := self._tables.get(run_id)) is not None:

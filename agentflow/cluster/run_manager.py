@@ -16,7 +16,7 @@ import msgspec
 from agentflow._util.garbage import CollectionWatcher
 from agentflow.cluster.after_close import recompute_here
 from agentflow.cluster.cache import Cache
-from agentflow.cluster.commands import Commands, UpdateBuffer
+from agentflow.cluster.commands import Commands
 from agentflow.cluster.results import COMPLETED, ResultReader
 from agentflow.cluster.retention import Retention, RunRegistry, delete_stored, exclusive_attempts, side_keys
 from agentflow.cluster.reuse import Reusable, reusable
@@ -32,7 +32,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.deploy.backend import Backend, Callback
+from agentflow.deploy.backend import Backend
 from agentflow.deploy.checks import check_readable
 from agentflow.errors import (
     AgentflowError,
@@ -70,7 +70,7 @@ from agentflow.observe.tables.rows import Source
 __all__ = ["RunManager"]
 
 REGISTER_SECS: Final = 5.0
-"""How long `attach` waits for a `submit` on another thread to register a run that the masters already have."""
+"""How long `attach` waits for the reply that registers a run that the masters already have."""
 
 
 class FreedResult(UserWarning):
@@ -79,6 +79,9 @@ class FreedResult(UserWarning):
 
 class RunManager:
     """The runs of one cluster, as seen by this process.
+
+    Any thread may call it. Only the loop registers, resumes and removes runs, when the masters' reply arrives, so an
+    interrupt of the caller cannot separate a command from its bookkeeping. Other state changes in single operations.
 
     Parameters
     ----------
@@ -110,7 +113,8 @@ class RunManager:
         self.retention = retention
         self.registry = RunRegistry() if retention is None else retention.registry
         self._commands = commands
-        self._registering = threading.Lock()
+        self._undeleted: dict[RunId, tuple[RunState, set[AttemptId]]] = {}
+        """The released runs that still have objects in the store, with the attempts of their values."""
         self._recomputing_here = threading.RLock()
         """Keeps one reader from deleting the recomputed inputs that another is using."""
         self.cache: Cache | None = None
@@ -118,12 +122,14 @@ class RunManager:
         self._unreadable: set[AttemptId] = set()
         """The values that could not be loaded from the cache."""
         self._collections: CollectionWatcher | None = None
+        self._watching_collections = threading.Lock()
 
     def watch_collections(self) -> CollectionWatcher:
         """Return a watcher of the garbage collector that lasts until `abandon_all`."""
-        if self._collections is None:
-            self._collections = CollectionWatcher()
-        return self._collections
+        with self._watching_collections:
+            if self._collections is None:
+                self._collections = CollectionWatcher()
+            return self._collections
 
     # --- Submitting -----------------------------------------------------------------------------------------
 
@@ -226,49 +232,37 @@ class RunManager:
             warn_of_no_cache()
         warn_of_copied_generators(command, table, sends_functions=self.backend.sends_functions())
 
+        run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id
+        progress = progress_of(run)
+        progress.marks, progress.definitions = marks, definitions
+        if plan is not None:
+            progress.cache_hits = {at: hits[task].receipt.created for task, at in cached.items()}
+
         # Functions and arguments go to the object store. The masters get only the graph.
-        objects, payload = self.backend.calls.objects, ("payload", key)
-        is_first = is_new_key or payload not in objects
-        if is_first or self._are_calls_stale(key):
-            self.backend.prepare_calls(table)
-            try:
-                objects.put(payload, StoredValue(table))  # its arguments are copies already
-            except StorageFailed as error:
-                error.add_note(f"{flow.name!r} was not submitted")
-                raise
-        size = sum(objects.put(("value", at), hits[task]) for task, at in cached.items())
-        updates = UpdateBuffer()
+        objects = self.backend.calls.objects
+        submission = _Submission(self, run, reuse, is_first=is_new_key or not self._has_calls(key))
         try:
-            run_id = self._commands.send(CLIENT, command, timeout, updates=updates)
+            if submission.is_first or self._are_calls_stale(key):
+                self.backend.prepare_calls(table)
+                objects.put(("payload", key), StoredValue(table))  # its arguments are copies already
+            submission.cached_bytes = sum(
+                objects.put(("value", at), hits[task]) for task, at in cached.items()
+            )
+        except StorageFailed as error:
+            error.add_note(f"{flow.name!r} was not submitted")
+            raise
+        except KeyboardInterrupt:
+            submission.delete_stored()
+            raise
+        try:
+            self._commands.send(CLIENT, command, timeout, on_reply=submission.on_reply)
         except Unknown as error:
             error.key = key  # type: ignore[attr-defined]
             raise
-        except Refused:
-            if is_first:
-                objects.delete(payload)
-            self._delete_values(cached.values())
-            raise
-
-        # Two threads may submit with the same key. They must share one `Run`, because the client sends updates only to
-        # the last that asked for them.
-        with self._registering:
-            known = self.registry.get(run_id)
-            if known is not None:
-                if not is_first:  # otherwise this is our run, which another thread has attached meanwhile
-                    self._delete_values(cached.values())
-                self._check_same_work(known, table)
-                return known
-            run = Run(run_id, flow, command.ids, key, self, tuple(table.ends))
-            progress = progress_of(run)
-            progress.marks, progress.definitions = marks, definitions
-            if plan is not None:
-                progress.cache_hits = {at: hits[task].receipt.created for task, at in cached.items()}
-            if plan is not None and self.retention is not None:
-                self.retention.add_cached(run_id, cached.values(), size)
-            self.register(run, None if updates.is_unused else updates)
-        if self.retention is not None and (flow.sources or reuse is not None):
-            self.retention.keep_sources(progress_of(run), None if reuse is None else reuse.id)
-        return run
+        if submission.earlier is None:
+            return run
+        self._check_same_work(submission.earlier, table)
+        return submission.earlier
 
     def _recompute_sources(self, flow: Workflow) -> None:
         """Request the freed values that a workflow takes. The masters would too, but without telling this process."""
@@ -278,10 +272,6 @@ class RunManager:
                 wanted.setdefault(source, []).append(source.find(output.task))
         for source, tasks in wanted.items():
             self.recompute_freed(source, tasks)
-
-    def _delete_values(self, attempts: Iterable[AttemptId]) -> None:
-        for attempt in attempts:
-            self.backend.calls.objects.delete(("value", attempt))
 
     def _reusable(self, flow: Workflow, marks: CodeMarks, run: Run, plan: Plan | None) -> Reusable:
         if not isinstance(run, Run) or run.id not in self.registry:
@@ -327,17 +317,32 @@ class RunManager:
                     field="idempotency_key",
                 )
 
-    def register(self, run: Run, updates: UpdateBuffer | None = None) -> None:
-        """Add a run to the registry and follow it: through `updates`, or else with a new request."""
-        self.registry[run.id] = run
-        if updates is not None:
-            updates.forward_to(_listener(run))
-        elif not run.done:
-            self._follow(run, 0)
+    # --- Following runs, on the loop ------------------------------------------------------------------------
 
-    def _follow(self, run: Run, version: int) -> None:
-        """Request the updates of a run that come after `version`."""
-        self.backend.ask(CLIENT, Watch(run.id, len(progress_of(run).ids), version), _listener(run))
+    def register(self, run: Run, *, is_followed: bool = False) -> None:
+        """Add a run to the registry, and request its updates unless the client follows it already."""
+        self.registry[run.id] = run
+        if not (is_followed or progress_of(run).done):
+            self._follow(run)
+
+    def _follow(self, run: Run) -> None:
+        """Request the updates that a run lacks. The callback references the `Run`, so an unfinished one is not dropped."""
+        progress = progress_of(run)
+        watch = Watch(run.id, len(progress.ids), progress.version)
+        self.backend.ask(CLIENT, watch, functools.partial(self.on_update, run))
+
+    def on_update(self, run: Run, update: Any, final: bool) -> None:
+        """Pass an update from the client to its run."""
+        if progress_of(run).is_outdated_end(update):  # the reply to a retry overtook it
+            self._follow(run)
+        else:
+            progress_of(run).update(update, final)
+
+    def _resume(self, run_id: RunId, version: int, pending: Iterable[int] = ()) -> None:
+        """Follow a run again that a retry has brought to `version`."""
+        run = self.registry.get(run_id)
+        if run is not None and progress_of(run).resume(version, pending):
+            self._follow(run)
 
     # --- Finding runs ---------------------------------------------------------------------------------------
 
@@ -411,12 +416,18 @@ class RunManager:
             self.backend.calls.objects.get(("payload", run.key)).shipped.clear()
         # The output of the submitting cell is gone if the user has corrected the function there.
         progress.context = contextvars.copy_context()
-        version, count, pending = self._commands.send(CLIENT, RetryRun(run.id, tasks, everything))
-        if count:
-            was_done = progress.done
-            known = progress.resume(version, pending)
-            if was_done:
-                self._follow(run, known)
+        return self._send_retry(RetryRun(run.id, tasks, everything))
+
+    def _send_retry(self, command: RetryRun) -> int:
+        """Have the masters run tasks again, and follow their run. Return the number of tasks."""
+
+        def on_reply(reply: Any, final: bool) -> None:
+            if not isinstance(reply, BaseException):
+                version, _, pending = reply
+                # The reader of a lost value waits for a new attempt, so its task need not be shown as pending.
+                self._resume(command.run, version, () if command.lost else pending)
+
+        _, count, _ = self._commands.send(CLIENT, command, on_reply=on_reply)
         return int(count)
 
     def _returned_payloads(self, run: RunId) -> list[Key]:
@@ -483,13 +494,7 @@ class RunManager:
     def _run_again(self, run: RunProgress, lost: Mapping[TaskId, AttemptId]) -> int:
         """Have the masters recompute lost values, and follow the run again. Return the number of tasks."""
         note_retry(run.marks, run.flow)
-        version, count, _ = self._commands.send(
-            CLIENT, RetryRun(run.id, tuple(lost), lost=tuple(lost.values()))
-        )
-        with self._registering:
-            if run.done and run.version < version and (handle := self.registry.get(run.id)) is not None:
-                self._follow(handle, run.resume())
-        return int(count)
+        return self._send_retry(RetryRun(run.id, tuple(lost), lost=tuple(lost.values())))
 
     def local_call(self, run: RunProgress, at: int) -> Callable[[], Any]:
         """Return a function that runs a task in the calling thread, with its actual inputs and its locks."""
@@ -536,20 +541,35 @@ class RunManager:
         """Delete the values, calls and tables of a finished run."""
         backend = self.backend
 
-        def read() -> list[tuple[RunState, set[AttemptId]]]:
+        def read() -> dict[RunId, tuple[RunState, set[AttemptId]]]:
             plane = backend.plane()
-            states = [plane.runs[run]] if run in plane.runs else []
-            return list(zip(states, exclusive_attempts(plane, states), strict=True))
+            state = plane.runs.get(run)
+            return {} if state is None else {run: (state, exclusive_attempts(plane, [state])[0])}
+
+        def on_reply(reply: Any, final: bool) -> None:
+            if isinstance(reply, BaseException):
+                return
+            self._undeleted.update(stored)
+            if self.retention is None:
+                self.registry.pop(run, None)
+            else:
+                self.retention.forget(run)
 
         stored = backend.read(read)
-        self._commands.send(CLIENT, ForgetRun(run))
-        if self.retention is None:
-            self.registry.pop(run, None)
-        else:
-            self.retention.forget(run)
-        for state, attempts in stored:
-            delete_stored(backend.calls.objects, state, attempts, has_cache=self.cache is not None)
-            backend.calls.forget(state.payload)
+        try:
+            self._commands.send(CLIENT, ForgetRun(run), on_reply=on_reply)
+            self._delete_released()
+        except KeyboardInterrupt:
+            self._delete_released()
+            raise
+
+    def _delete_released(self) -> None:
+        """Delete the objects of released runs. The store may block, so the loop leaves this to the callers of `forget`."""
+        calls = self.backend.calls
+        for state, attempts in self._undeleted.copy().values():
+            delete_stored(calls.objects, state, attempts, has_cache=self.cache is not None)
+            calls.forget(state.payload)
+            self._undeleted.pop(state.id, None)
 
     def prune(self) -> None:
         """Apply `keep_bytes` to the runs of programs that have ended. Only a home has that setting."""
@@ -614,6 +634,65 @@ class RunManager:
         return "" if run in self.registry else "the run was released; submit the workflow again"
 
 
+class _Submission:
+    """Registers a run when the masters accept it. The submitting thread owns it until it is sent, and then the loop.
+
+    Attributes
+    ----------
+    is_first : bool
+        Whether no calls were stored under the run's idempotency key before.
+    cached_bytes : int
+        The size in the store of the values that the run takes from a cache.
+    earlier : Run or None
+        The run that this process already had for the key. It is used instead, because the client sends the updates of a
+        run to one receiver.
+    """
+
+    def __init__(self, manager: RunManager, run: Run, reuse: Run | None, *, is_first: bool) -> None:
+        self.is_first = is_first
+        self.cached_bytes = 0
+        self.earlier: Run | None = None
+        self._manager = manager
+        self._run = run
+        self._reuse = reuse
+
+    def on_reply(self, reply: Any, final: bool) -> None:
+        """Handle the masters' reply, or one of the updates that follow it."""
+        if self.earlier is not None:
+            return
+        if self._run.id:
+            self._manager.on_update(self._run, reply, final)
+        elif isinstance(reply, Refused):
+            self.delete_stored()
+        elif not isinstance(reply, BaseException):
+            self._register(reply, is_followed=not final)
+
+    def _register(self, run_id: RunId, *, is_followed: bool) -> None:
+        manager, progress = self._manager, progress_of(self._run)
+        self.earlier = manager.registry.get(run_id)
+        if self.earlier is not None:
+            if not self.is_first:  # otherwise this is our run, which another thread has attached meanwhile
+                self.delete_stored()
+            return
+        progress.id = run_id
+        manager.register(self._run, is_followed=is_followed)
+        reuse, self._reuse = self._reuse, None
+        if manager.retention is None:
+            return
+        if progress.cache_hits is not None:
+            manager.retention.add_cached(run_id, progress.cache_hits, self.cached_bytes)
+        if progress.flow.sources or reuse is not None:
+            manager.retention.keep_sources(progress, None if reuse is None else reuse.id)
+
+    def delete_stored(self) -> None:
+        """Delete what was stored for a run that will not start."""
+        objects = self._manager.backend.calls.objects
+        if self.is_first:
+            objects.delete(("payload", self._run.key))
+        for attempt in progress_of(self._run).cache_hits or ():
+            objects.delete(("value", attempt))
+
+
 class PendingRun:
     """What `submit` returns to a coroutine on the cluster's own loop, such as an agent's handler.
 
@@ -646,11 +725,6 @@ class PendingRun:
 def _numbered(tasks: Collection[TaskId]) -> dict[TaskId, AttemptId]:
     """Give tasks attempt ids of their own. They start at random, because programs that share a cluster each choose some."""
     return {task: at for at, task in enumerate(tasks, FIRST_CACHED + secrets.randbits(61))}
-
-
-def _listener(run: Run) -> Callback:
-    """Return the callback for a run's updates. It references the `Run`, which keeps an unfinished run from being dropped."""
-    return lambda update, final: progress_of(run).update(update, final)
 
 
 def _call_with_locks(locks: ClusterLocks, order: Order, call: Callable[[], Any]) -> Any:

@@ -30,8 +30,8 @@ __all__ = ["RunProgress"]
 class RunProgress:
     """Everything that this process knows about one run.
 
-    Tasks are identified by their position in `ids`. `update` runs on the loop's thread and holds `changed`; other threads
-    hold it to read several fields consistently.
+    Tasks are identified by their position in `ids`. `update` and `resume` run on the loop and hold `changed`; other
+    threads hold it to read several fields consistently.
 
     Parameters
     ----------
@@ -64,6 +64,8 @@ class RunProgress:
         The number of tasks that have not settled.
     version : int
         The number of task changes received.
+    retried_at : int
+        The version that the latest retry gave the run. An end that is reported for an earlier version is out of date.
     released : set of int
         The tasks whose values the masters have released.
     is_lean, has_warned : bool
@@ -110,7 +112,7 @@ class RunProgress:
         self.attempts: list[AttemptId] = [-1] * len(ids)
         self.settled: list[int] = []
         self.left = len(ids)
-        self.version = 0
+        self.version = self.retried_at = 0
         self.released: set[int] = set()
         self.is_lean = self.has_warned = False
         self.unrestored: dict[int, Exception] = {}
@@ -189,20 +191,26 @@ class RunProgress:
         left = f"{plural(self.left, 'task')} of {self.id} {'was' if self.left == 1 else 'were'}"
         return Closed(f"the cluster was closed while {left} left", run=self.id)
 
-    def resume(self, version: int = 0, tasks: Iterable[int] = ()) -> int:
-        """Mark the run as unfinished after a retry, and return `self.version`.
+    def resume(self, version: int, tasks: Iterable[int]) -> bool:
+        """Mark the run as unfinished after a retry. Return whether its updates had ended and must be requested again.
 
-        `tasks` become pending, unless the updates have already reached `version`, the run's version after the retry.
+        `tasks` become pending. Nothing changes if the updates have reached `version`, the run's version after the retry.
         """
         with self.changed:
-            if self.version < version:
-                for task in tasks:
-                    if task < len(self.ids):
-                        self.left += self.states[task] in SETTLED
-                        self.states[task] = StateCode.PENDING
-            if self.done:
-                self.done, self.lost = False, None
-        return self.version
+            if self.version >= version:
+                return False
+            self.retried_at = max(self.retried_at, version)
+            for task in tasks:
+                if task < len(self.ids):
+                    self.left += self.states[task] in SETTLED
+                    self.states[task] = StateCode.PENDING
+            was_done, self.done, self.lost = self.done, False, None
+            return was_done
+
+    def is_outdated_end(self, message: Any) -> bool:
+        """Return whether an update reports an end of the run that came before the latest retry."""
+        is_end = isinstance(message, Progress) and message.done
+        return is_end and self.version + len(message.tasks) < self.retried_at
 
     def reset(self) -> None:
         """Forget all updates; a simulation that was rewound then repeats those up to its current time."""

@@ -64,8 +64,8 @@ class SharedRunManager(RunManager):
     def attach(self, run_id: RunId) -> Run:
         """Return the run with this id. Raises `NoQuorum` if it is unknown here and there is no leader to ask."""
         if not self.backend.closed:
-            if run_id in self.registry:
-                self._follow_if_retried(self.registry[run_id])
+            if (known := self.registry.get(run_id)) is not None:
+                self._follow_if_retried(known)
             else:
                 self._load(run_id)
                 if run_id not in self.registry:
@@ -99,14 +99,19 @@ class SharedRunManager(RunManager):
 
     def _load(self, *run_ids: RunId) -> None:
         backend = self.backend
-        with self._registering:
-            for state in backend.read(lambda: list(map(backend.plane().runs.get, run_ids))):
-                if state is not None and state.id not in self.registry:
-                    self.retention.exempt(state.id)
-                    run = read_run(backend.calls.objects, state, self)
-                    if state.done:
-                        progress_of(run).first_ended = time.time() - (backend.now - state.finished_at)
-                    self.register(run)
+        runs = []
+        for state in backend.read(lambda: list(map(backend.plane().runs.get, run_ids))):
+            if state is not None and state.id not in self.registry:
+                runs.append(run := read_run(backend.calls.objects, state, self))
+                if state.done:
+                    progress_of(run).first_ended = time.time() - (backend.now - state.finished_at)
+        backend.driver.call(self._register_foreign, runs)
+
+    def _register_foreign(self, runs: list[Run]) -> None:
+        for run in runs:
+            if run.id not in self.registry:  # another thread may have loaded or submitted it meanwhile
+                self.retention.exempt(run.id)
+                self.register(run)
 
     def _await_updates(self, runs: list[RunProgress]) -> None:
         """Wait until newly followed runs have caught up with the masters' tables."""
@@ -129,11 +134,13 @@ class SharedRunManager(RunManager):
 
     def _follow_if_retried(self, run: Run) -> None:
         """Follow a finished run again if another program has retried it."""
-        backend, progress = self.backend, progress_of(run)
-        with self._registering:
-            state = backend.read(lambda: backend.plane().runs.get(run.id)) if run.done else None
-            if state is not None and len(state.changes) > progress.version:
-                self._follow(run, progress.resume())
+
+        def resume() -> None:
+            if (state := self.backend.plane().runs.get(run.id)) is not None:
+                self._resume(run.id, len(state.changes))
+
+        if progress_of(run).done:
+            self.backend.read(resume)
 
     def why_no_retry(self, run: RunId) -> str:  # noqa: D102
         backend = self.backend

@@ -16,7 +16,7 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from agentflow._util.forks import free_in_children
 from agentflow.agents.bus import Bus
-from agentflow.cluster.commands import Commands, UpdateBuffer
+from agentflow.cluster.commands import Commands
 from agentflow.cluster.run import Cancelled, Run, progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.core.control.commands import ClientCommand
@@ -227,10 +227,16 @@ class RecordedCommands(Commands):
         command: ClientCommand,
         timeout: float | None = None,
         *,
-        updates: UpdateBuffer | None = None,
+        on_reply: Callback | None = None,
     ) -> Any:
+        replies: list[Any] = []
         with self._backend.recording(lambda: write_command(client, command, timeout)):
-            return super().send(client, command, timeout, updates=updates)
+            try:
+                return super().send(client, command, timeout, on_reply=lambda reply, _: replies.append(reply))
+            finally:
+                # Not during the step: `on_reply` makes requests, and a replay can repeat those only between steps.
+                if replies and on_reply is not None:
+                    on_reply(replies.pop(), True)
 
     def send_many(  # noqa: D102
         self, client: NodeId, commands: Sequence[ClientCommand], sizes: Sequence[int], timeout: float | None

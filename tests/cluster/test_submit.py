@@ -8,7 +8,6 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow.cluster.commands import UpdateBuffer
 
 
 @pytest.mark.real_time
@@ -29,34 +28,6 @@ def test_a_task_wakes_the_loop_twice_at_most_once_to_be_submitted_and_once_when_
     assert callers.count(threading.current_thread().name) <= 20, (
         "the caller wakes it to submit, and not again"
     )
-
-
-def test_what_is_heard_before_anybody_listens_comes_first_and_in_order():
-    news, heard = UpdateBuffer(), []
-    news(1, False)
-    news(2, False)
-    news.forward_to(lambda message, final: heard.append((message, final)))
-    news(3, True)
-    assert heard == [(1, False), (2, False), (3, True)]
-
-
-@pytest.mark.real_time
-def test_news_keep_their_order_while_somebody_begins_to_listen():
-    for _ in range(50):
-        news, heard, began = UpdateBuffer(), [], threading.Event()
-
-        def speak(news=news, began=began):
-            for number in range(200):
-                news(number, False)
-                if number == 20:
-                    began.set()
-
-        thread = threading.Thread(target=speak)
-        thread.start()
-        assert began.wait(SOON)
-        news.forward_to(lambda message, final, heard=heard: heard.append(message))
-        thread.join()
-        assert heard == list(range(200))
 
 
 @pytest.mark.real_time
