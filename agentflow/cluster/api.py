@@ -256,8 +256,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         chunksize : int, optional
             The number of rows per task, for calls of less than a millisecond. If a call raises, the other rows of its
             chunk are still computed and appear in the table. Retries and timeouts apply to whole chunks. By default each
-            row is a task, except that 10,000 or more whole rows, values or groups make about 256 chunks if there is no
-            cache and no option of tasks.
+            row is a task.
         idempotency_key, commit_timeout, keep, reuse
             As for `map`.
         **options
@@ -290,7 +289,7 @@ class ClusterAPI(Watchable, SuggestsNames):
             keep=keep,
             reuse=reuse,
         )
-        flow = apply_flow(fn, rows, own["chunksize"], options, has_cache=self._runs.cache is not None)
+        flow = apply_flow(fn, rows, own["chunksize"], options)
         # If a row fails, the results of the other chunks exist only as intermediate values.
         keep = True if own["keep"] is None else own["keep"]
         return self._runs.submit(

@@ -6,7 +6,6 @@ pandas' `apply` would give it: a row, a value of a Series, or a group.
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 import math
 import string
@@ -41,9 +40,8 @@ __all__ = ["WithColumns", "apply_flow", "grid"]
 
 SHOWN_COLUMNS: Final = 12
 
-CHUNKED_ROWS_MIN: Final = 10_000
-CHUNKS: Final = 256
-"""A task costs more than most functions written for pandas, so that many rows or more are divided into `CHUNKS`."""
+OVERSIZE_CHUNK_ROWS: Final = 10_000
+"""The size of a chunk if there are more rows than a map can have tasks."""
 
 _VARIADIC: Final = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
@@ -105,9 +103,7 @@ def _axis(name: str, values: Any) -> pd.Series[Any]:
     return exact_column(items_of(values))
 
 
-def apply_flow(
-    fn: Callable[..., Any], rows: Any, chunksize: int | None, options: dict[str, Any], *, has_cache: bool
-) -> Workflow:
+def apply_flow(fn: Callable[..., Any], rows: Any, chunksize: int | None, options: dict[str, Any]) -> Workflow:
     """Return a workflow that calls a function on each row or group. It keeps a copy of the rows for `Run.table`."""
     import pandas as pd
 
@@ -132,11 +128,14 @@ def apply_flow(
         items, dtype = read_rows(frame)
         call = WithRow(fn, frame.columns, dtype)
     _check_call(fn, options)
-    # Options such as retries= and timeout=, and the cache, are expected to apply to each row.
-    needs_tasks = has_cache or inspect_function(fn).is_async or not options.keys().isdisjoint(OPTIONS)
-    if chunksize is None and len(items) >= CHUNKED_ROWS_MIN and not needs_tasks:
-        chunksize = math.ceil(len(items) / CHUNKS)
-        layout = dataclasses.replace(layout, has_default_chunks=True)
+    if chunksize is None and len(items) > MAX_ITEMS:
+        chunksize = OVERSIZE_CHUNK_ROWS
+        warnings.warn(
+            f"a run has at most {MAX_ITEMS:,} tasks, so these {len(items):,} rows are divided into chunks. result() and "
+            "table() have one result per row, but results(), errors, retries and timeouts refer to whole chunks; "
+            f"pass chunksize={chunksize} to accept that, or apply the function to parts of the rows",
+            stacklevel=level_of_caller(),
+        )
     flow = Workflow(f"apply {name_of(fn)}")
     if chunksize in (None, 1):
         tasks = flow.map(call, items, **options)

@@ -182,11 +182,7 @@ def flow_meant(cluster: object, work: Any, args: tuple[Any, ...], options: dict[
     size = yield_to_function(fn, options, filled, chunksize=options.pop("chunksize", None), **own)[
         "chunksize"
     ]
-    return (
-        map_flow(fn, rest, size, options)
-        if method == "map"
-        else apply_flow(fn, rest[0], size, options, has_cache=True)
-    )
+    return map_flow(fn, rest, size, options) if method == "map" else apply_flow(fn, rest[0], size, options)
 
 
 def outdated_frame(cache: Cache, flow: Workflow) -> pd.DataFrame:

@@ -16,7 +16,7 @@ from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow._util.suggestions import SuggestsNames, suggests_arguments
 from agentflow._util.text import a_kind, plural
 from agentflow.cluster.run import Run, cluster_of, progress_of
-from agentflow.cluster.run_items import has_default_chunks, is_in_chunks, only_map
+from agentflow.cluster.run_items import is_in_chunks, only_map
 from agentflow.cluster.suggestions import ARGUMENTS_OF_AS_COMPLETED, OF_AS_COMPLETED
 from agentflow.core.control.runs import SETTLED
 from agentflow.core.scheduling.handles import RunOutput
@@ -85,9 +85,8 @@ def as_completed(
             field="runs",
         )
     if is_in_chunks(progress_of(runs)):
-        advice = "pass chunksize=1" if has_default_chunks(progress_of(runs)) else "leave out chunksize="
         raise InvalidConfig(
-            f"the items of {runs.id} finish in chunks; {advice}, or write "
+            f"the items of {runs.id} finish in chunks; leave out chunksize=, or write "
             "cluster.imap(function, items, ordered=False)",
             field="runs",
         )

@@ -10,7 +10,6 @@ from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol
 
 from agentflow._util.cells import with_cell_names
-from agentflow.cluster.run_items import has_default_chunks
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.control.commands import ErrorReport
 from agentflow.core.control.rules import RULES
@@ -241,8 +240,6 @@ class ResultReader:
                 f"{name!r} of {run.id} never ran: {cause!r} before it was cancelled", task=name
             )
         failure = self._failure(root)
-        if has_default_chunks(run):  # the class of the error must not depend on the number of rows
-            return failure
         error = UpstreamFailed(
             f"{name!r} of {run.id} never ran: {cause!r} before it failed: {reason_of(run.errors.get(root))}",
             task=name,

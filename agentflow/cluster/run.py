@@ -25,7 +25,6 @@ from agentflow.cluster.run_items import (
     items_of_run,
     only_map,
     settled_since,
-    warn_of_default_chunks,
 )
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.cluster.suggestions import OF_RUN
@@ -327,7 +326,6 @@ class Run(HasOutput, Watchable, SuggestsNames, Generic[Result_co]):
         run, clock = self._progress, self._progress.backend.clock
         timeout = checked_timeout(timeout)
         deadline = None if timeout is None else clock() + timeout
-        warn_of_default_chunks(run)
         run.is_followed, seen = True, 0
         with self._watcher() if progress else contextlib.nullcontext() as watcher:
             while True:
@@ -340,7 +338,6 @@ class Run(HasOutput, Watchable, SuggestsNames, Generic[Result_co]):
 
     async def __aiter__(self) -> AsyncIterator[TaskId]:
         run, backend = self._progress, self._progress.backend
-        warn_of_default_chunks(run)
         run.is_followed, seen = True, 0
         with self._watcher() as watcher:
             while True:
@@ -600,7 +597,6 @@ class Run(HasOutput, Watchable, SuggestsNames, Generic[Result_co]):
     def _read_all(
         self, errors: Literal["raise", "skip", "return"], reader: ResultReader, tasks: Sequence[int]
     ) -> dict[TaskId, Any]:
-        warn_of_default_chunks(self._progress)
         found: dict[TaskId, Any] = {}
         ids = self._progress.ids
         for at, value in zip(tasks, reader.read_small(tasks), strict=True):

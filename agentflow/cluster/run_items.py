@@ -6,24 +6,20 @@ join its results. A run that consists of one map has that map's calls as its ite
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Sequence
 
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.scheduling import MapHandle
-from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.batches import JOINED_SUFFIX
 from agentflow.execution.compile import ITEMS_SUFFIX
 
 __all__ = [
     "final_map",
-    "has_default_chunks",
     "is_in_chunks",
     "items_of_run",
     "only_map",
     "settled_since",
-    "warn_of_default_chunks",
 ]
 
 
@@ -83,18 +79,3 @@ def is_in_chunks(run: RunProgress) -> bool:
     """Return whether the run ends in a map with `chunksize=`, whose tasks return lists of results."""
     handle = final_map(run)
     return handle is not None and handle.id != run.ends[0]
-
-
-def has_default_chunks(run: RunProgress) -> bool:
-    """Return whether `apply` divided the rows into chunks without being asked to."""
-    return run.flow.row_layout is not None and run.flow.row_layout.has_default_chunks
-
-
-def warn_of_default_chunks(run: RunProgress) -> None:
-    """Warn a reader that goes task by task, if it has no reason to expect chunks."""
-    if has_default_chunks(run):
-        warnings.warn(
-            "apply divided the rows into chunks, so each task's result is a list; run.result() and run.table() "
-            "have one result per row, and apply(..., chunksize=1) makes each row a task",
-            stacklevel=level_of_caller(),
-        )

@@ -2,6 +2,7 @@
 
 import copy
 import enum
+import itertools
 import pickle
 import warnings
 
@@ -173,25 +174,41 @@ def test_what_apply_cannot_do_is_refused_with_the_code_to_write(sim, rows, optio
         sim.apply(lambda row, k: 0, rows, **({"args": (1,), **options} if options else {}))
 
 
-def test_many_rows_are_divided_into_chunks_with_the_same_table_and_errors(monkeypatch):
-    monkeypatch.setattr("agentflow.cluster.apply.CHUNKED_ROWS_MIN", 6)
-    monkeypatch.setattr("agentflow.cluster.apply.CHUNKS", 2)
-    sim = af.Simulation(masters=1, workers=1)
-    runs = [
-        sim.apply(lambda n: 6 // n, pd.Series(range(6)), **options).wait()
-        for options in ({}, {"chunksize": 1}, {"timeout": 60})
-    ]
-    assert [len(next(iter(run.flow.maps.values()))) for run in runs] == [2, 6, 6]
-    for run in runs:
-        assert_frame_equal(run.table(), runs[1].table())
-        with pytest.raises(af.TaskFailed, match="ZeroDivisionError"):
+@pytest.mark.parametrize("count", [10, 10_000])
+def test_every_reader_reports_single_rows_however_many_there_are(count, tmp_path):
+    called, mended = [], tmp_path / "mended"
+
+    def double(row):
+        called.append(row.name)
+        if row.n == 5 and not mended.exists():
+            raise ValueError("five")
+        return 2 * row.n
+
+    expected = {f"double[{n}]": 2 * n for n in range(count)}
+    others = {task: value for task, value in expected.items() if task != "double[5]"}
+    with af.Cluster(masters=1, workers=1) as cluster:
+        run = cluster.apply(double, pd.DataFrame({"n": range(count)}), axis=1).wait()
+        assert len(run) == len(list(af.as_completed(run))) == count
+        assert set(run.as_completed()) == set(expected)
+        assert run.results(errors="skip") == run.values_so_far() == others
+        assert run.result("double[7]") == 14
+        assert run.table().error.dropna().to_dict() == {5: "ValueError: five"}
+        assert list(itertools.islice(run, 5)) == [0, 2, 4, 6, 8]
+        with pytest.raises(af.TaskFailed, match=r"'double\[5\]' of .* ValueError: five"):
             run.result()
-    with pytest.warns(UserWarning, match="chunksize=1"):
-        runs[0].results(errors="skip")
-    with pytest.raises(af.InvalidConfig, match="pass chunksize=1"):
-        af.as_completed(runs[0])
-    assert len(list(af.as_completed(runs[1]))) == 6
-    assert list(runs[1].results(errors="skip").values()) == [6, 3, 2, 1, 1]
+
+        mended.touch()
+        called.clear()
+        run.retry()
+        assert run.result() == cluster.submit(list, run).result() == list(expected.values())
+        assert called == [5]
+
+
+def test_more_rows_than_a_run_can_have_tasks_are_divided_into_chunks_with_a_warning(sim, monkeypatch):
+    monkeypatch.setattr("agentflow.cluster.apply.MAX_ITEMS", 2)
+    with pytest.warns(UserWarning, match="pass chunksize="):
+        run = sim.apply(lambda n: -n, pd.Series(range(3)))
+    assert run.result() == [0, -1, -2]
 
 
 # --- Groups -------------------------------------------------------------------------------------------------

@@ -35,8 +35,6 @@ class Layout:
         The positions that put the concatenated groups back into the order of their DataFrame.
     expands : bool
         Whether lists, tuples and arrays are spread into numbered columns.
-    has_default_chunks : bool
-        Whether the calls are in chunks although the user did not pass `chunksize=`.
     """
 
     concatenates: bool = True
@@ -45,7 +43,6 @@ class Layout:
     stacks_series: bool = False
     order: Any = None
     expands: bool = False
-    has_default_chunks: bool = False
 
     def table(
         self, inputs: pd.DataFrame, results: Sequence[Any], errors: Sequence[str | None]
