@@ -11,7 +11,7 @@ import sys
 import threading
 from typing import Final
 
-from agentflow.objects.lending import MANY_READERS
+from agentflow.objects.shared_memory import MANY_READERS
 
 __all__ = ["Advisor"]
 

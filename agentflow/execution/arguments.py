@@ -101,24 +101,18 @@ def snapshot_calls(
             group.hints[id(value)] = (value, _OneShotCopier())
         if made is not call or one_shots:
             lent[at] = group.hints
-    group.done((call.args, call.kwargs) for call in map(kept.__getitem__, lent) if call is not None)
+    group.done()
     return kept, lent
 
 
-def store_unpickled_calls(
-    calls: list[Call | None], changeable: Collection[int], *, is_writable: bool = False
-) -> dict[int, CopyHints]:
-    """Replace unpickled calls by stored copies, in place. Return the hints for copying those at `changeable`.
-
-    Large arrays with many readers are lent read-only, unless `is_writable` is true.
-    """
+def store_unpickled_calls(calls: list[Call | None], changeable: Collection[int]) -> dict[int, CopyHints]:
+    """Replace unpickled calls by stored copies, in place. Return the hints for copying those at `changeable`."""
     group = ValueGroup()
     for at in changeable:
         call = calls[at]
         assert call is not None, "a task without a function takes nothing"
         calls[at] = _keep(group, call)
-    readers = () if is_writable else map(calls.__getitem__, changeable)
-    group.done((call.args, call.kwargs) for call in readers if call is not None)
+    group.done()
     return dict.fromkeys(changeable, group.hints)
 
 

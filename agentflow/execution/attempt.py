@@ -30,15 +30,8 @@ from agentflow.executors.common_loop import on_common_loop
 from agentflow.executors.output_buffer import BufferPool
 from agentflow.executors.timeouts import Mark, MarkFile
 from agentflow.ids import AttemptId, NodeId
-from agentflow.objects.lending import MANY_READERS, READ_ONLY_BYTES
 
 __all__ = ["Attempt", "BatchContext", "SlowCopy"]
-
-READ_ONLY = (
-    f"Arrays of {READ_ONLY_BYTES >> 20} MiB or more are read-only if more than {MANY_READERS} tasks receive them; to modify "
-    "one, take a copy first: x = x.copy()"
-)
-"""The hint that is appended to the error of a task that writes to a read-only array."""
 
 _OTHER_LOOP = (
     "different event loop",
@@ -183,9 +176,7 @@ class Attempt(msgspec.Struct, frozen=True):
 
 def _add_hints(error: BaseException, keywords: dict[str, Any]) -> None:
     """Explain the errors that a function raises only because it runs as a task."""
-    if isinstance(error, ValueError) and "read-only" in str(error):
-        error.args = (f"{error}. {READ_ONLY}",)
-    elif isinstance(error, RuntimeError) and any(each in str(error) for each in _OTHER_LOOP):
+    if isinstance(error, RuntimeError) and any(each in str(error) for each in _OTHER_LOOP):
         error.add_note(
             "an async client works only on the event loop that first used it. Pass max_running= to run all calls on one "
             "loop, and if a cell has used the client, create another in a function with @af.once_per_process"

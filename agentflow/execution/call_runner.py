@@ -54,7 +54,8 @@ from agentflow.objects.base import Key, ObjectStore, Reference, StoreUnavailable
 from agentflow.objects.bulk_copies import Layout
 from agentflow.objects.copying import IMMUTABLE, CopyContext
 from agentflow.objects.engine_values import ON_ENGINE, EngineValue, Part, joined
-from agentflow.objects.lending import MANY_READERS, Loan, Result, StoredValue, combine
+from agentflow.objects.lending import Loan, Result, StoredValue, combine
+from agentflow.objects.shared_memory import MANY_READERS
 from agentflow.objects.sizes import size_bytes
 from agentflow.objects.temporary_values import TemporaryValue
 
@@ -401,7 +402,7 @@ class CallRunner:
         if order.kind is CALL:
             args = tuple(map(inputs.fill, args))
         else:
-            first = inputs.read(*order.inputs[0], order.item if order.kind is ITEM else None, is_shared=False)
+            first = inputs.read(*order.inputs[0], order.item if order.kind is ITEM else None)
             args = (first, *map(inputs.fill, args[1:]))
         parts = (
             call.fn,
@@ -445,9 +446,7 @@ class CallRunner:
         # Iterating exhausts an iterator and may modify another object, which other tasks may also read. Use a
         # copy then.
         is_unaffected = is_stored(source.value) and not isinstance(source.value, Iterator)
-        items = combine([source], lambda _: items_of(source.value if is_unaffected else source.lend()))
-        items.is_large = False  # each item has one reader
-        return items
+        return combine([source], lambda _: items_of(source.value if is_unaffected else source.lend()))
 
     def _gather(self, order: Order) -> Part:
         found = dict(order.inputs[1:])
@@ -746,7 +745,7 @@ class _Inputs:
             return _missing(self._order, handle.id, at)
         return self.read(at, attempt)
 
-    def read(self, task: int, attempt: AttemptId, item: int | None = None, *, is_shared: bool = True) -> Any:
+    def read(self, task: int, attempt: AttemptId, item: int | None = None) -> Any:
         """Return an attempt's result or one of its items, or a reference to that."""
         try:
             if self._refer and attempt not in self._found and (reference := self._refer(task, attempt, item)):
@@ -756,11 +755,11 @@ class _Inputs:
                 return held.item(item)
         except ObjectLost:
             raise _inputs_lost(self._objects, self._order, task) from None
-        value = self._borrow(task, attempt, is_shared)
+        value = self._borrow(task, attempt)
         return value if item is None else value[item]
 
-    def _borrow(self, task: int, attempt: AttemptId, is_shared: bool) -> Any:
-        """Return an attempt's result. If `is_shared` is true and it has many readers, large arrays are read-only."""
+    def _borrow(self, task: int, attempt: AttemptId) -> Any:
+        """Return an attempt's result."""
         if attempt in self._found:
             return self._found[attempt]
         kept = self._given.get(attempt) if self._given else None
@@ -772,8 +771,7 @@ class _Inputs:
                     kept = self._loader.load(kept.value, attempt)
             except ObjectLost:
                 raise _inputs_lost(self._objects, self._order, task, self._given or ()) from None
-        is_read_only = is_shared and kept.is_large and self._table.count_readers(task) > MANY_READERS
-        value = self._found[attempt] = self._loan.borrow(kept, is_read_only=is_read_only)
+        value = self._found[attempt] = self._loan.borrow(kept)
         return value
 
     def _read(self, read: Callable[[Key], StoredValue], key: Key) -> StoredValue:

@@ -43,7 +43,7 @@ from agentflow.execution.unchanged import CodeMarks
 from agentflow.executors.base import THREAD_TIME
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.copying import CopyHints
-from agentflow.objects.lending import MANY_READERS
+from agentflow.objects.shared_memory import MANY_READERS
 
 ITEMS_SUFFIX = "/items"
 

@@ -42,7 +42,7 @@ from agentflow.executors.remote import SentOutcome
 from agentflow.ids import AttemptId
 from agentflow.objects.base import Reference
 from agentflow.objects.engine_values import EngineParts, EngineValue, Part
-from agentflow.objects.lending import MANY_READERS, READ_ONLY_BYTES, StoredValue
+from agentflow.objects.lending import StoredValue
 from agentflow.objects.parcels import Access, Parcel
 from agentflow.objects.sizes import size_bytes
 
@@ -213,8 +213,6 @@ class _Packer:
             return reference
         if held is None and (held := self._send_result(attempt)) is None:
             return None
-        if held.size >= READ_ONLY_BYTES and table.count_readers(task) > MANY_READERS:
-            return self._part(held, "view")
         return self._part(held, "take" if attempt in self._last else "copy")
 
     def _part(self, part: Part, access: Access = "copy") -> Reference:

@@ -388,7 +388,6 @@ class _ShippedValues:
             return StoredValue(value)
         kept = keep(value, shipped.size)
         del pages  # kept alive until here, so that `keep` can reuse the mapped arrays
-        kept.is_large = False  # a private map costs little, so every reader may write
         cache.add(shipped.path, kept, shipped.size)
         return kept
 
@@ -433,7 +432,7 @@ def _part(
 ) -> _Part:
     """Rebuild calls from their rows."""
     calls = [None if row is None else Call(*row) for row in rows]
-    lent = store_unpickled_calls(calls, changeable, is_writable=True)
+    lent = store_unpickled_calls(calls, changeable)
     return _Part(
         dict(zip(positions, calls, strict=True)),
         {positions[at]: hints for at, hints in lent.items()},

@@ -1,7 +1,7 @@
 """Copiers for the arrays and tables of NumPy, pandas and Arrow.
 
 A large array is copied at most once when it is stored, and not at all if it has no other references. A reader
-gets a copy or a copy-on-write memory map; if there are many readers, each gets a read-only view. A DataFrame
+gets a copy or a copy-on-write memory map, and may write to either. A DataFrame
 with copy-on-write (pandas 3) is lent as a shallow copy. Arrow tables are immutable and are shared. A result that
 is a small view of a large table is copied, so that it holds only the memory that it reports.
 
@@ -14,13 +14,16 @@ import ctypes
 import gc
 import mmap
 import sys
+import threading
 import weakref
+from collections import Counter
 from typing import Any, Final
 
 from agentflow.core.references import other_references
 from agentflow.core.value_copies import library_of
 from agentflow.objects.copying import (
     IMMUTABLE,
+    LARGE_ARRAY_BYTES,
     Copier,
     CopyContext,
     CopyHints,
@@ -33,7 +36,7 @@ from agentflow.objects.copying import (
     register_copier,
     register_resolver,
 )
-from agentflow.objects.shared_memory import MIN_CAPACITY, Pages, pages_of
+from agentflow.objects.shared_memory import MANY_READERS, MIN_CAPACITY, Pages, pages_of
 
 _LIBRARIES: Final = ("numpy", "pandas", "pyarrow", "matplotlib")
 _VIEW_RATIO: Final = 4
@@ -167,8 +170,7 @@ def _memory_of(value: Any) -> Any:
 
 def _large(context: CopyContext, value: Any) -> Any:
     """Store a large array according to `context.storage`, and record how to lend it."""
-    context.large_bytes += value.nbytes
-    placed = _in_pages(value) or (_place(context, value) if context.storage is Storage.PAGES else None)
+    placed = _in_pages(value) or (_place(context.pages, value) if context.storage is Storage.PAGES else None)
     if placed is not None:
         made = placed.array(value)
         context.add_hint(made, placed)
@@ -178,7 +180,10 @@ def _large(context: CopyContext, value: Any) -> Any:
         context.views.append(made)
     else:
         made = value.copy("K")
-    context.add_hint(made, _COPIED)
+    if context.unmapped is None:
+        context.unmapped = LargeArrays()
+    context.unmapped.size_bytes += made.nbytes
+    context.add_hint(made, context.unmapped)
     return made
 
 
@@ -190,10 +195,9 @@ def _in_pages(value: Any) -> PlacedArray | None:
     return PlacedArray(pages, value.__array_interface__["data"][0] - pages.address, value.strides)
 
 
-def _place(context: CopyContext, value: Any) -> PlacedArray | None:
-    """Copy an array into `Pages`. Return None if the file cannot be created or written."""
-    pages = context.pages
-    packed = value if value.flags.c_contiguous or value.flags.f_contiguous else value.copy("C")
+def _place(pages: list[Pages], value: Any) -> PlacedArray | None:
+    """Copy an array into the last of these pages, or into new ones. Return None if the file cannot be created or written."""
+    packed = value if value.flags.c_contiguous or value.flags.f_contiguous else value.copy("K")
     try:
         if not pages or not pages[-1].has_room(value.nbytes):
             pages.append(Pages.temporary(max(value.nbytes, MIN_CAPACITY << min(len(pages), 10))))
@@ -226,22 +230,41 @@ def whole_array(view: Any, hints: CopyHints) -> Any:
     return owner
 
 
-class LargeArray:
-    """The copier for a large array in ordinary memory."""
+class LargeArrays:
+    """The copier for the large arrays of one stored value that are in ordinary memory.
 
-    __slots__ = ()
+    Not all readers are known when a value is stored: a later run may take it. So an array that was copied for
+    `MANY_READERS` is written to a file, which further readers map.
+
+    The thread that stores the value adds up `size_bytes` before there is a reader. `_lock` guards the rest.
+    """
+
+    __slots__ = ("_lock", "_pages", "_placed", "_reads", "size_bytes")
+
+    def __init__(self) -> None:
+        self.size_bytes = 0
+        self._lock = threading.Lock()
+        self._pages: list[Pages] = []
+        self._reads: Counter[int] = Counter()
+        self._placed: dict[int, PlacedArray | None] = {}
 
     def __call__(self, context: CopyContext, value: Any) -> Any:
-        """Return a private copy."""
-        made = value.copy("K")
-        made.flags.writeable = value.flags.writeable
-        return made
+        """Return a private copy or map of one of the arrays."""
+        with self._lock:
+            if self._reads[id(value)] == MANY_READERS and self.size_bytes >= LARGE_ARRAY_BYTES:
+                self._placed[id(value)] = _place(self._pages, value)
+            self._reads[id(value)] += 1
+            placed = self._placed.get(id(value))
+        return _copy(value) if placed is None else placed(context, value)
 
 
-_COPIED = LargeArray()
+def _copy(value: Any) -> Any:
+    made = value.copy("K")
+    made.flags.writeable = value.flags.writeable
+    return made
 
 
-class PlacedArray(LargeArray):
+class PlacedArray:
     """The copier for an array in `Pages`."""
 
     __slots__ = ("_at", "_pages", "_strides")
@@ -260,7 +283,7 @@ class PlacedArray(LargeArray):
                 mapped = context.maps[id(pages)] = pages.private()
                 mapped.copy_of = weakref.ref(pages)
             except OSError:
-                return super().__call__(context, value)
+                return _copy(value)
         made = self.array(value, mapped)
         made.flags.writeable = value.flags.writeable
         return made
@@ -273,15 +296,7 @@ class PlacedArray(LargeArray):
         return np.ndarray(value.shape, value.dtype, whole, self._at, self._strides)
 
 
-def as_read_only(hints: CopyHints) -> CopyHints:
-    """Return hints that lend large arrays as read-only views."""
-    return {
-        at: (part, _read_only if isinstance(copier, LargeArray) else copier)
-        for at, (part, copier) in hints.items()
-    }
-
-
-def _read_only(context: CopyContext, value: Any) -> Any:
+def _read_only(value: Any) -> Any:
     """Return a read-only view. Unlike one from `value.view()`, it cannot be made writable again."""
     from numpy.lib.stride_tricks import as_strided
 
@@ -297,7 +312,7 @@ def view_to_lend(context: CopyContext, value: Any) -> Any:
     if isinstance(memory, mmap.mmap):
         return None
     if not value.flags.writeable:
-        made = _read_only(context, value)
+        made = _read_only(value)
         context.add_hint(made, _view)
     elif pages is not None:
         made, at = value.view(), value.__array_interface__["data"][0] - ctypes.addressof(memory)

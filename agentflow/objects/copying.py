@@ -131,8 +131,8 @@ class CopyContext:
     ----------
     large_from, storage
         When storing: the size from which an array counts as large, and how large arrays are stored.
-    large_bytes : int
-        The total size of the large arrays.
+    unmapped : LargeArrays or None
+        The copier for the large arrays that are stored in ordinary memory.
     views : list
         The large arrays that were not copied.
     pinned : dict
@@ -160,7 +160,7 @@ class CopyContext:
         self.hints = hints
         self.large_from = LARGE_ARRAY_BYTES
         self.storage = Storage.PAGES
-        self.large_bytes = 0
+        self.unmapped: Any = None
         self.pages: list[Pages] = []
         self.views: list[Any] = []
         self.pinned: dict[int, Any] = {}

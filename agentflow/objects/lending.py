@@ -3,30 +3,26 @@
 Invariant: a reader gets a value as it was when it was stored, and may modify its copy.
 
 Storing costs one copy, except for large arrays and plain data with no other references. Lending is free for an
-immutable value, cheap for a DataFrame, and one copy for a list or an array. The last reader of a result that the run
-does not retain gets the stored value itself.
+immutable value, cheap for a DataFrame, and one copy for a list or an array; a large array with many readers is mapped
+instead. The last reader of a result that the run does not retain gets the stored value itself.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import functools
-import gc
 import sys
 import types
 import weakref
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from itertools import chain
 from typing import Any, Final
 
 from agentflow.core.plain_data import are_immutable, is_private_tree, is_same_tree
 from agentflow.core.references import other_references
 from agentflow.objects.arrays import (
-    LargeArray,
     PlacedArray,
     are_unshared,
-    as_read_only,
     view_to_lend,
     whole_array,
 )
@@ -42,14 +38,11 @@ from agentflow.objects.copying import (
     is_scalar,
     no_copy,
 )
+from agentflow.objects.shared_memory import MANY_READERS
 from agentflow.objects.sizes import size_bytes
 
 LARGE_BUFFER_BYTES: Final = 1 << 16
 """The size in bytes from which an array within a large value counts as large."""
-
-MANY_READERS: Final = 4
-READ_ONLY_BYTES: Final = 1 << 25
-"""Arrays of this total size in bytes are lent read-only if they have more than `MANY_READERS` readers."""
 
 MAP_RESULT_BYTES: Final = 1 << 26
 """The size in bytes from which a copy for each of several readers would use too much memory."""
@@ -64,8 +57,6 @@ class StoredValue:
         The value. It must not be modified.
     hints : dict or None
         Hints for copying its parts; None if readers can share the value.
-    is_large : bool
-        Whether its arrays are large enough to be lent read-only when there are many readers.
     pinned : dict
         The mutable objects in it that all readers share, by `id`.
     parts : sequence of StoredValue
@@ -81,40 +72,29 @@ class StoredValue:
     [3, 1, 2]
     """
 
-    __slots__ = ("_read_only_hints", "hints", "is_large", "parts", "pinned", "value")
+    __slots__ = ("hints", "parts", "pinned", "value")
 
     def __init__(
         self,
         value: Any,
         hints: CopyHints | None = None,
-        is_large: bool = False,
         pinned: dict[int, Any] | None = None,
         parts: Sequence[StoredValue] = (),
     ) -> None:
         self.value = value
         self.hints = hints
-        self.is_large = is_large
         self.pinned = pinned
         self.parts = parts
-        self._read_only_hints: CopyHints | None = None
 
     def lend(self) -> Any:
         """Return a copy that the caller may modify."""
         return self.value if self.hints is None else CopyContext((self.hints,)).copy_all(self.value)
 
-    def read_only_hints(self) -> CopyHints | None:
-        """Return the hints for one of many readers, which make large arrays read-only."""
-        if self.is_large and self._read_only_hints is None:
-            self._read_only_hints = as_read_only(self.hints or {})
-        return self._read_only_hints if self.is_large else self.hints
-
     @property
     def is_separate(self) -> bool:
-        """Whether it shares no memory with another stored value, a read-only view or a file."""
+        """Whether it shares no memory with another stored value or a file."""
         copiers = (copier for _, copier in (self.hints or {}).values())
-        return not (
-            self.parts or self._read_only_hints or any(type(copier) is PlacedArray for copier in copiers)
-        )
+        return not (self.parts or any(type(copier) is PlacedArray for copier in copiers))
 
 
 def take(box: list[StoredValue]) -> StoredValue | None:
@@ -158,9 +138,7 @@ class Result:
             return StoredValue(value, {id(value): (value, Layout(is_tree=True))})
         if size < 16 * LARGE_BUFFER_BYTES:
             return _keep(self._pop(), size, LARGE_ARRAY_BYTES, Storage.COPY)[0]
-        readers = self.count_readers() if size >= LARGE_ARRAY_BYTES else 0
-        # Writing to a file costs about as much as four copies, and saves each reader's copy.
-        if size < READ_ONLY_BYTES if readers > MANY_READERS else readers > 1 and size >= MAP_RESULT_BYTES:
+        if size >= LARGE_ARRAY_BYTES and _is_worth_mapping(size, self.count_readers()):
             return keep(self._pop(), size)
         # Copy everything except the large arrays, and drop the original. An array that still has other
         # references after that is reachable by other code, and must be copied too.
@@ -182,6 +160,13 @@ class Result:
     def _pop(self) -> Any:
         value, self.value = self.value, None
         return value
+
+
+def _is_worth_mapping(size: int, readers: int) -> bool:
+    """Return whether the readers of a large result should map it from a file instead of copying it."""
+    saves_time = readers > MANY_READERS
+    saves_memory = readers > 1 and size >= MAP_RESULT_BYTES
+    return saves_time or saves_memory
 
 
 def keep(value: Any, size: int = 0) -> StoredValue:
@@ -213,7 +198,7 @@ def _keep(value: Any, size: int, large_from: int, storage: Storage) -> tuple[Sto
     if made is value:
         return StoredValue(value, pinned=context.pinned), []
     context.finish()
-    return StoredValue(made, hints, context.large_bytes >= READ_ONLY_BYTES, context.pinned), context.views
+    return StoredValue(made, hints, context.pinned), context.views
 
 
 def large_from(size: int) -> int:
@@ -229,21 +214,19 @@ def combine(parts: Iterable[StoredValue], join: Callable[[list[Any]], Any]) -> S
     for part in parts:
         hints.update(part.hints or {})
         pinned.update(part.pinned or {})
-    is_large = any(part.is_large for part in parts)
     shared = [part for part in parts if type(part.value) not in IMMUTABLE]
-    return StoredValue(join([part.value for part in parts]), hints, is_large, pinned, shared)
+    return StoredValue(join([part.value for part in parts]), hints, pinned, shared)
 
 
 class Loan(CopyContext):
     """One copy operation over several stored values: a call's arguments and the results of its dependencies."""
 
-    def borrow(self, kept: StoredValue, *, is_read_only: bool = False) -> Any:
+    def borrow(self, kept: StoredValue) -> Any:
         """Return a stored value to place among the arguments, which `copy_all` then copies."""
         value = self.keep_alive(kept).value  # the reference stops `take` while the copy is in progress
-        hints = kept.read_only_hints() if is_read_only else kept.hints
         self.has_loose_items |= bool(kept.parts)
-        if hints is not None:
-            self.known.append(hints)
+        if kept.hints is not None:
+            self.known.append(kept.hints)
         elif type(value) not in IMMUTABLE:
             self.own(value)
         return value
@@ -299,39 +282,13 @@ class ValueGroup:
         one_shots, self._copying.one_shots = self._copying.one_shots or [], []
         return one_shots
 
-    def done(self, readers: Iterable[Iterable[Any]]) -> None:
-        """Complete the hints.
-
-        Parameters
-        ----------
-        readers : iterable
-            For each reader, the values that it receives. Large arrays with many readers are lent read-only.
-        """
+    def done(self) -> None:
+        """Complete the hints."""
         self._copying.finish()
         for at in self._long:
             snapshot, layout = self.hints.get(id(self._copying.memo.get(at)), (None, None))
             if isinstance(layout, Layout) and layout.is_tree:
                 layout.snapshot, _snapshots[at] = snapshot, layout
-        if self._copying.large_bytes < READ_ONLY_BYTES:
-            return
-        counts = Counter(chain.from_iterable(self._placed_in(each) for each in readers))
-        many = {at: self.hints[at] for at, count in counts.items() if count > MANY_READERS}
-        self.hints.update(as_read_only(many))
-
-    def _placed_in(self, values: Iterable[Any]) -> set[int]:
-        """Return the ids of the large arrays that are reachable from these values."""
-        found, seen, waiting = set(), set(), list(values)
-        while waiting:
-            each = waiting.pop()
-            if type(each) in IMMUTABLE or isinstance(each, type) or id(each) in seen:
-                continue
-            seen.add(id(each))
-            hint = self.hints.get(id(each))
-            if hint is None:
-                waiting += gc.get_referents(each)
-            elif isinstance(hint[1], LargeArray):
-                found.add(id(each))
-        return found
 
 
 MAPPED_FROM: Final = 1 << 18

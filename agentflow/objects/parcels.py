@@ -7,6 +7,7 @@ Invariant: what a reader does to its value is seen by no other reader.
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import hashlib
 import os
@@ -16,19 +17,21 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, Literal, SupportsIndex, TypeAlias
 
 from agentflow.errors import ObjectLost
+from agentflow.objects.copying import LARGE_ARRAY_BYTES
+from agentflow.objects.shared_memory import ALIGNED, MANY_READERS, Pages
 from agentflow.objects.value_files import Dumps, pickle_value, unpickle
 
 __all__ = ["Access", "Parcel"]
 
-Access: TypeAlias = Literal["copy", "view", "take"]
-"""What a reader gets of the large arrays: copies, read-only views, or the originals if no one else has had them."""
+Access: TypeAlias = Literal["copy", "take"]
+"""What a reader gets of the large arrays: private copies or maps, or the originals if no one else has had them."""
 
 _MAX_REREADS: Final = 16
 """A list is read an item at a time only if that unpickles at most this many times its size."""
 
 
 class Parcel:
-    """A pickled value.
+    """A pickled value. Any thread may read it; `_lock` guards its frames, its count of copies and its pages.
 
     Parameters
     ----------
@@ -54,6 +57,9 @@ class Parcel:
         self.token = token
         self.length = length
         self._was_read = False
+        self._copies = 0
+        self._pages: Pages | None = None
+        self._offsets: list[int] = []
         self._lock = threading.Lock()
 
     @classmethod
@@ -87,16 +93,34 @@ class Parcel:
     def open(self, access: Access = "copy", loads: Callable[..., Any] = unpickle) -> Any:
         """Return the value, or raise `ObjectLost` if it was taken."""
         frames, is_taken = self._claim(takes=access == "take")
-        if not frames:
-            raise ObjectLost("the value was given to its last reader", key="value")
-        pickled, *buffers = frames
-        if not is_taken:
-            buffers = [each.toreadonly() if access == "view" else _copied(each) for each in buffers]
-        return loads(pickled, buffers=buffers)
+        pickled, buffers = _split(frames)
+        return loads(pickled, buffers=buffers if is_taken else self._private(buffers))
 
     def item(self, at: int) -> Any:
         """Return a private copy of one item of a list."""
-        return copy.deepcopy(self.open("view")[at])
+        pickled, buffers = _split(self._claim()[0])
+        return copy.deepcopy(unpickle(pickled, [each.toreadonly() for each in buffers])[at])
+
+    def _private(self, buffers: list[memoryview]) -> list[memoryview]:
+        """Return buffers that a reader may write to: copies for the first readers, and then copy-on-write maps."""
+        with contextlib.suppress(OSError):  # without room for a file, or on Windows, every reader copies
+            if (pages := self._pages_for_reader(buffers)) is not None:
+                mapped = memoryview(pages.private()).cast("B")
+                return [
+                    mapped[at : at + each.nbytes] for at, each in zip(self._offsets, buffers, strict=True)
+                ]
+        return list(map(_copied, buffers))
+
+    def _pages_for_reader(self, buffers: list[memoryview]) -> Pages | None:
+        """Count a reader, and return a file with the buffers if they are large and have had many."""
+        capacity = sum(each.nbytes + ALIGNED for each in buffers)
+        with self._lock:
+            self._copies += 1
+            if self._copies == MANY_READERS + 1 and capacity >= LARGE_ARRAY_BYTES:
+                pages = Pages.temporary(capacity)
+                self._offsets = [pages.add(each.cast("B")) for each in buffers]
+                self._pages = pages
+            return self._pages
 
     def _claim(self, *, takes: bool = False) -> tuple[list[memoryview], bool]:
         """Return the frames, and whether the caller owns them from here on."""
@@ -108,6 +132,13 @@ class Parcel:
             if takes:
                 self._frames = []
             return frames, takes
+
+
+def _split(frames: list[memoryview]) -> tuple[memoryview, list[memoryview]]:
+    """Return the pickle and its buffers."""
+    if not frames:
+        raise ObjectLost("the value was given to its last reader", key="value")
+    return frames[0], frames[1:]
 
 
 def _copied(buffer: memoryview) -> memoryview:

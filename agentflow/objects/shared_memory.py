@@ -28,6 +28,9 @@ MIN_CAPACITY: Final = 1 << 24
 ALIGNED: Final = 64
 """The alignment of arrays in a file, in bytes."""
 
+MANY_READERS: Final = 4
+"""Writing an array to a file costs about as much as this many copies, so it pays for more readers than that."""
+
 MAX_OPEN_FILES: Final = 64
 """The number of files that are kept open for mapping again. Large files may use up to twice this limit."""
 

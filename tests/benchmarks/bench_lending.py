@@ -31,8 +31,8 @@ CASES = {
 
 
 def read(value, at):
-    """Look at one item; those who may write do so in a hundredth of it."""
-    if isinstance(value, np.ndarray) and value.flags.writeable:
+    """Take the length of a value, and write to a hundredth of an array."""
+    if isinstance(value, np.ndarray):
         value[: len(value) // 100] = at
     return None if value is None else len(value)
 

@@ -12,7 +12,7 @@ from polling import SOON
 
 import agentflow as af
 from agentflow.execution.compile import compile_flow
-from agentflow.objects.lending import MANY_READERS, READ_ONLY_BYTES
+from agentflow.objects.shared_memory import MANY_READERS
 
 pytestmark = pytest.mark.real_time
 
@@ -201,27 +201,20 @@ def test_a_map_over_a_value_refuses_what_a_map_refuses(cluster, value):
     assert str(early.value) in str(late.value.__cause__)
 
 
-def test_much_that_many_take_is_lent_to_read_and_who_writes_is_told_how():
-    much = np.zeros(READ_ONLY_BYTES // 8)
-    with af.Cluster(masters=1, workers=1) as cluster:
-        for few in (MANY_READERS, MANY_READERS + 1):
-            flow = af.Workflow("takers")
-            given = [
-                flow.add(lambda pair: pair[0].fill(pair[1]), (much, at), id=f"given-{at}")
-                for at in range(few)
-            ]
-            value = flow.add(lambda: {"data": np.zeros(READ_ONLY_BYTES // 8)}, id="value")
-            taken = [
-                flow.add(lambda data: data["data"].fill(1), value, id=f"taken-{at}") for at in range(few)
-            ]
-            run = cluster.submit(flow, keep=True).wait(SOON)
-            for task in (given[-1], taken[-1]):
-                if few == MANY_READERS:
-                    run.result(task)
-                else:
-                    with pytest.raises(af.TaskFailed, match=r"read-only.*x = x\.copy\(\)"):
-                        run.result(task)
-            mine = run.result("value")["data"]
-            assert not mine.any()
-            mine[0] = 1
-            assert not much.any()
+@pytest.mark.parametrize("executor", ["threads", "processes"])
+def test_each_of_many_readers_may_write_to_a_large_array(executor):
+    def load():
+        return [np.zeros(4_500_000)]
+
+    def shift(by, data):
+        data[0][0] += by
+        return data[0][0]
+
+    mine, shifts = load(), list(range(MANY_READERS + 3))
+    with af.Cluster(masters=1, workers=1, executor=executor) as cluster:
+        flow = af.Workflow("writers")
+        sources = mine, flow.add(load), flow.map(np.zeros, flow.add(list, [4_500_000])), cluster.submit(load)
+        maps = [flow.map(shift, shifts, data=each) for each in sources]
+        run = cluster.submit(flow)
+        assert [run.result(each) for each in maps] == [shifts] * len(sources)
+        assert sources[-1].result()[0][0] == mine[0][0] == 0

@@ -181,11 +181,12 @@ def test_a_task_has_its_identity_settings_output_and_span(cluster, options, span
 
 @table(OPTIONS)
 def test_an_error_gets_its_hint(cluster, options):
-    def write():
-        raise ValueError("assignment destination is read-only")
+    def ask():
+        raise RuntimeError("it is bound to a different event loop")
 
-    with pytest.raises(af.TaskFailed, match="take a copy first"):
-        cluster.submit(as_task(write, options), **options | {"retries": 0}).result(timeout=SOON)
+    with pytest.raises(af.TaskFailed) as failed:
+        cluster.submit(as_task(ask, options), **options | {"retries": 0}).result(timeout=SOON)
+    assert any("an async client works only" in note for note in failed.value.__cause__.__notes__)
 
 
 @table(["plain", "locks", "concurrency"])

@@ -9,7 +9,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from agentflow.objects import lending
+from agentflow.objects import lending, shared_memory
 from agentflow.objects import shared_memory as paging
 from agentflow.objects.copying import LARGE_ARRAY_BYTES
 from agentflow.objects.lending import LARGE_BUFFER_BYTES
@@ -207,3 +207,18 @@ def test_a_model_is_what_deepcopy_makes_of_it():
     rng.random()
     np.testing.assert_array_equal(kept.lend().random(3), model)
     np.testing.assert_array_equal(kept.lend().random(3), model)
+
+
+def test_a_large_result_with_unforeseen_readers_is_mapped_for_the_later_ones():
+    kept = lending.Result(np.zeros(LARGE_ARRAY_BYTES, "u1")).keep(LARGE_ARRAY_BYTES)
+    for _ in range(shared_memory.MANY_READERS + 3):
+        mine = kept.lend()
+        assert not mine.any()
+        mine += 1
+    assert mine.flags.owndata != shared_memory.can_map()
+
+
+@pytest.mark.parametrize("length", [4, 40_000])
+def test_a_strided_array_keeps_the_order_of_its_axes_in_memory(length):
+    array = np.arange(6 * length).reshape(2, 3, length).transpose(2, 0, 1)[::2]
+    assert np.array_equal(keep(array).lend().ravel("K"), array.ravel("K"))

@@ -96,7 +96,7 @@ def test_any_selection_of_values_that_were_stored_together_keeps_its_aliasing():
         rng, value, group = random.Random(seed), generated(seed), ValueGroup()
         values = rng.sample([value, *value, *rng.choices(list(structure(value)[1].values()), k=2)], 5)
         stored = [group.keep(each) for each in values]
-        group.done(())
+        group.done()
         chosen = rng.sample(range(5), 3)
         lent = CopyContext([group.hints]).copy_all([stored[at] for at in chosen])
         assert_independent_copies([values[at] for at in chosen], [stored[at] for at in chosen], lent)
@@ -178,7 +178,7 @@ def test_submissions_share_the_copy_of_a_long_argument_until_it_changes(change):
     def submit():
         groups.append(group := ValueGroup())
         stored = group.keep(rows)
-        group.done(())
+        group.done()
         assert_independent_copies(rows, stored, CopyContext([group.hints]).copy_all(stored))
         return stored
 

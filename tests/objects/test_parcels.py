@@ -7,7 +7,9 @@ import numpy as np
 import pytest
 
 from agentflow.errors import ObjectLost
+from agentflow.objects.copying import LARGE_ARRAY_BYTES
 from agentflow.objects.parcels import Parcel
+from agentflow.objects.shared_memory import MANY_READERS
 from agentflow.objects.value_files import plain_dumps
 
 
@@ -22,16 +24,23 @@ def test_no_reader_sees_the_writes_of_another_whatever_their_order():
         "copy": lambda parcel: parcel.open()[0],
         "take": lambda parcel: parcel.open("take")[0],
         "item": lambda parcel: parcel.item(0),
-        "view": lambda parcel: parcel.open("view")[0],
-        "send": lambda parcel: sent(parcel).open("view")[0],
+        "send": lambda parcel: sent(parcel).open()[0],
     }
     for order in itertools.product(readers.keys() - {"take"}, readers, readers):
         parcel, arrays = Parcel.of([np.zeros(10_000)], plain_dumps), []
         for name in order:
             arrays.append(array := readers[name](parcel))
-            if array.flags.writeable:
-                array += 1
-        assert [each[0] for each in arrays] == [name not in ("view", "send") for name in order], order
+            array += 1
+        assert [each[0] for each in arrays] == [1, 1, 1], order
+
+
+def test_each_of_many_readers_may_write_to_its_large_arrays():
+    parcel = Parcel.of([np.zeros(LARGE_ARRAY_BYTES + 1, "u1"), np.ones(10_000)], plain_dumps)
+    for _ in range(MANY_READERS + 3):
+        zeros, ones = parcel.open()
+        assert (zeros.sum(), ones.sum()) == (0, 10_000)
+        zeros += 1
+        ones += 1
 
 
 def test_the_only_reader_takes_the_arrays_and_a_later_one_finds_them_lost():

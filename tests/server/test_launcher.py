@@ -161,18 +161,16 @@ def test_each_task_may_change_what_it_takes(cluster):
     assert [run.result(each, timeout=SOON) for each in given + taken] == [(3, 2_000_000 - 2.0)] * 6
 
 
-def test_many_tasks_take_a_large_array_to_read_only(cluster):
-    flow = af.Workflow("reads")
-    large = flow.add(lambda: np.ones(5_000_000), id="large")
-    sums = flow.map(lambda n, table: (n, float(table.sum()), table.flags.writeable), range(6), large)
-    given = flow.map(
-        lambda n, table: (n, float(table.sum()), table.flags.writeable), range(6), np.ones(5_000_000)
-    )
-    writes = flow.map(lambda n, table: table.fill(n), range(6), large, id="writes")
+def test_each_of_many_tasks_may_write_to_a_large_array(cluster):
+    def shift(by, table):
+        table[0] += by
+        return table[0]
+
+    flow = af.Workflow("writes")
+    taken = flow.map(shift, range(6), flow.add(np.zeros, 5_000_000))
+    given = flow.map(shift, range(6), np.zeros(5_000_000))
     run = cluster.submit(flow).wait(SOON)
-    assert run.result(sums) == run.result(given) == [(n, 5_000_000.0, False) for n in range(6)]
-    with pytest.raises(TaskFailed, match="take a copy first"):
-        run.result(writes)
+    assert run.result(taken) == run.result(given) == list(range(6))
 
 
 def test_a_task_can_start_processes_that_call_its_functions(cluster):
