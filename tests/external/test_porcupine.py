@@ -11,8 +11,6 @@ from conformance import conformance_files
 
 pytestmark = pytest.mark.real_time
 
-HERE = Path(__file__).resolve()
-
 
 REGISTER = "\n".join(
     [

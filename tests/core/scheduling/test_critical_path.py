@@ -4,6 +4,7 @@ import itertools
 import re
 
 import pytest
+from conformance import conformance_files
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -111,7 +112,7 @@ def tables(readme):
 
 
 def test_every_recorded_workflow_is_as_its_readme_says(wfinstances):
-    sizes, bounds = tables(wfinstances / "README.md")
+    sizes, bounds = tables(conformance_files("wfinstances/README.md"))
     files = sorted(path.name for path in wfinstances.glob("*.json"))
     assert files
     for name in files:
