@@ -126,8 +126,20 @@ class Unstored(NamedTuple):
     size: int
 
 
+class _ReadTable(NamedTuple):
+    """The most recently read call table, which saves a system call for each task of a batch."""
+
+    payload: str = ""
+    run: RunId = ""
+    table: CallTable | None = None
+    batch: AttemptId = 0
+    expires_at: float = 0.0
+
+
 class CallRunner:
     """Turns orders into calls, and outcomes into completions.
+
+    The loop and all task threads share it. Each field is replaced in one assignment.
 
     Parameters
     ----------
@@ -166,8 +178,7 @@ class CallRunner:
         self._has_seen_cache = False
         self._last_single: Callable[[], Workflow | None] = lambda: None
         """A weak reference to the latest workflow of one call whose arguments were slow to copy."""
-        self._latest: tuple[str, RunId, CallTable | None, float] = ("", "", None, 0.0)
-        """The most recently used call table: its payload key, its run, the table, and when the entry expires."""
+        self._latest = _ReadTable()
 
     def perform(
         self, order: Order, given: HeldInputs | None = None, context: BatchContext = _NO_WORKER
@@ -346,11 +357,13 @@ class CallRunner:
 
     def table(self, order: Order) -> CallTable:
         """Return the call table of the workflow that an order's task belongs to."""
-        payload, run, table, until = self._latest
-        # A run's payload changes only before a retry, and a later run may reuse its key. The cache saves a system
-        # call for each task.
-        is_other = payload != order.payload or run != order.run
-        if table is None or is_other or time.monotonic() > until:
+        payload, run, table, read_for, until = self._latest
+        is_other = payload != order.payload or run != order.run  # a later run may reuse a key
+        # A retry replaces the table before its attempts are assigned, so a table is valid only for the batches that
+        # existed when it was read. A call outside the run has a negative attempt.
+        batch = order.batch or order.attempt
+        may_be_revised = not 0 <= batch <= read_for
+        if table is None or is_other or may_be_revised or time.monotonic() > until:
             if is_other:
                 self._prepare()
                 if (capture := captured_output.current()) is not None and capture.is_remote:
@@ -359,8 +372,11 @@ class CallRunner:
                     self._loader.clear()
             with reading_calls():
                 table = self.objects.get(("payload", order.payload))
-            self._has_seen_cache |= table.cache is not None
-            self._latest = (order.payload, order.run, table, time.monotonic() + TABLE_CACHE_SECS)
+            if table.cache is not None:
+                self._has_seen_cache = True
+            self._latest = _ReadTable(
+                order.payload, order.run, table, batch, time.monotonic() + TABLE_CACHE_SECS
+            )
         return table
 
     def table_in_memory(self, order: Order) -> CallTable | None:
@@ -372,8 +388,8 @@ class CallRunner:
 
     def forget(self, payload: str) -> None:
         """Drop the cached calls of a payload that was deleted from the store."""
-        if self._latest[0] == payload:
-            self._latest = ("", "", None, 0.0)
+        if self._latest.payload == payload:
+            self._latest = _ReadTable()
 
     def _resolve(
         self,
@@ -675,7 +691,7 @@ class CallRunner:
 
 
 class _Inputs:
-    """Resolves the handles in one attempt's arguments, reading each result once.
+    """Resolves the handles in one attempt's arguments, reading each result once. The attempt's thread owns it.
 
     Parameters
     ----------

@@ -128,8 +128,10 @@ _DECIMAL_DEFAULTS: Final = {
 
 
 def _read_decimal() -> Values:
+    import decimal  # this waits if another thread is in the middle of importing it
+
     # Listing the traps takes five times as long as the repr, which shows them too.
-    return dict(_decimal_values(repr(sys.modules["decimal"].getcontext())))
+    return dict(_decimal_values(repr(decimal.getcontext())))
 
 
 @functools.lru_cache(16)
@@ -234,7 +236,7 @@ _COSMETIC: Final = ("display.", "styler.")
 
 @dataclass
 class _Override:
-    """An option that running tasks have set: its previous value, and the number of those tasks."""
+    """An option that running tasks have set: its previous value, and the number of those tasks. `_lock` guards it."""
 
     replaced: Any
     tasks: int = 0

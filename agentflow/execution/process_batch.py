@@ -64,6 +64,8 @@ COMPLETED = Settlement.COMPLETED
 class ProcessBatch:
     """Sends orders to a process and converts its replies to completions; see `ProcessRunner.start_prepared`.
 
+    The slot's thread owns it. Other threads read only `running`.
+
     Parameters
     ----------
     work : Work
@@ -273,7 +275,10 @@ def _small_report(ends: SmallEnds) -> dict[AttemptId, End]:
 
 
 class _Tasks:
-    """Calls the tasks of a shipped batch, and ships their results."""
+    """Calls the tasks of a shipped batch, and ships their results.
+
+    The process's main thread owns it. The thread that cuts the batch short also calls `finish`, for other attempts.
+    """
 
     def __init__(self, batch: ShippedBatch, table: CallTable, in_main: contextlib.ExitStack) -> None:
         self._batch = batch
@@ -344,7 +349,10 @@ class _Tasks:
 
 
 class _ShippedValues:
-    """A read-only store for `CallRunner.perform`, holding a batch's calls, its inputs and its results so far."""
+    """A read-only store for `CallRunner.perform`, holding a batch's calls, its inputs and its results so far.
+
+    The process's main thread owns it.
+    """
 
     def __init__(self, table: CallTable, values: dict[AttemptId, Shipped]) -> None:
         self._table = table

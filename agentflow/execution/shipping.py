@@ -87,7 +87,10 @@ class Shipment(NamedTuple):
 
 
 class _Function:
-    """The positions of one function's calls in a run, and their shipped form if they are shipped once for the run."""
+    """The positions of one function's calls in a run, and their shipped form if they are shipped once for the run.
+
+    `lock` guards `is_examined` and `whole`.
+    """
 
     def __init__(self) -> None:
         self.positions: list[int] = []
@@ -97,7 +100,7 @@ class _Function:
 
 
 class Shipper:
-    """Prepares the shipments of one worker.
+    """Prepares the shipments of one worker. Any thread may use it.
 
     Parameters
     ----------
@@ -107,7 +110,6 @@ class Shipper:
 
     def __init__(self, objects: ObjectStore) -> None:
         self._objects = objects
-        self._lock = threading.Lock()
 
     def shipment(self, orders: Sequence[Order], table: CallTable) -> Shipment:
         """Pack the calls and inputs of orders; raise `Unpicklable` if one of them cannot be pickled."""
@@ -134,10 +136,11 @@ class Shipper:
 
     def _calls(self, orders: Sequence[Order], table: CallTable) -> list[Shipped | TemporaryValue]:
         """Ship the calls of these orders. If a function's calls share much data, ship all of them once."""
-        with self._lock:
-            functions: list[_Function] | None = table.shipped.get(Shipper)
-            if functions is None:
-                functions = table.shipped[Shipper] = _functions_of(table)
+        if Shipper not in table.shipped:
+            table.shipped.setdefault(
+                Shipper, _functions_of(table)
+            )  # the slots of all workers share the table
+        functions: list[_Function] = table.shipped[Shipper]
         parts: list[Shipped | TemporaryValue] = []
         positions = dict.fromkeys([order.call for order in orders])
         for function in dict.fromkeys(map(functions.__getitem__, positions)):

@@ -38,6 +38,8 @@ class Marked(NamedTuple):
 class Work:
     """A batch of orders, or a single one, from its start until its runner has finished with it.
 
+    The thread that launches it owns it, and then its slot's thread. Any thread may clear `is_wanted` or add to `expired`.
+
     Parameters
     ----------
     orders : sequence of Order

@@ -131,7 +131,7 @@ def folder_at(path: str) -> CacheFolder:
 
 
 class CacheFolder:
-    """A folder of entries, which other threads and programs use at the same time."""
+    """A folder of entries, which other threads and programs use at the same time. `_lock` guards its size."""
 
     def __init__(self, path: str) -> None:
         self.path = path

@@ -18,7 +18,7 @@ import os
 import platform
 import zlib
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -49,6 +49,8 @@ __all__ = [
     "gathered",
 ]
 
+_T = TypeVar("_T")
+
 KEY_VERSION: Final = 1
 """Part of every key. Raise it only if stored results may be wrong: every user then computes all of them again."""
 
@@ -62,7 +64,7 @@ _INPUTS: Final = Workflow("inputs")
 
 
 class Repeats:
-    """Numbers the equal calls of a job, which may be submitted as several workflows.
+    """Numbers the equal calls of a job, which may be submitted as several workflows. The submitting thread owns it.
 
     Parameters
     ----------
@@ -170,6 +172,8 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
 class RunKeys(msgspec.Struct, dict=True):
     """What a run needs to use a cache. It is stored with the run's calls.
 
+    Task threads share it. Its sets and dicts are created by `_shared`, and change in single operations.
+
     Attributes
     ----------
     path, max_bytes
@@ -207,12 +211,12 @@ class RunKeys(msgspec.Struct, dict=True):
     @functools.cached_property
     def warned(self) -> set[tuple[str, str, int]]:
         """The functions about which this process has sent a warning; see `warnings_about`."""
-        return set()
+        return self._shared("warned", set())
 
     @functools.cached_property
     def flaws(self) -> dict[bytes, str]:
         """Why `find` has rejected entries, by their keys. After the call, a missing output could not be seen any more."""
-        return {}
+        return self._shared("flaws", {})
 
     def note_completed(self, task: TaskId) -> None:
         """Finish the watches that no other task of the run still needs."""
@@ -229,7 +233,12 @@ class RunKeys(msgspec.Struct, dict=True):
         for task, call in self.calls.items():
             for watch in () if task in self.served else call.watches:
                 found.setdefault(watch, set()).add(task)
-        return found
+        return self._shared("_watched", found)
+
+    def _shared(self, name: str, value: _T) -> _T:
+        """Return the first value made for a `cached_property`. From Python 3.12 on, several threads may each make one."""
+        first: _T = vars(self).setdefault(name, value)
+        return first
 
     def find(self, key: bytes, *, is_used: bool = True) -> CachedValue | None:
         """Return a reference to the result with this key, if the cache has one that is still valid."""
@@ -283,7 +292,7 @@ def gathered(parts: Sequence[Receipt], *, is_hit: bool = False) -> Receipt:
 
 
 class Surveyor(Fingerprinter):
-    """Takes thorough fingerprints with `Survey`."""
+    """Takes thorough fingerprints with `Survey`. The thread that made it owns it."""
 
     def __init__(self, folder: CacheFolder) -> None:
         super().__init__(is_thorough=True, hasher=lambda budget: Survey(budget, folder))
@@ -309,7 +318,10 @@ class Surveyor(Fingerprinter):
 
 
 class CallDigests:
-    """Makes the `digest` and `after` of the `CallKey` of each task of one workflow, for the cache and for `reuse=`."""
+    """Makes the `digest` and `after` of the `CallKey` of each task of one workflow, for the cache and for `reuse=`.
+
+    The thread that made it owns it.
+    """
 
     def __init__(self, salt: bytes = b"", repeats: Repeats | None = None) -> None:
         self._salt = salt
@@ -333,7 +345,7 @@ class CallDigests:
 
 
 class KeyMaker:
-    """Makes the keys of the runs that use one cache."""
+    """Makes the keys of the runs that use one cache. Any thread may use it."""
 
     def __init__(self, path: str, max_bytes: int | None) -> None:
         self._path, self._max_bytes = path, max_bytes

@@ -50,7 +50,7 @@ def outdated(flow: Workflow, keys: RunKeys) -> Iterator[Outdated]:
 
 
 class _Forecast:
-    """Follows a workflow through the cache, as its submission and its workers would."""
+    """Follows a workflow through the cache, as its submission and its workers would. The calling thread owns it."""
 
     def __init__(self, flow: Workflow, keys: RunKeys) -> None:
         self._flow = flow

@@ -122,7 +122,10 @@ def is_evicted(objects: ObjectStore, attempt: AttemptId) -> bool:
 
 
 class Loader:
-    """Loads cached values for tasks. One that is asked for a second time is kept, since more readers may follow."""
+    """Loads cached values for tasks. One that is asked for a second time is kept, since more readers may follow.
+
+    Task threads share it; its `ReadCache` has a lock.
+    """
 
     def __init__(self) -> None:
         self._recent: ReadCache[AttemptId, StoredValue | bool] = ReadCache(CACHE_BYTES)
