@@ -242,12 +242,12 @@ def _facts_of(run: RunState, started: list[TaskFact]) -> Iterable[TaskFact]:
     """
     ends: list[TaskFact] = []
     at = run.submitted_at
+    returned_workflows = {attempt for _, _, attempt in run.within}
     for row in run.history:
         name = run.ids[row.task]
         started.append(TaskFact(row.assigned, "started", run.id, name, row.attempt, batch=row.batch))
         # A task that returned a workflow is completed by the later attempt that joins its results.
-        expanded = row.task in run.grafts and run.grafts[row.task].attempt == row.attempt
-        done = row.state is AttemptState.COMPLETED and not expanded
+        done = row.state is AttemptState.COMPLETED and row.attempt not in returned_workflows
         mine = done and run.value[row.task] == row.attempt
         at = max(at, row.assigned, run.settled_at[row.task] if mine else 0.0)
         ends.append(TaskFact(at, "completed" if done else "lost", run.id, name, row.attempt))

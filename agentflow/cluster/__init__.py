@@ -33,7 +33,7 @@ The other modules:
   cell is rerun.
 - `retention`, `reuse`, `shared_runs`: freeing results, reusing those of an earlier run, and the runs of other programs.
 - `pruning`: deleting the old runs of programs that have ended.
-- `after_close`: recomputing freed results in the caller, once the cluster is closed.
+- `freed`: reading the results that a run has freed, without changing the run.
 - `apply`, `table`: one call per row of a DataFrame, and a run's inputs and results as a DataFrame.
 - `apply_inputs`, `apply_calls`, `lazy_row`: reading rows and groups, and passing them to a function as pandas does.
 - `feeder`, `call_window`: submitting a job as a series of runs, for `imap`, `as_executor` and `as_joblib`.

@@ -129,8 +129,8 @@ class ClusterAPI(Watchable, SuggestsNames):
             leader waits one election timeout longer.
         keep : bool, task, or list of tasks, optional
             Which results to keep once no task needs them: all (True), only those of the final tasks (False), or those
-            and the given ones. By default all are kept, unless the intermediate results will exceed 64 MiB: then only
-            those that were slow to compute are, and reading another recomputes it with a warning.
+            and the given ones. By default up to 1 GiB of intermediate results are kept, less on a small machine. Beyond
+            that the largest are freed, and reading one takes it from the cache or recomputes it with a warning.
         reuse : Run, optional
             An earlier run whose results are reused for tasks with the same code, arguments and inputs. The comparison
             includes what the code refers to: helpers, globals, closures, classes and your own modules, and installed

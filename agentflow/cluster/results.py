@@ -5,11 +5,13 @@ A wait that times out, is interrupted or is cancelled does not affect the run.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol
 
 from agentflow._util.cells import with_cell_names
+from agentflow.cluster.freed import freed_error, restore, restored_id
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.control.commands import ErrorReport
 from agentflow.core.control.rules import RULES
@@ -116,11 +118,11 @@ class ResultSource(Protocol):
     def why_gone(self, run: RunId, task: TaskId) -> str: ...  # noqa: D102
     def why_no_retry(self, run: RunId) -> str: ...  # noqa: D102
     def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]: ...  # noqa: D102
-    def recompute_freed(self, run: RunProgress, tasks: Iterable[int]) -> Mapping[int, AttemptId]: ...  # noqa: D102
+    def is_freed(self, run: RunId, attempt: AttemptId) -> bool: ...  # noqa: D102
 
 
 class ResultReader:
-    """Reads results for one call, and has lost values recomputed.
+    """Reads results for one call, and has lost values recomputed. It belongs to the calling thread.
 
     A store on disk can lose values, for example in a power cut. All lost values that the call wants are recomputed
     together, at most `RULES.lineage_limit` times each.
@@ -136,7 +138,7 @@ class ResultReader:
     timeout : float, optional
         Seconds from now after which waiting for a lost value raises `TimedOut`.
     waits : bool
-        If false, lost values are recomputed in the background, and reading one raises `ObjectLost`.
+        If false, lost values are recomputed in the background, and reading a lost or freed one raises `ObjectLost`.
     """
 
     def __init__(
@@ -159,8 +161,8 @@ class ResultReader:
         self._recomputing: set[TaskId] = set()
         """Those among them that are being recomputed."""
         self._refusal: Exception | None = None
-        self._restored_at = -1
-        """The version of the run at which the wanted values were last restored."""
+        self._restored: dict[AttemptId, Exception | None] = {}
+        """The freed values that this reader has tried to restore, each with its error, if any."""
 
     def read(self, at: int) -> Any:
         """Return the value of a settled task, or raise the error that explains why it has none."""
@@ -179,8 +181,6 @@ class ResultReader:
                         "again; check that all workers and this program use the same folder of values, and its disk",
                         key=name,
                     ) from None
-                if is_current and self._restore_wanted():
-                    continue
                 if (is_current and not self._recompute(at, attempt)) or not self._waits:
                     raise
             self._await_new_outcome(at, attempt)
@@ -195,25 +195,16 @@ class ResultReader:
 
     def _read_once(self, at: int) -> Any:
         run, source = self._run, self._source
-        state, name = run.states[at], run.ids[at]
+        with run.changed:  # an update sets a task's state before its error
+            state, name = run.states[at], run.ids[at]
         if state == COMPLETED:
             if at in run.released:
-                if (error := run.unrestored.get(at)) is not None:
-                    raise ObjectLost(
-                        f"the value of {name!r} of {run.id} was freed, and recomputing it without the cluster raised "
-                        f"{error!r}; read it before the cluster is closed, or submit with keep=True",
-                        key=name,
-                    ) from error
-                if why := source.why_no_retry(run.id):
-                    raise ObjectLost(f"the value of {name!r} of {run.id} is gone: {why}", key=name)
-                raise ObjectLost(
-                    f"the value of {name!r} was released when no task needed it any more; submit(keep=...) keeps "
-                    f"it, and run.retry(tasks=[{name!r}]) computes it again",
-                    key=name,
-                )
+                return self._read_freed(at)
             try:
                 return source.value_of(run.attempts[at])
             except ObjectLost:
+                if at in run.released:  # an update freed it just now
+                    return self._read_freed(at)
                 raise ObjectLost(
                     f"the value of {name!r} of {run.id} is gone: {source.why_gone(run.id, name)}", key=name
                 ) from None
@@ -272,28 +263,29 @@ class ResultReader:
 
     # --- Freed values ---------------------------------------------------------------------------------------
 
-    def restore(self, tasks: Iterable[int]) -> bool:
-        """Recompute those of these values that a lean run has freed, and wait. Return whether there were any."""
-        run = self._run
-        was_done = run.done
-        # Polling the table of an unfinished run must neither block nor make the run retain everything.
-        if not run.is_lean or not (self._waits or was_done):
-            return False
-        freed = self._source.recompute_freed(run, tasks)
-        if run.backend.closed:  # they were computed in this thread
-            return bool(freed)
-        if freed and was_done:  # a finished run is finished again when the read returns
-            wait_for(run, lambda: run.done, self._secs_left(), "recomputing freed results", attentive=False)
-        for at, attempt in freed.items():
-            self._await_new_outcome(at, attempt)
-        return bool(freed)
+    def _read_freed(self, at: int) -> Any:
+        run, source = self._run, self._source
+        name, attempt = run.ids[at], run.attempts[at]
+        if self._waits and not source.is_freed(run.id, attempt):
+            if attempt not in self._restored:
+                self._restore_wanted(at)
+            if (error := self._restored.get(attempt)) is not None:
+                raise freed_error(run, at, error)
+            if attempt in run.restored and ("value", restored_id(attempt)) in run.backend.calls.objects:
+                return source.value_of(restored_id(attempt))
+        if self._waits and (why := source.why_no_retry(run.id)):
+            raise ObjectLost(f"the value of {name!r} of {run.id} is gone: {why}", key=name)
+        raise freed_error(run, at, None)
 
-    def _restore_wanted(self) -> bool:
+    def _restore_wanted(self, first: int) -> None:
         """Restore all wanted values together, since they may have the same ancestors."""
-        if self._restored_at == self._run.version:
-            return False  # otherwise each value that cannot be restored would cost a pass over all
-        self._restored_at = self._run.version
-        return self.restore(range(len(self._run.ids)) if self._wanted is None else self._wanted)
+        run = self._run
+        wanted = range(len(run.ids)) if self._wanted is None else [first, *self._wanted]
+        freed = {at: run.attempts[at] for at in wanted if at in run.released}
+        deadline = math.inf if self._deadline is None else self._deadline
+        # Asking for whatever a run has is no reason to repeat the side effects of its tasks.
+        errors = restore(run, freed, deadline, may_call=self._wanted is not None)
+        self._restored = {attempt: errors.get(at) for at, attempt in freed.items()}
 
     def _secs_left(self) -> float | None:
         return None if self._deadline is None else max(0.0, self._deadline - self._run.backend.clock())

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from agentflow._util.forks import free_in_children
 from agentflow._util.garbage import CyclicGarbage
+from agentflow.cluster.freed import FIRST_RESTORED, stored_attempts
 from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.control.commands import FIRST_CACHED, AttemptState, ForgetRun
@@ -426,7 +427,7 @@ class Retention:
 
     def _attempts_of(self, run_id: RunId) -> set[AttemptId]:
         state = self._tables.get(run_id)
-        own = set() if state is None else state.finished_attempts()
+        own = set() if state is None else stored_attempts(state)
         return own.union(self._cached.get(run_id, ((), 0))[0])
 
     def _values_size(self, state: RunState) -> int:
@@ -446,7 +447,7 @@ class Retention:
         own = self._attempts_of(run_id)
         taken = {attempt for attempt in self._borrowers.keys() & own if self._borrowers[attempt]}
         self._orphans |= taken  # first, or `is_freed` on another thread would report them
-        self._freed[run_id] = max(filter(FIRST_CACHED.__gt__, own), default=-1)
+        self._freed[run_id] = max(filter(FIRST_RESTORED.__gt__, own), default=-1)
         self._delete(own - taken)
         self._return_taken_values(run)
         if (state := self._tables.get(run_id)) is not None:
@@ -494,7 +495,7 @@ class Retention:
 def exclusive_attempts(plane: Plane, runs: Sequence[RunState]) -> list[set[AttemptId]]:
     """Return for each of these runs the attempts whose values it produced or took, and that no run outside them needs."""
     ids = {run.id for run in runs}
-    made = [run.finished_attempts() for run in runs]
+    made = list(map(stored_attempts, runs))
     own = set[AttemptId]().union(*made)
     taken = {value for run in runs for value in run.value if value >= 0} - own
     for other in plane.runs.values():

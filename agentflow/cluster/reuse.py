@@ -1,12 +1,14 @@
 """Decides which results of an earlier run `submit(flow, reuse=run)` can take over.
 
-A value is reused only if its task would certainly compute it again. In doubt, the task runs.
+A value is reused only if its task would certainly compute it again. In doubt, the task runs. If a freed value has to be
+computed again, nothing that was derived from it is reused.
 """
 
 from __future__ import annotations
 
+import logging
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from agentflow.cluster.run_progress import RunProgress
@@ -18,7 +20,7 @@ from agentflow.deploy.backend import Backend
 from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.cache.values import CachedValue, receipt_of
 from agentflow.execution.caller_settings import CallerSettings
-from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
+from agentflow.execution.compile import ITEMS_SUFFIX, CallTable, Keep, kept_tasks
 from agentflow.execution.files import files_are_unchanged
 from agentflow.execution.fingerprint import code_digest
 from agentflow.execution.named_files import NamedFiles
@@ -26,7 +28,9 @@ from agentflow.execution.reused_items import item_keys
 from agentflow.execution.unchanged import CodeMarks, unchanged, warn_of_doubts
 from agentflow.ids import AttemptId, RunId, TaskId
 
-__all__ = ["Reusable", "reusable"]
+__all__ = ["Reusable", "reusable", "some_of"]
+
+_log = logging.getLogger("agentflow")
 
 NAMES_BYTES: Final = 1 << 20
 """Larger values are not searched for references to files."""
@@ -36,10 +40,14 @@ ITEMS_BYTES: Final = 64 << 20
 
 
 class Reusable(NamedTuple):
-    """The attempts whose values a submission takes over: by task, and for each dynamic map by the key of the item."""
+    """The attempts whose values a submission takes over: by task, and for each dynamic map by the key of the item.
 
-    tasks: dict[TaskId, AttemptId]
-    items: dict[TaskId, dict[bytes, AttemptId]]
+    `freed` lists those of `tasks` whose values are gone. No task needs them, so they count as freed in the new run too.
+    """
+
+    tasks: Mapping[TaskId, AttemptId] = {}
+    items: Mapping[TaskId, dict[bytes, AttemptId]] = {}
+    freed: Sequence[TaskId] = ()
 
 
 def reusable(
@@ -48,6 +56,7 @@ def reusable(
     run: RunProgress,
     made: Mapping[TaskId, AttemptId],
     hits: Mapping[TaskId, CachedValue] | None,
+    keep: Keep,
 ) -> Reusable:
     """Return those of an earlier run's stored values, `made`, that the tasks of `flow` would compute again.
 
@@ -55,7 +64,7 @@ def reusable(
     """
     objects, payload = run.backend.calls.objects, ("payload", run.key)
     if not made or payload not in objects:
-        return Reusable({}, {})
+        return Reusable()
     table: CallTable = objects.get(payload)
 
     def call_of(task: TaskId) -> Call | None:
@@ -85,22 +94,66 @@ def reusable(
         return results.has_its_files(same[task], given(task))
 
     current = dict.fromkeys(_up_to_date(run, flow, same, is_valid))
+    earlier = {task: run.position[same[task]] for task in current}
+    # A dynamic map is left to the workers, so that the run has a task for each item.
+    completed = [
+        task
+        for task, at in earlier.items()
+        if run.states[at] == StateCode.COMPLETED and task not in flow.expansions
+    ]
+    gone = {task for task in completed if same[task] not in made and task not in (hits or ())}
+    repeated = _repeated(flow, set(completed), gone, keep) if gone else set()
+    current = {task: None for task in current if task not in repeated}
     found = Reusable(
-        # A dynamic map is left to the workers, so that the run has a task for each item.
-        {task: made[same[task]] for task in current if same[task] in made and task not in flow.expansions},
+        {task: run.attempts[earlier[task]] for task in completed if task in current},
         {
             task: attempts
             for task, (attempts, _) in items.items()
             if attempts and flow.tasks[task].cache and all(each in current for each in _inputs_of(flow, task))
         },
+        [task for task in current if task in gone],
     )
     if any(found) and (kind := _other_settings(table.settings, CallerSettings.capture())):
         warn_of_doubts(
             dict.fromkeys([*found.tasks, *found.items], f"the earlier run had other settings ({kind})")
         )
-        return Reusable({}, {})
+        return Reusable()
     warn_of_doubts({task: reason for task, reason in doubts.items() if task in made})
+    if again := [task for task in completed if task in repeated]:
+        _log.warning(
+            "%s has freed results that are needed. They are computed again, with everything derived from them: %s. "
+            "cluster.submit(..., keep=True) keeps all results",
+            run.id,
+            some_of(again),
+        )
     return found
+
+
+def some_of(tasks: Sequence[TaskId]) -> str:
+    """Name the first few of these tasks, and count the others."""
+    names = ", ".join(map(repr, tasks[:3]))
+    return f"{names} and {len(tasks) - 3:,} more" if len(tasks) > 3 else names
+
+
+def _repeated(flow: Workflow, completed: set[TaskId], gone: set[TaskId], keep: Keep) -> set[TaskId]:
+    """Return the tasks whose values are `gone` and needed, with everything that is derived from them."""
+    ids, dependencies, _ = flow.parts()
+    inputs = dict(zip(ids, dependencies, strict=True))
+    readers: dict[TaskId, list[TaskId]] = {task: [] for task in ids}
+    for task, before in inputs.items():
+        for each in before:
+            readers[each].append(task)
+    kept = gone if keep is True else set(kept_tasks(keep))
+    stack = [
+        task for task in gone if task in kept or not readers[task] or not completed.issuperset(readers[task])
+    ]
+    repeated: set[TaskId] = set()
+    while stack:
+        task = stack.pop()
+        if task not in repeated:
+            repeated.add(task)
+            stack += [*readers[task], *gone.intersection(inputs[task])]
+    return repeated
 
 
 def _inputs_of(flow: Workflow, task: TaskId) -> list[TaskId]:
@@ -181,9 +234,7 @@ def _up_to_date(
     """Yield those unchanged tasks whose dependencies would also have the same outcomes this time.
 
     A task with its own trigger rule, such as `when="all_done"`, may have run without the values of some
-    dependencies, which a retry or this submission then produced. For other tasks it does not matter which
-    attempt produced an input, because a released value is recomputed when it is needed. `same` is the
-    result of `unchanged`.
+    dependencies, which a retry or this submission then produced. `same` is the result of `unchanged`.
     """
     up_to_date: set[TaskId] = set()
     position, state, attempts = run.position, run.states, run.attempts

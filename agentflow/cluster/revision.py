@@ -10,7 +10,6 @@ import copy
 import functools
 import inspect
 import logging
-import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -18,10 +17,9 @@ import msgspec
 
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.scheduling import Call, Workflow
-from agentflow.core.scheduling.workflow import outline
+from agentflow.core.scheduling.workflow import with_stored_calls
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.cache.keys import CallKey, KeyMaker, RunKeys
-from agentflow.execution.call_runner import TABLE_CACHE_SECS
 from agentflow.execution.compile import CallTable
 from agentflow.execution.definitions import (
     definitions_in,
@@ -63,7 +61,7 @@ def revise(run: RunProgress, returned: Callable[[], Iterable[Key]]) -> None:
             _store(run, replacer, code, returned())
         if edited:
             notes.append(f"retried with the new definition of {', '.join(edited)}")
-            _log.warning("%s is %s; the results of its other tasks are kept", run.id, notes[-1])
+            _log.warning("%s is %s; tasks that do not run again keep their results", run.id, notes[-1])
     if stale := superseded(code if run.definitions is not None else submitted.values()):
         notes.append(f"retried with the old definition of {', '.join(stale)}")
         _log.warning(
@@ -89,8 +87,7 @@ def _store(run: RunProgress, replacer: _Replacer, code: list[Any], returned: Ite
         for task, live in run.flow.calls.items()
         if task in old.position and (stored := old.call_of(task)) is not None
     }
-    table, flow = old.with_calls(calls), outline(run.flow)
-    flow.calls = calls
+    table, flow = old.with_calls(calls), with_stored_calls(run.flow, calls)
     note_retry(run.marks, flow)
     if isinstance(old.about, bytes) and run.marks is not None:
         table.about = unpack_flow(old.about, old.call_of, None)[0], run.marks
@@ -108,7 +105,6 @@ def _store(run: RunProgress, replacer: _Replacer, code: list[Any], returned: Ite
     for key, table in tables.items():
         run.backend.prepare_calls(table)
         objects.put(key, StoredValue(table))
-    time.sleep(2 * TABLE_CACHE_SECS)  # until no worker remembers the old calls, also by a coarse clock
 
 
 def _keys(old: CallTable, flow: Workflow | None) -> RunKeys | None:
@@ -123,7 +119,10 @@ def _keys(old: CallTable, flow: Workflow | None) -> RunKeys | None:
 
 
 class _Replacer:
-    """Replaces each function in stored calls by what `choose` returns for its counterpart in the user's calls."""
+    """Replaces each function in stored calls by what `choose` returns for its counterpart in the user's calls.
+
+    It belongs to the calling thread.
+    """
 
     def __init__(self, choose: Callable[[Any], Any]) -> None:
         self.has_replaced = False

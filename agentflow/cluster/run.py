@@ -693,10 +693,11 @@ class Run(HasOutput, Watchable, SuggestsNames, Generic[Result_co]):
         """Run settled tasks again. Inputs that they need and that are no longer stored are recomputed.
 
         If you have redefined a task's function or a helper that it calls, the retry uses the new definition and says so.
-        The other tasks keep their results, and arguments stay as they were submitted.
+        Arguments stay as they were submitted. If a completed task runs again, so does everything derived from its result.
 
-        A task that returned a workflow is not called again; the tasks of that workflow are. A task that completed despite
-        failed dependencies (`when="all_done"`) is not run again either; `submit(flow, reuse=run)` recomputes it.
+        A task that returned a workflow is called again only if one of its inputs is; otherwise the tasks of that workflow
+        are. A task that completed despite failed dependencies (`when="all_done"`) is not run again with them;
+        `submit(flow, reuse=run)` recomputes it.
 
         Parameters
         ----------

@@ -5,21 +5,21 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import functools
+import logging
 import secrets
 import threading
-import warnings
-from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, cast
 
 import msgspec
 
 from agentflow._util.garbage import CollectionWatcher
-from agentflow.cluster.after_close import recompute_here
 from agentflow.cluster.cache import Cache
 from agentflow.cluster.commands import Commands
-from agentflow.cluster.results import COMPLETED, ResultReader
+from agentflow.cluster.freed import call_here, freed_error, restore, restore_sources, with_restored
+from agentflow.cluster.results import COMPLETED
 from agentflow.cluster.retention import Retention, RunRegistry, delete_stored, exclusive_attempts, side_keys
-from agentflow.cluster.reuse import Reusable, reusable
+from agentflow.cluster.reuse import Reusable, reusable, some_of
 from agentflow.cluster.revision import revise
 from agentflow.cluster.run import Cancelled, Run, progress_of
 from agentflow.cluster.run_progress import RunProgress
@@ -28,7 +28,6 @@ from agentflow.core.control.commands import FIRST_CACHED, CancelRun, ForgetRun, 
 from agentflow.core.control.placement import MAX_NESTING
 from agentflow.core.control.runs import RunState
 from agentflow.core.nodes.client import Watch
-from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
@@ -43,7 +42,6 @@ from agentflow.errors import (
     StorageFailed,
     Unknown,
 )
-from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.keys import KeyMaker, Repeats
 from agentflow.execution.cache.plan import Plan, plan_flow
 from agentflow.execution.cache.unstored import warn_of_no_cache
@@ -52,18 +50,16 @@ from agentflow.execution.call_runner import InputsLost
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import ITEMS_SUFFIX, CallTable, Keep, compile_flow
 from agentflow.execution.copied_generators import warn_of_copied_generators
-from agentflow.execution.current_task import CurrentTask, enter
 from agentflow.execution.definitions import definitions_in
 from agentflow.execution.failures import Raised
 from agentflow.execution.fingerprint import Fingerprinter
-from agentflow.execution.locks import NO_LOCKS, ClusterLocks
+from agentflow.execution.locks import NO_LOCKS
 from agentflow.execution.reused_items import ReusedItems
 from agentflow.execution.slot_lending import level_here
 from agentflow.execution.tracing import spans_here
 from agentflow.execution.unchanged import CodeMarks, differing_part, marks_of, note_retry
 from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 from agentflow.objects.base import Key
-from agentflow.objects.files import DividedStore
 from agentflow.objects.lending import StoredValue
 from agentflow.observe.tables.rows import Source
 
@@ -72,9 +68,7 @@ __all__ = ["RunManager"]
 REGISTER_SECS: Final = 5.0
 """How long `attach` waits for the reply that registers a run that the masters already have."""
 
-
-class FreedResult(UserWarning):
-    """A result is recomputed, because its run did not retain it."""
+_log = logging.getLogger("agentflow")
 
 
 class RunManager:
@@ -115,8 +109,6 @@ class RunManager:
         self._commands = commands
         self._undeleted: dict[RunId, tuple[RunState, set[AttemptId]]] = {}
         """The released runs that still have objects in the store, with the attempts of their values."""
-        self._recomputing_here = threading.RLock()
-        """Keeps one reader from deleting the recomputed inputs that another is using."""
         self.cache: Cache | None = None
         self._key_maker: KeyMaker | None = None
         self._unreadable: set[AttemptId] = set()
@@ -206,14 +198,16 @@ class RunManager:
                 raise InvalidConfig(
                     f"{output!r} belongs to another cluster; pass its value instead", field="args"
                 )
+        if isinstance(keep, Iterator):  # it is read twice
+            keep = list(keep)
         fingerprinter = Fingerprinter(is_thorough=reuse is not None)
         marks = marks_of(flow, fingerprinter)
         definitions = definitions_in(filter(callable, fingerprinter.hashed_code()))
         del fingerprinter  # it refers to the arguments, and shared ones cost a copy
-        taken, items = (None, None) if reuse is None else self._reusable(flow, marks, reuse, plan)
+        taken, items, freed = Reusable() if reuse is None else self._reusable(flow, marks, reuse, plan, keep)
         hits = {} if plan is None else plan.hits
         cached = _numbered(hits) if hits else {}
-        taken = {**(taken or {}), **cached} if cached else taken
+        taken = {**taken, **cached, **self._restored_sources(flow)}
         command, table = compile_flow(flow, key=key, payload=key, keep=keep, taken=taken, settings=settings)
         if items:
             table.reused = ReusedItems({table.position[task + ITEMS_SUFFIX]: items[task] for task in items})
@@ -222,12 +216,10 @@ class RunManager:
             # A result reaches the cache only if it is stored.
             rules = msgspec.structs.replace(command.rules, may_consume=False)
             command = msgspec.structs.replace(command, rules=rules)
-        if reuse is not None:  # the user is revising the workflow, and the next run will reuse this one
-            command = msgspec.structs.replace(command, allowance=-1)
+        if freed:
+            command = msgspec.structs.replace(command, freed=tuple(table.position[task] for task in freed))
         table.about, table.traceparent = (flow, marks), traceparent
         command = self._completed(command, flow, tick)
-        if flow.sources and not self.backend.closed:
-            self._recompute_sources(flow)
         if flow.asks_for_cache and self.cache is None and reuse is None:
             warn_of_no_cache()
         warn_of_copied_generators(command, table, sends_functions=self.backend.sends_functions())
@@ -264,23 +256,26 @@ class RunManager:
         self._check_same_work(submission.earlier, table)
         return submission.earlier
 
-    def _recompute_sources(self, flow: Workflow) -> None:
-        """Request the freed values that a workflow takes. The masters would too, but without telling this process."""
-        wanted: dict[RunProgress, list[int]] = {}
-        for output in flow.sources.values():
-            if (source := self.registry.progress(output.run)) is not None and source.is_lean:
-                wanted.setdefault(source, []).append(source.find(output.task))
-        for source, tasks in wanted.items():
-            self.recompute_freed(source, tasks)
+    def _restored_sources(self, flow: Workflow) -> dict[TaskId, AttemptId]:
+        """Return the values for those results of other runs that a workflow takes and that were freed."""
+        sources = {}
+        for name, output in flow.sources.items():
+            run = self.registry.progress(output.run)
+            if run is None or self.backend.closed or output.task not in run.position:
+                return {}  # the submission is refused
+            sources[name] = run, run.position[output.task]
+        return restore_sources(sources) if sources else {}
 
-    def _reusable(self, flow: Workflow, marks: CodeMarks, run: Run, plan: Plan | None) -> Reusable:
+    def _reusable(
+        self, flow: Workflow, marks: CodeMarks, run: Run, plan: Plan | None, keep: Keep
+    ) -> Reusable:
         if not isinstance(run, Run) or run.id not in self.registry:
             hint = (
                 f"; write reuse=cluster.attach({run!r})" if isinstance(run, str) and run in self.all() else ""
             )
             raise InvalidConfig(f"reuse={run!r} is not a run of this cluster{hint}", field="reuse")
         kept = {task: each for task, each in run.values_made().items() if not self.is_freed(run.id, each)}
-        return reusable(flow, marks, progress_of(run), kept, None if plan is None else plan.hits)
+        return reusable(flow, marks, progress_of(run), kept, None if plan is None else plan.hits, keep)
 
     def _completed(self, command: SubmitRun, flow: Workflow, tick: Tick | None) -> SubmitRun:
         """Add the nesting level and the tick to a command, and check that the cluster can accept it."""
@@ -416,9 +411,9 @@ class RunManager:
             self.backend.calls.objects.get(("payload", run.key)).shipped.clear()
         # The output of the submitting cell is gone if the user has corrected the function there.
         progress.context = contextvars.copy_context()
-        return self._send_retry(RetryRun(run.id, tasks, everything))
+        return self._send_retry(progress, RetryRun(run.id, tasks, everything))
 
-    def _send_retry(self, command: RetryRun) -> int:
+    def _send_retry(self, run: RunProgress, command: RetryRun) -> int:
         """Have the masters run tasks again, and follow their run. Return the number of tasks."""
 
         def on_reply(reply: Any, final: bool) -> None:
@@ -427,7 +422,12 @@ class RunManager:
                 # The reader of a lost value waits for a new attempt, so its task need not be shown as pending.
                 self._resume(command.run, version, () if command.lost else pending)
 
-        _, count, _ = self._commands.send(CLIENT, command, on_reply=on_reply)
+        with run.changed:
+            states = bytes(run.states)
+        _, count, pending = self._commands.send(CLIENT, command, on_reply=on_reply)
+        if command.tasks or not command.everything:
+            completed = {at for at in pending if at < len(states) and states[at] == COMPLETED}
+            _report_repeats(run, completed.difference(map(run.position.get, command.tasks)))
         return int(count)
 
     def _returned_payloads(self, run: RunId) -> list[Key]:
@@ -449,42 +449,6 @@ class RunManager:
         self._run_again(run, lost)
         return lost
 
-    def recompute_freed(self, run: RunProgress, tasks: Iterable[int]) -> Mapping[int, AttemptId]:
-        """Start to recompute those of these values that a lean run has freed. Return their tasks and old attempts."""
-        backend = self.backend
-        if backend.must_await or run.id not in self.registry:
-            return {}
-        with run.changed:
-            made = {at: run.attempts[at] for at in tasks if run.states[at] == COMPLETED}
-            released = run.released & made.keys()
-        freed = {
-            at: attempt
-            for at, attempt in made.items()
-            # A consumed value is not released while its reader runs, nor if another run asked for it meanwhile.
-            if (at in released or ("value", attempt) not in backend.calls.objects)
-            and not self.is_freed(run.id, attempt)
-        }
-        if not freed or not self._has_calls(run.key):
-            return {}
-        if backend.closed and isinstance(backend.calls.objects, DividedStore):
-            return {}  # its folder was deleted with all results, and must not be created again
-        if not run.has_warned:
-            run.has_warned = True
-            others = f", as are {len(freed) - 1:,} more" if len(freed) > 2 else ""
-            warnings.warn(
-                f"{run.ids[min(freed)]!r} of {run.id} is computed again, with the freed results that it needs{others}: the "
-                "run's intermediate results were too large to keep. A task that is random, or whose files or globals "
-                "have changed, may return another value. cluster.submit(..., keep=True) keeps all results",
-                FreedResult,
-                stacklevel=level_of_caller(),
-            )
-        if backend.closed:
-            with self._recomputing_here:
-                recompute_here(run, freed)
-        else:
-            self._run_again(run, {run.ids[at]: attempt for at, attempt in freed.items()})
-        return freed
-
     def _is_lost(self, attempt: AttemptId) -> bool:
         objects = self.backend.calls.objects
         if (held := objects.on_engine(("value", attempt))) is not None:
@@ -494,20 +458,17 @@ class RunManager:
     def _run_again(self, run: RunProgress, lost: Mapping[TaskId, AttemptId]) -> int:
         """Have the masters recompute lost values, and follow the run again. Return the number of tasks."""
         note_retry(run.marks, run.flow)
-        return self._send_retry(RetryRun(run.id, tuple(lost), lost=tuple(lost.values())))
+        return self._send_retry(run, RetryRun(run.id, tuple(lost), lost=tuple(lost.values())))
 
     def local_call(self, run: RunProgress, at: int) -> Callable[[], Any]:
         """Return a function that runs a task in the calling thread, with its actual inputs and its locks."""
         backend = self.backend
         self._check_can_run_again(run)
         order = backend.read(lambda: order_again(backend.plane(), run.id, at))
-        inputs = [order.base + each for each, _ in order.inputs]
-        if ResultReader(self, run).restore(inputs):
-            order = msgspec.structs.replace(
-                order, inputs=tuple((each - order.base, run.attempts[each]) for each in inputs)
-            )
+        for task, cause in restore(run, [order.base + each for each, _ in order.inputs]).items():
+            raise freed_error(run, task, cause)
         try:
-            call = backend.calls.local_call(order)
+            call = backend.calls.local_call(with_restored(order, run.restored))
         except InputsLost as error:
             lost = [run.ids[task] for task in error.tasks]
             raise ObjectLost(
@@ -515,7 +476,7 @@ class RunManager:
                 key=order.id,
             ) from None
         if order.locks and backend.locks is not None:
-            return functools.partial(_call_with_locks, backend.locks, order, call)
+            return functools.partial(call_here, backend, order, call)
         return call
 
     def _check_can_run_again(self, run: RunProgress) -> None:
@@ -608,7 +569,7 @@ class RunManager:
             return None
 
     def discard(self, attempt: AttemptId) -> None:
-        """Delete a value at the user's request. Reading it afterwards recomputes it only in a lean run."""
+        """Delete a value at the user's request. Reading it afterwards does not recompute it."""
         self.backend.calls.objects.delete(("value", attempt))
 
     def is_freed(self, run: RunId, attempt: AttemptId) -> bool:
@@ -727,9 +688,12 @@ def _numbered(tasks: Collection[TaskId]) -> dict[TaskId, AttemptId]:
     return {task: at for at, task in enumerate(tasks, FIRST_CACHED + secrets.randbits(61))}
 
 
-def _call_with_locks(locks: ClusterLocks, order: Order, call: Callable[[], Any]) -> Any:
-    with locks.hold_all(CLIENT, order) as held:
-        context = contextvars.Context()
-        context.run(enter, order, CLIENT, locked=CurrentTask(order, CLIENT, held))
-        value = context.run(call)
-        return context.run(asyncio.run, value) if asyncio.iscoroutine(value) else value
+def _report_repeats(run: RunProgress, repeated: set[int]) -> None:
+    """Tell the user which completed tasks a retry runs again although it did not name them."""
+    if repeated:
+        _log.warning(
+            "%s also runs %s again: a result that is needed and gone is computed again, and so is everything derived "
+            "from a result that is replaced",
+            run.id,
+            some_of([run.ids[at] for at in sorted(repeated)]),
+        )

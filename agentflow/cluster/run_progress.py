@@ -68,10 +68,10 @@ class RunProgress:
         The version that the latest retry gave the run. An end that is reported for an earlier version is out of date.
     released : set of int
         The tasks whose values the masters have released.
-    is_lean, has_warned : bool
-        Whether released values are recomputed when they are read, and whether the user has been told so.
-    unrestored : dict of int to Exception
-        Why released values could not be recomputed after the cluster was closed.
+    restored : dict
+        The attempts whose released values were stored again for a reader, each with a token of that read; see `freed`.
+    restoring : RLock
+        Held by the reader that writes to `restored`, so that it deletes no value that another is using.
     errors : dict of int to TaskFailure
         The error of each failed task, and the reason of each task that skipped itself.
     roots : dict of int to int
@@ -114,8 +114,8 @@ class RunProgress:
         self.left = len(ids)
         self.version = self.retried_at = 0
         self.released: set[int] = set()
-        self.is_lean = self.has_warned = False
-        self.unrestored: dict[int, Exception] = {}
+        self.restored: dict[AttemptId, object] = {}
+        self.restoring = free_in_children(threading.RLock())
         self.errors: dict[int, TaskFailure] = {}
         self.roots: dict[int, int] = {}
         self.done = not ids
@@ -178,7 +178,7 @@ class RunProgress:
         for task in update.released:
             self.released.add(task)
             self.backend.calls.objects.delete(("value", attempts[task]))
-        self.done, self.is_lean = update.done, update.is_lean
+        self.done = update.done
         if self.done and self.first_ended is None:
             self.first_ended = time.time()
 

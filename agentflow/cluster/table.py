@@ -127,7 +127,6 @@ class _RowReader:
 
     def _outcomes(self, tasks: Sequence[TaskId]) -> _Outcomes:
         positions = self._run.find_all(tuple(tasks))
-        self._results.restore(positions)
         values = self._results.read_small(positions)
         errors: list[str | None] = [None] * len(values)
         for row in [row for row, value in enumerate(values) if value is UNREAD]:

@@ -4,7 +4,8 @@ Each order gets its own arguments and is reported exactly once, in batch order. 
 batch produced no value, the dependent order is returned to the leader without running.
 
 A large result is held in the batch, and never stored, only if its last reader is in the same batch and has
-started. If the batch ends early or a task fails, all held results are stored.
+completed. That reader gets a copy like any other, since it may fail or raise `NotYet` after changing its input.
+If the batch ends early or a task fails, all held results are stored.
 
 Small results that no task of the batch reads are collected, and stored together before they are reported.
 
@@ -33,7 +34,7 @@ from agentflow.executors.base import CallOutcome
 from agentflow.executors.threads import end_child
 from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId
-from agentflow.objects.lending import Result, StoredValue, take
+from agentflow.objects.lending import Result, StoredValue
 from agentflow.objects.sizes import size_bytes
 from agentflow.objects.small_results import small_copy
 
@@ -69,7 +70,7 @@ class _Held(NamedTuple):
 
 
 class BatchRun(Generic[_End]):
-    """One execution of a batch.
+    """One execution of a batch, on its slot's thread. `_lock` guards what `cut` and `cancel` change from others.
 
     Parameters
     ----------
@@ -199,8 +200,8 @@ class BatchRun(Generic[_End]):
                     self._return_order(order)
                     continue
                 self._running, given = order, None
-                if self._held or order.last:
-                    order, given = self._prepare(order)
+                if self._held:
+                    given = {each: self._held[each].kept for _, each in order.inputs if each in self._held}
             outcome = perform(order, given)
             if not fork_guard.is_here:
                 end_child(outcome)
@@ -217,30 +218,19 @@ class BatchRun(Generic[_End]):
             with lock:
                 self._store_small()
                 ends[order.attempt], self._running = end, None
-                if not has_value:
+                if has_value:
+                    self._drop_inputs(order)
+                else:
                     self._without_value.add(order.attempt)
                     self._store_held()
             if self._report_chars > REPORT_CHARS:
                 self.cut()
 
-    def _prepare(self, order: Order) -> tuple[Order, HeldInputs]:
-        """Return the order and the held results that it reads.
-
-        After `_store_held`, the order may consume no input.
-        """
-        if not self._consumed_later:
-            return msgspec.structs.replace(order, last=()), {}
-        given: HeldInputs = {}
-        for _, attempt in order.inputs:
-            if attempt not in self._held:
-                continue
-            if attempt in order.last:
-                self._end_unstored(self._held[attempt])
-                box = [self._held.pop(attempt).kept]
-                given[attempt] = take(box) or box[0]
-            else:
-                given[attempt] = self._held[attempt].kept
-        return order, given
+    def _drop_inputs(self, order: Order) -> None:
+        """Free the held results whose last reader has completed."""
+        for attempt in order.last:
+            if attempt in self._held:
+                self._end_unstored(self._held.pop(attempt))
 
     def _hold(self, order: Order, outcome: CallOutcome) -> bool:
         """Hold a large result in the batch instead of storing it. Return False if it must be stored."""
@@ -261,6 +251,7 @@ class BatchRun(Generic[_End]):
                 return False
             self._held[order.attempt] = _Held(order, outcome, kept, size)
             self._ends[order.attempt] = self._running = None
+            self._drop_inputs(order)
         return True
 
     def _store_small(self) -> None:

@@ -413,7 +413,7 @@ class CallRunner:
                 return call.fn, call.args, call.kwargs
             return copy_call(CopyContext((hints,)), call.fn, call.args, call.kwargs)
         loan = Loan((hints,))
-        inputs = _Inputs(self.objects, self._loader, order, table, loan, given, refer, consumes=lends)
+        inputs = _Inputs(self.objects, self._loader, order, table, loan, given, refer)
         args = call.args
         if order.kind is CALL:
             args = tuple(map(inputs.fill, args))
@@ -703,14 +703,11 @@ class _Inputs:
         Results that the batch holds instead of the store.
     refer : callable, optional
         Returns references to use in place of results.
-    consumes : bool
-        Whether the attempt may take a result without a copy if it is the last reader.
     """
 
     __slots__ = (
         "_found",
         "_given",
-        "_last",
         "_loader",
         "_loan",
         "_made_by",
@@ -729,8 +726,6 @@ class _Inputs:
         loan: Loan,
         given: HeldInputs | None,
         refer: Refer | None,
-        *,
-        consumes: bool,
     ) -> None:
         self._objects = objects
         self._loader = loader
@@ -739,7 +734,6 @@ class _Inputs:
         self._loan = loan
         self._given = given
         self._refer = refer
-        self._last = order.last if consumes else ()
         self._made_by = dict(order.inputs)
         self._found: dict[AttemptId, Any] = {}
 
@@ -782,7 +776,7 @@ class _Inputs:
         if kept is None:
             key = ("value", attempt)
             try:
-                kept = self._read(self._objects.take if attempt in self._last else self._objects.kept, key)
+                kept = self._read(key)
                 if type(kept.value) is CachedValue:
                     kept = self._loader.load(kept.value, attempt)
             except ObjectLost:
@@ -790,11 +784,11 @@ class _Inputs:
         value = self._found[attempt] = self._loan.borrow(kept)
         return value
 
-    def _read(self, read: Callable[[Key], StoredValue], key: Key) -> StoredValue:
+    def _read(self, key: Key) -> StoredValue:
         if not self._table.classes:
-            return read(key)
+            return self._objects.kept(key)
         with reading_inputs(self._table.classes):
-            return read(key)
+            return self._objects.kept(key)
 
 
 def _parts_of(call: Call | None) -> list[Any]:

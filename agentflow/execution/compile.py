@@ -43,6 +43,7 @@ from agentflow.execution.unchanged import CodeMarks
 from agentflow.executors.base import THREAD_TIME
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.copying import CopyHints
+from agentflow.objects.memory_limit import allowed_bytes
 from agentflow.objects.shared_memory import MANY_READERS
 
 ITEMS_SUFFIX = "/items"
@@ -50,11 +51,9 @@ ITEMS_SUFFIX = "/items"
 NAME_CHARS = 100
 """The length to which the name of a function is shortened."""
 
-KEPT_BYTES = 1 << 30
-"""How many bytes of intermediate results a run retains after no task needs them, unless `keep=` is given."""
-
-ALLOWANCE_BYTES = 64 << 20
-"""Unless `keep=` is given, a run retains the results that are cheap to recompute only if all of them fit in this."""
+ALLOWANCE_BYTES = 1 << 30
+ALLOWANCE_SHARE = 0.25
+"""Without `keep=`, a run retains results that no task needs up to these bytes, or this share of the memory if less."""
 
 Keep = bool | None | str | TaskHandle | MapHandle | Iterable[Any]
 
@@ -500,8 +499,6 @@ def compile_flow(
     passes_values = any(parts.dependencies) and any(
         call is not None and call.has_handles for call in table.calls
     )
-    # Reading a result must not repeat the side effects of a task with `cache=False`.
-    may_recompute = keep is None and all(task in table.ends for task in _uncached(flow))
     submission = SubmitRun(
         key=key,
         name=flow.name,
@@ -521,7 +518,7 @@ def compile_flow(
         streams=parts.streams,
         function_names=parts.function_names,
         rules=RULES,
-        allowance=ALLOWANCE_BYTES if may_recompute else -1,
+        uncached=tuple(table.position[task] for task in _uncached(flow)),
     )
     return submission, table
 
@@ -558,23 +555,35 @@ def _uncached(flow: Workflow) -> list[TaskId]:
 def _kept(position: Mapping[TaskId, int], parts: Parts, keep: Keep) -> tuple[tuple[int, ...], int]:
     """Return the positions of the results that are always retained, and the budget in bytes for the others."""
     if keep is None:
-        return parts.ends, KEPT_BYTES
+        return parts.ends, min(ALLOWANCE_BYTES, _share_of_memory())
     if isinstance(keep, bool):
         return parts.ends, (-1 if keep else 0)
+    kept = dict.fromkeys(parts.ends)
+    for name in kept_tasks(keep):
+        if name not in position:
+            raise NoSuchTask(f"keep names {name!r}, which is not a task of the workflow", task=name)
+        kept[position[name]] = None
+    return tuple(kept), 0
+
+
+@functools.cache
+def _share_of_memory() -> int:
+    return max(1, int(ALLOWANCE_SHARE * allowed_bytes()))
+
+
+def kept_tasks(keep: Keep) -> list[TaskId]:
+    """Return the tasks that `keep=` names."""
+    if keep is None or isinstance(keep, bool):
+        return []
     if isinstance(keep, str | TaskHandle | MapHandle):
         keep = [keep]
     if not isinstance(keep, Iterable) or isinstance(keep, HasOutput):
         raise InvalidConfig(f"keep must be True, False or a list of tasks, not {keep!r}", field="keep")
-    kept = dict.fromkeys(parts.ends)
+    names: list[TaskId] = []
     for task in keep:
-        each = (
-            [item.id for item in task] if isinstance(task, MapHandle) and task.static else [task_id_of(task)]
-        )
-        for name in each:
-            if name not in position:
-                raise NoSuchTask(f"keep names {name!r}, which is not a task of the workflow", task=name)
-            kept[position[name]] = None
-    return tuple(kept), 0
+        is_static_map = isinstance(task, MapHandle) and task.static
+        names += [item.id for item in task] if is_static_map else [task_id_of(task)]
+    return names
 
 
 def _share(

@@ -20,7 +20,10 @@ __all__ = ["ReusedItems", "item_keys"]
 
 
 class ReusedItems:
-    """The attempts that produced the earlier results, by the position of a map's call and by the key of the item."""
+    """The attempts that produced the earlier results, by the position of a map's call and by the key of the item.
+
+    Task threads share it without a lock; at worst two compute the same keys.
+    """
 
     def __init__(self, attempts: dict[int, dict[bytes, AttemptId]]) -> None:
         self._attempts = attempts

@@ -30,6 +30,7 @@ __all__ = [
     "CodeMarks",
     "ComputedAgain",
     "differing_part",
+    "has_other_code",
     "marks_of",
     "note_retry",
     "unchanged",
@@ -92,6 +93,15 @@ def note_retry(marks: CodeMarks | None, flow: Workflow) -> None:
         now, retries = marks_of(flow), marks.get("retries", [])
         if now != marks and now not in retries:
             marks["retries"] = [*retries, now]
+
+
+def has_other_code(marks: CodeMarks | None, task: TaskId, call: Call, fingerprinter: Fingerprinter) -> bool:
+    """Return whether a stored call's code, or the data that it reads, certainly differs from all that its task ran with."""
+    if marks is None or not _is_readable(marks):
+        return False
+    earlier = [each["others"].get(task, each["usual"]) for each in (marks, *marks.get("retries", ()))]
+    now, *before = (fingerprinter.complete(mark, call) for mark in (fingerprinter.mark(call), *earlier))
+    return not now.doubt and all(not each.doubt and each.code != now.code for each in before)
 
 
 def unchanged(

@@ -26,8 +26,8 @@ from agentflow.remote import node_lock
 
 __all__ = ["Home", "HomeSettings", "NodeFile", "WorkerSettings"]
 
-FORMAT: Final = 5
-"""The format of `cluster.json` and of the folder. Formats 1 to 4 differ only in the format of the masters' disks."""
+FORMAT: Final = 6
+"""The format of `cluster.json` and of the folder. Formats 1 to 5 differ only in the format of the masters' disks."""
 
 
 SETTINGS: Final = "cluster.json"

@@ -82,8 +82,8 @@ def test_a_retry_where_nothing_failed_is_nothing(everywhere):
 
 def test_a_retry_of_named_tasks_and_of_tasks_that_are_not_there(everywhere, mended):
     run = everywhere.submit(chain(mended)).wait()
-    assert run.retry(tasks=["b"]).result("b") == "ba"
-    assert mended.calls == ["a", "b", "c", "b"]
+    assert run.retry(tasks=["b"]).wait().result("b") == "ba"
+    assert mended.calls == ["a", "b", "c", "b", "c"]
     with pytest.raises(af.NoSuchTask):
         run.retry(tasks=["z"])
 
@@ -92,7 +92,7 @@ def test_a_value_that_was_let_go_is_computed_again_and_stays(everywhere, mended)
     run = everywhere.submit(chain(mended), keep=False).wait()
     with pytest.raises(af.ObjectLost, match=r"run.retry\(tasks=\['a'\]\) computes it again"):
         run.result("a")
-    with pytest.raises(af.ObjectLost, match=r"run.retry\(tasks=\['a'\]\) computes them again"):
+    with pytest.raises(af.ObjectLost, match=r"run.retry\(tasks=\['a'\]\) computes it again"):
         run.rerun("b")
     assert run.retry(tasks=["a"]).result("a") == "a"
     run.wait()
@@ -239,8 +239,8 @@ def test_a_value_that_left_the_store_is_computed_again(sim, mended):
     sim.run_until(lambda s: run.counts["COMPLETED"] == 3)
     for task in ("a", "b"):
         sim.discard(run.values_made()[task])
-    assert run.result("d") == "daba"
-    assert sorted(mended.calls) == ["a", "a", "b", "b", "c", "d"]
+    assert run.wait().result("d") == "daba"
+    assert sorted(mended.calls) == ["a", "a", "b", "b", "c", "c", "d"]
     assert not sim.check().violations()
 
 
@@ -344,13 +344,13 @@ def test_what_was_gathered_without_a_failed_task_is_not_taken_over(sim, tmp_path
     assert (after.result("table"), after.result("length")) == ([0, 1, 2], 3)
 
 
-def test_a_value_that_was_let_go_and_made_again_does_not_make_what_came_of_it_old(sim):
+def test_reuse_does_not_compute_a_freed_value_that_no_task_needs(sim):
     flow = af.Workflow("sum")
     flow.add(sum, flow.add(list, (1, 2), id="load"), id="total")
     run = sim.submit(flow, keep=False).wait()
     for _ in range(2):
         run = sim.submit(flow, keep=False, reuse=run).wait()
-        assert list(run.frames.attempts()["task"]) == ["load"]
+        assert run.frames.attempts().empty
 
 
 def test_a_task_after_one_that_its_rule_skips_is_taken_over(sim):

@@ -112,13 +112,14 @@ def fail_at_20(array):
     return increment(array)
 
 
-def test_a_failure_in_a_batch_ends_only_its_chain_and_a_retry_makes_the_consumed_input_again(cluster):
+def test_a_failure_in_a_batch_ends_only_its_chain_and_a_retry_gets_the_input_as_it_was(cluster):
     flow = af.Workflow("failing")
     ends = add_chains(flow, 30, step=fail_at_20)
     run = cluster.submit(flow, keep=False).wait(SOON)
     assert (run.counts["FAILED"], run.counts["SKIPPED"]) == (1, 1)
     run.retry()
     assert [run.wait(SOON).result(each) for each in ends] == list(range(2, 32))
+    assert len(history(cluster, run)) == len(run.tasks) + 1
 
 
 def wait_at(item, slow, passed):

@@ -1,14 +1,16 @@
-"""A run with large intermediate results frees them by default, and recomputes those that are read."""
+"""A run with large intermediate results frees some, and never mixes them with those of another execution."""
 
 import asyncio
+import contextlib
 import dataclasses
+import uuid
 import warnings
 
 import pytest
 
 import agentflow as af
+from agentflow.cluster.freed import FreedResult, restored_id
 from agentflow.cluster.run import progress_of
-from agentflow.cluster.run_manager import FreedResult
 
 
 @dataclasses.dataclass
@@ -47,44 +49,149 @@ def sim():
     return af.Simulation(masters=1, workers=1)
 
 
-def test_a_small_run_keeps_everything(sim):
-    assert not freed(sim.submit(chains(nbytes=5_000_000)).wait())
+@pytest.fixture(autouse=True)
+def small_allowance(monkeypatch):
+    monkeypatch.setattr("agentflow.execution.compile.ALLOWANCE_BYTES", 1_000_000)
 
 
-def test_large_final_results_do_not_count_against_the_allowance(sim):
-    flow = chains(nbytes=2_000_000)
+def test_below_the_allowance_a_run_keeps_everything_however_large_its_final_results(sim):
+    flow = chains(nbytes=80_000)
     flow.map(make, range(50))
     assert not freed(sim.submit(flow).wait())
 
 
-@pytest.mark.parametrize(("count", "nbytes"), [(6, 30_000_000), (80, 500_000)])
-def test_a_large_run_keeps_only_its_small_and_final_results(sim, count, nbytes):
-    run = sim.submit(chains(count, nbytes)).wait()
-    assert freed(run) == {f"{name}{i}" for name in ("make", "double") for i in range(count)}
+def test_above_the_allowance_a_run_frees_only_its_largest_results(sim):
+    assert freed(sim.submit(chains()).wait()) == {
+        f"{name}{i}" for name in ("make", "double") for i in range(6)
+    }
+    assert len(freed(sim.submit(chains(nbytes=200_000)).wait())) == 8
 
 
-def test_results_that_were_slow_to_compute_are_kept(sim):
-    run = sim.submit(chains(duration=5)).wait()
-    assert freed(run) == {f"double{i}" for i in range(6)}
+def draw():
+    return make(uuid.uuid4().int)
 
 
-def test_slow_results_beyond_the_budget_are_recomputed_too(sim):
-    flow = af.Workflow("slow")
-    for i in range(3):
-        flow.add(total, flow.add(make, i, 500_000_000, id=f"make{i}", duration=5))
-    run = sim.submit(flow).wait()
-    (name,) = freed(run)
+def fit_in_a_workflow(block):
+    inner = af.Workflow("inner")
+    inner.add(abs, block.number)
+    return inner
+
+
+def agree(model, block, version=1):
+    return model == block.number
+
+
+def pipeline(fit=total, evaluate=agree, version=1):
+    flow = af.Workflow("model")
+    block = flow.add(draw)
+    flow.add(evaluate, flow.add(fit, block, id="fit"), block, version, id="evaluate")
+    return flow
+
+
+def attempts(run):
+    return list(run.frames.attempts().task)
+
+
+@pytest.mark.parametrize("keep", [None, False, ["fit"]])
+@pytest.mark.parametrize("error", [ValueError(), af.NotYet(), af.TaskSkipped("not today")])
+def test_a_reader_that_did_not_complete_keeps_its_inputs(sim, keep, error):
+    errors = [error]
+
+    def evaluate(model, block, version):
+        if errors:
+            raise errors.pop()
+        return agree(model, block)
+
+    run = sim.submit(pipeline(evaluate=evaluate), keep=keep).wait()
+    assert run.retry().result()
+    assert attempts(run) == ["draw", "fit", "evaluate", "evaluate"]
+
+
+@pytest.mark.parametrize("keep", [None, False, ["fit"]])
+@pytest.mark.parametrize("fit", [total, fit_in_a_workflow])
+def test_a_retry_or_reuse_that_needs_a_freed_result_runs_its_readers_again_and_says_so(
+    sim, fit, keep, caplog
+):
+    run = sim.submit(pipeline(fit), keep=keep).wait()
+    tasks = list(run.tasks)
+    assert run.retry(tasks="evaluate").result()
+    assert list(run.tasks) == tasks
+    assert "'fit'" in caplog.messages[0]
+    assert sim.submit(pipeline(fit, version=2), reuse=run, keep=keep).result()
+    assert len(caplog.messages) == 2
+    assert "'fit'" in caplog.messages[1]
+    assert sim.check()
+
+
+def test_reuse_computes_a_freed_result_only_if_it_is_needed_or_to_be_kept(sim):
+    first = sim.submit(chains()).wait()
+    second = sim.submit(chains(), reuse=first).wait()
+    assert attempts(second) == []
     with pytest.warns(FreedResult):
-        assert f"make{run.result(name).number}" == name
+        assert second.result("double2").number == 4
+    assert len(attempts(sim.submit(chains(), reuse=second, keep=["make1"]).wait())) == 4
 
 
-def test_a_run_with_side_effects_or_reuse_frees_nothing_early(sim):
-    first = sim.submit(chains(cache=False)).wait()
-    assert not freed(first)
-    assert not freed(sim.submit(chains(nbytes=31_000_000), reuse=first).wait())
+def test_a_value_that_was_computed_for_a_read_never_meets_the_old_readers(sim):
+    run = sim.submit(pipeline()).wait()
+    with pytest.warns(FreedResult):
+        assert run.result("draw").number != run.result("fit")
+    other = sim.submit(agree, run.output("fit"), run.output("draw"))
+    with pytest.raises(af.UpstreamFailed, match="retry"):
+        other.result()
+    assert sim.submit(pipeline(version=2), reuse=run).result()
+    assert run.retry(tasks="draw").result()
+    assert other.retry().result()
 
 
-@pytest.mark.filterwarnings("ignore::agentflow.cluster.run_manager.FreedResult")
+def test_a_freed_result_whose_variables_have_changed_is_refused(sim):
+    flow, rate = af.Workflow("rates"), 1
+    flow.add(total, flow.add(lambda: make(rate), id="block"))
+    run = sim.submit(flow).wait()
+    rate = 2
+    with pytest.raises(af.ObjectLost, match="has changed"):
+        run.result("block")
+
+
+def test_a_view_computes_nothing_and_neither_does_a_read_whose_warning_is_an_error(sim):
+    run = sim.submit(chains()).wait()
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        assert "make1" not in run.values_so_far()
+        assert isinstance(run.results(errors="return")["make1"], af.ObjectLost)
+        assert "released" in run.table().error["make1"]
+        for _ in range(2):
+            with pytest.raises(FreedResult):
+                run.result("make1")
+    assert not progress_of(run).restored
+
+
+def test_releasing_a_run_deletes_the_values_that_were_computed_for_reads(sim):
+    run = sim.submit(chains()).wait()
+    with pytest.warns(FreedResult):
+        assert run.result("make1") != run.result("double2")
+    run.retry(tasks="make1").wait().release()
+    progress = progress_of(run)
+    assert not any(
+        ("value", restored_id(each)) in progress.backend.calls.objects for each in progress.restored
+    )
+
+
+@pytest.mark.parametrize("keep", [None, False])
+def test_a_freed_result_is_read_from_the_cache_without_a_warning(tmp_path, keep):
+    flow = af.Workflow("late")
+    blocks = flow.map(bytes, flow.add(list, [2_000_000, 3_000_000]))
+    flow.map(len, blocks)
+    with af.Cluster(masters=1, workers=1, cache=tmp_path) as cluster, warnings.catch_warnings():
+        warnings.simplefilter("error", FreedResult)
+        run = cluster.submit(flow, keep=keep).wait(60)
+        assert blocks.id in freed(run)
+        assert len(run.results()["bytes[1]"]) == 3_000_000
+        assert list(map(len, run.result(blocks))) == [2_000_000, 3_000_000]
+        assert cluster.submit(len, run.output("bytes[0]")).result(timeout=60) == 2_000_000
+
+
+@pytest.mark.filterwarnings("ignore::agentflow.cluster.freed.FreedResult")
 @pytest.mark.parametrize("where", ["final map", "returned workflow", "workflow returned in a lean run"])
 def test_reading_repeats_no_side_effects_of_tasks_that_are_added_at_run_time(sim, where):
     sent = []
@@ -101,7 +208,10 @@ def test_reading_repeats_no_side_effects_of_tasks_that_are_added_at_run_time(sim
 
     late = chains()
     late.add(sending, after="sum")
-    sim.submit({"final map": sending(), "returned workflow": sending}.get(where, late)).results()
+    run = sim.submit({"final map": sending(), "returned workflow": sending}.get(where, late))
+    for task in freed(run.wait()):
+        with contextlib.suppress(af.ObjectLost):
+            run.result(task)
     assert sorted(sent) == [0, 1, 2, 3, 4]
 
 
@@ -111,27 +221,25 @@ def test_an_explicit_keep_is_obeyed(sim):
         sim.submit(chains(), keep=False).wait().result("make1")
 
 
-def test_reading_recomputes_only_that_result_and_its_ancestors_and_warns_once_at_the_callers_line(sim):
+def test_reading_warns_at_the_callers_line_whenever_it_calls_and_leaves_the_run_as_it_was(sim):
     run = sim.submit(chains()).wait()
     with pytest.warns(FreedResult, match="keep=True") as caught:
         assert [run.result(f"double{i}").number for i in (2, 3, 2)] == [4, 6, 4]
-    assert [each.filename for each in caught] == [__file__]
+    assert [each.filename for each in caught] == [__file__] * 2
     assert run.ok
-    assert len(sim.plane().runs[run.id].history) == len(run.tasks) + 4
+    assert len(sim.plane().runs[run.id].history) == len(run.tasks)
 
 
 @pytest.mark.parametrize(
     "read",
     [
-        lambda sim, run: run.results()["double2"].number,
-        lambda sim, run: run.values_so_far()["double2"].number,
-        lambda sim, run: run.table().result["double2"].number,
+        lambda sim, run: run.result("double2").number,
         lambda sim, run: run.rerun("double2").number,
         lambda sim, run: sim.submit(total, run.output("double2")).result(),
     ],
-    ids=["results", "values_so_far", "table", "rerun", "another run"],
+    ids=["result", "rerun", "another run"],
 )
-def test_every_reader_gets_a_freed_result(sim, read):
+def test_a_reader_that_names_a_freed_result_gets_it(sim, read):
     run = sim.submit(chains()).wait()
     with pytest.warns(FreedResult):
         assert read(sim, run) == 4
@@ -184,27 +292,24 @@ def test_after_closing_a_freed_result_is_recomputed_and_kept_without_its_ancesto
     before, objects = freed(run), progress_of(run).backend.calls.objects
     with pytest.warns(FreedResult) as caught:
         assert [len(run.result(each)) - size for each in made] == list(range(6))
-    assert [each.filename for each in caught] == [__file__]
-    assert freed(run) == before - {each.id for each in made}
-    assert not any(("value", progress_of(run).attempts[at]) in objects for at in progress_of(run).released)
+    assert {each.filename for each in caught} == {__file__}
+    assert freed(run) == before
+    assert sum(("value", restored_id(each)) in objects for each in progress_of(run).restored) == len(made)
 
 
 @pytest.mark.real_time
 @pytest.mark.parametrize(
     "read",
     [
-        lambda run: run.results()["double2"],
-        lambda run: run.values_so_far()["double2"],
-        lambda run: run.table().result["double2"],
+        lambda run: run.result("double2"),
         lambda run: run.rerun("double2"),
     ],
-    ids=["results", "values_so_far", "table", "rerun"],
+    ids=["result", "rerun"],
 )
-def test_every_reader_gets_a_freed_result_after_closing(read):
+def test_a_reader_that_names_a_freed_result_gets_it_after_closing(read):
     run = closed_run(chains())
     with pytest.warns(FreedResult):
         assert read(run).number == 4
-    assert run.result("make2").number == 2
 
 
 @pytest.mark.real_time
@@ -238,12 +343,14 @@ def test_a_result_that_cannot_be_recomputed_after_closing_says_why_and_leaves_th
     flow.add(total, flow.add(make, 1, id="locked", locks=["a"]))
     run = closed_run(flow)
     path.unlink()
-    with pytest.warns(FreedResult):
-        assert set(run.tasks) - run.results(errors="skip").keys() == {"load", "last", "locked"}
-    with pytest.raises(af.ObjectLost, match="FileNotFoundError"):
+    with pytest.warns(FreedResult), pytest.raises(af.ObjectLost, match="locks"):
+        run.result("locked")
+    with pytest.warns(FreedResult), pytest.raises(af.ObjectLost, match="FileNotFoundError"):
         run.result("last")
     path.write_text("7")
-    assert run.result("last").number == 14
+    assert run.ok
+    with pytest.warns(FreedResult):
+        assert run.result("last").number == 14
 
 
 @pytest.mark.real_time

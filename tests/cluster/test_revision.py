@@ -69,6 +69,15 @@ def test_a_retried_result_is_cached_under_the_new_code_only(book, tmp_path, kind
         cluster.shutdown()
 
 
+def test_a_cached_workflow_that_passes_a_map_inside_a_list_is_retried_with_new_code(book):
+    names, flow = book.restart(BROKEN), af.Workflow("nested")
+    flow.add(list, [flow.map(names["share"], [2, 0])])
+    with book.cluster() as cluster:
+        run = cluster.submit(flow).wait(SOON)
+        exec(FIXES["share"], names)
+        assert run.retry().result(timeout=SOON) == [[3, -1]]
+
+
 def test_a_retry_finds_a_forgotten_import_and_has_the_submitted_arguments(anywhere, book):
     names, numbers = book.restart("def total(numbers): return math.fsum(numbers)"), [1, 2]
     run = anywhere.submit(names["total"], numbers).wait(SOON)

@@ -52,16 +52,14 @@ def large():
     return np.ones(LARGE_BYTES)
 
 
-def test_a_large_value_reaches_its_last_reader_without_the_store_and_without_a_copy():
-    addresses = []
+def test_a_large_value_reaches_its_last_reader_without_the_store():
+    assert Chain(large, abs, abs).run() == ["unstored", "unstored", "stored"]
 
-    def note(array):
-        addresses.append(array.ctypes.data)
-        return array
 
-    chain = Chain(lambda: note(large()), note, note)
-    assert chain.run() == ["unstored", "unstored", "stored"]
-    assert len(set(addresses)) == 1
+def test_the_input_of_a_reader_that_fails_is_stored_as_it_was():
+    chain = Chain(large, lambda array: array.fill(7) or 1 / 0)
+    assert chain.run() == ["stored", "failed"]
+    assert chain.stored[0].lend().max() == 1
 
 
 def test_a_value_that_its_task_still_refers_to_is_copied_for_the_reader():
@@ -81,8 +79,8 @@ def test_a_batch_that_is_cut_reports_what_has_ended_and_stores_what_is_still_nee
 
     chain = Chain(large, slow, np.sum)
     assert chain.run() == ["stored"]
-    assert chain.reported == ["unstored", "returned"]
-    assert list(chain.stored) == [1]
+    assert chain.reported == ["stored", "returned"]
+    assert list(chain.stored) == [0, 1]
 
 
 def test_a_cancelled_batch_starts_nothing_more_and_names_what_runs():

@@ -1,4 +1,4 @@
-"""Bugs in batches and in the values that are passed within them. The fuzzer's data workload must detect each."""
+"""Bugs in batches and in the values that are passed within them. Generated workloads must detect each."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ mutant(
     SUBTLE,
     "a_kept_value_is_not_consumed",
     "lets the last reader consume a value that the user keeps",
-    ("agentflow.core.nodes.orders", " != run.needed[each] or run.is_kept(each):", " != run.needed[each]:"),
+    ("agentflow.core.nodes.orders", " and not run.is_kept(each):", ":"),
     killers=FUZZER,
 )
 mutant(
@@ -29,10 +29,10 @@ mutant(
 )
 mutant(
     SUBTLE,
-    "a_consumed_value_is_recomputed",
-    "recomputes only the values that the masters know to be freed",
-    ("agentflow.cluster.run_manager", ' or ("value", attempt) not in backend.calls.objects)', ")"),
+    "readers_run_again_with_their_input",
+    "computes a value again and keeps what was derived from the old one",
+    ("control.lineage", "            elif _has_used_inputs(run, reader):", "            elif False:"),
     killers=[
-        "tests/simulation/test_data_load.py::test_freed_values_are_those_of_a_plain_loop_whenever_they_are_read"
+        "tests/core/control/test_lineage.py::test_all_values_of_a_run_descend_from_one_execution_of_each_task"
     ],
 )

@@ -34,11 +34,10 @@ def test_every_run_ends_with_the_values_of_a_plain_loop():
         runs += sim.plane().runs.values()
     rows = [row for run in runs for row in run.history]
     assert any(row.batch and row.state is AttemptState.LOST for row in rows), "a batch was lost"
-    assert any(run.reopened for run in runs), "a value was computed again"
     assert any(TaskKind.STREAMED_ITEM in run.kinds.values() for run in runs), "a map streamed"
 
 
-@pytest.mark.filterwarnings("ignore::agentflow.cluster.run_manager.FreedResult")
+@pytest.mark.filterwarnings("ignore::agentflow.cluster.freed.FreedResult")
 @pytest.mark.parametrize("seed", [0, 4, 8, 9])
 def test_freed_values_are_those_of_a_plain_loop_whenever_they_are_read(seed, monkeypatch):
     def compile_with_durations(*args, **kwargs):
@@ -65,9 +64,9 @@ def test_freed_values_are_those_of_a_plain_loop_whenever_they_are_read(seed, mon
         name = rng.choice(list(numbers)[:10])
         assert run.result(name).numbers == [numbers[name]]
     assert {name: each.result()[0] for name, each in takers.items()}.items() <= numbers.items()
-    results = run.results()
-    assert {name: results[name].numbers[0] for name in numbers} == numbers
-    assert sim.plane().runs[run.id].is_lean
+    run.wait()
+    assert {name: run.result(name).numbers[0] for name in numbers} == numbers
+    assert sim.plane().runs[run.id].released
     assert sim.check()
 
 

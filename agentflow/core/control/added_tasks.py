@@ -1,14 +1,18 @@
 """Tasks that are added during a run: the items of a dynamic map, or a workflow that a task returned.
 
 A dynamic map has an *expander*, which lists the items, and a *gatherer*, which collects their results. A returned
-workflow is *grafted* in place of the task that returned it.
+workflow is *grafted* in place of the task that returned it. If an input of that task is replaced, the workflow is *retired*
+and the task is called again. Tasks are never removed, so a new workflow of the same shape takes over the retired ones.
 
 Invariant: tasks are added before the task that produced them settles, so none of its dependents has run yet.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Sequence
+
+import msgspec
 
 from agentflow.core.control.commands import Grown, TaskKind
 from agentflow.core.control.graph import ranks
@@ -153,7 +157,7 @@ def _append_items(
         run.later[task] = [gather]
         run.kinds[task] = kind
         run.item_of[task] = (expander, i)
-        if run.is_lean and run.is_kept(expander):  # the map has side effects; see `graft`
+        if run.is_lean and run.is_kept(expander):  # the map has side effects
             keep_value(run, task)
         if priority != run.option(task).priority:
             run.lifted[task] = priority
@@ -173,6 +177,8 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
         The added tasks that are ready, and an error message or "".
     """
     stem, base = run.ids[task], len(run.ids)
+    if task in run.former_grafts:  # the retired tasks keep their ids
+        stem = f"{stem}#{run.tries[task]}"
     ids = [f"{stem}/{each}" for each in grown.ids]
     clash = set(ids).intersection(run.ids)
     if clash:
@@ -200,7 +206,7 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
         if run.priority(task) > run.option(each).priority:
             run.lifted[each] = run.priority(task)
         note_need(run, each)
-    # Reading a result must not repeat side effects. A run cannot stop being lean, so it then keeps those values.
+    run.uncached.update(dict.fromkeys(base + each for each in grown.uncached))
     if run.is_lean:
         for each in grown.uncached:
             keep_value(run, base + each)
@@ -208,10 +214,62 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
         run.allowance = -1
     ends = tuple(base + each for each in grown.ends)
     _rank_graft(run, task, base, ends)
+    made = Graft(base, attempt, ends)
+    if run.rules.reruns_readers:
+        made = Graft(base, attempt, ends, len(ids), _shape_of(grown), run.kind(task), run.option_of[task])
+    run.within += ((base, base + len(ids), attempt),)
+    _join(run, task, made)
+    return [each for each in added if not run.waiting[each] or run.option(each).when == "always"], ""
+
+
+def regraft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> list[int]:
+    """Give a task's retired workflow the calls of the new one if their shapes are equal, and return its tasks."""
+    former = run.former_grafts.get(task)
+    if former is None or former.shape != _shape_of(grown) or not former.size:
+        return []
+    # `origin_of` finds the first entry. The earlier one stays, so that its calls are deleted with the run.
+    run.within = ((former.base, former.base + former.size, attempt), *run.within)
+    _join(run, task, msgspec.structs.replace(former, attempt=attempt))
+    tasks = grafted_tasks(run, former)
+    for each in tasks:
+        del run.retired[each]
+    return tasks
+
+
+def retire_graft(run: RunState, task: int) -> None:
+    """Turn an unsettled task that returned a workflow back into a call."""
+    former = run.former_grafts[task] = run.grafts.pop(task)
+    run.retired.update(dict.fromkeys(grafted_tasks(run, former)))
+    dependencies, option_of = owned(run.dependencies), owned(run.option_of)
+    dependencies[task] = dependencies[task][: len(dependencies[task]) - len(former.ends)]
+    option_of[task], run.kinds[task] = former.option, former.kind
+    run.dependencies, run.option_of = dependencies, option_of
+    if former.kind is TaskKind.CALL and run.option(task).when != "all_success":
+        run.tallies[task] = Tally()
+    for end in former.ends:
+        run.later[end].remove(task)
+        if run.needed:
+            run.needed[end] -= 1
+
+
+def grafted_tasks(run: RunState, made: Graft) -> list[int]:
+    """Return the tasks of a returned workflow with the items of its maps, but not the workflows that those returned."""
+    tasks = range(made.base, made.base + made.size)
+    gathers = [run.gather_of[each] for each in tasks if each in run.gather_of]
+    return [*tasks, *(item for each in gathers for item in run.dependencies[each] if item in run.item_of)]
+
+
+def _shape_of(grown: Grown) -> bytes:
+    return hashlib.blake2b(msgspec.msgpack.encode(grown), digest_size=16).digest()
+
+
+def _join(run: RunState, task: int, made: Graft) -> None:
+    """Make a task wait for the final tasks of its workflow."""
+    ends = made.ends
     for end in ends:
         run.later.setdefault(end, []).append(task)
-    run.grafts[task] = Graft(base, attempt, ends)
-    run.within += ((base, base + len(ids), attempt),)
+    run.grafts[task] = made
+    run.former_grafts.pop(task, None)
     run.kinds[task] = TaskKind.JOIN
     change_options(run, task, **WITHOUT_CALL)
     run.waiting[task] = len(ends) + _count_unsettled(run, task)
@@ -220,7 +278,6 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
     if run.needed:
         for end in ends:
             run.needed[end] += 1
-    return [each for each in added if not run.waiting[each] or run.option(each).when == "always"], ""
 
 
 def origin_of(run: RunState, task: int) -> tuple[int, AttemptId]:

@@ -226,12 +226,16 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
     rules : Rules
         The scheduler's constants for this run.
     allowance : int
-        The run frees its cheap intermediate values if they will exceed this many bytes; see `retention`. -1 for none.
+        Set only in logs of disk format 5: the bytes above which the run becomes lean; see `retention`.
+    freed : tuple of int
+        The tasks in `taken` whose values are already released. No task that has yet to run reads them.
+    uncached : tuple of int
+        The tasks with `cache=False`, and the expanders of such maps. Reading a result never calls them.
 
     Notes
     -----
     Logs of disk format 1 have no `order`, `functions` or `streams`, those before format 4 no `function_names`,
-    and those before format 5 no `rules` or `allowance`.
+    those before format 5 no `rules` or `allowance`, and those before format 6 no `freed` or `uncached`.
     """
 
     key: str
@@ -255,6 +259,8 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
     function_names: tuple[str, ...] = ()
     rules: Rules = Rules()
     allowance: int = -1
+    freed: tuple[int, ...] = ()
+    uncached: tuple[int, ...] = ()
 
     @cached_property
     def dependents(self) -> tuple[list[int], list[int]]:
@@ -363,8 +369,8 @@ class RemoveWorker(msgspec.Struct, frozen=True, tag="remove", array_like=True):
 class Grown(msgspec.Struct, frozen=True, array_like=True):
     """The workflow that a task returned instead of a value.
 
-    Positions are relative to this workflow. The value of its `ends` becomes the task's value. `uncached` lists
-    the tasks with `cache=False`, and the expanders of such maps. The other fields are as in `SubmitRun`.
+    Positions are relative to this workflow. The value of its `ends` becomes the task's value. The other fields
+    are as in `SubmitRun`.
     """
 
     ids: tuple[TaskId, ...]

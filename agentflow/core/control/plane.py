@@ -317,7 +317,7 @@ class Plane:
         else:
             tasks = unfinished(run, command.everything)
         before = len(run.changes)
-        if tasks or not command.lost:
+        if tasks:
             run.cancelled = False
             task_life.rerun(self.tables, run, tasks)
         version = len(run.changes)

@@ -1,22 +1,23 @@
 """Reference counting of task values, to decide which ones can be released.
 
-Invariant: a value is released only if all its readers have settled and it is not in `keep`. Such values are
-retained up to the run's budget, and the one that has been unneeded longest goes first.
-
-A run with an allowance becomes *lean*, for good, when its first results predict that its cheap intermediate values
-will exceed the allowance; see `Rules.is_cheap`. It then retains none of those. The user did not ask for that, so
-the released values of a lean run are recomputed for whoever reads them.
+Invariant: a value is released only if all its readers have completed and it is not in `keep`. Such values are
+retained up to the run's budget. The largest goes first, so that the fewest tasks lose theirs.
 
 Invariant: a task whose value was not stored keeps its own inputs alive until its readers have settled. If
 their batch is lost, only that batch has to be recomputed.
 
-Counting has a cost per dependency, so it starts only when a run exceeds its budget or becomes lean. Most runs never do.
+Counting has a cost per dependency, so it starts only when a run exceeds its budget. Most runs never do.
+
+Runs without `Rules.reruns_readers`, from logs before disk format 6, replay as they ran. They release a value when its
+readers have settled in any way, the oldest first. One with an allowance becomes *lean* when its first results predict
+that its cheap values will exceed it, and then retains none of those.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
+from heapq import heappop, heappush
 
 from agentflow.core.control.commands import Completion, TaskKind
 from agentflow.core.control.runs import SETTLED, RunState, StateCode
@@ -45,7 +46,7 @@ def uncounted_room(run: RunState) -> float:
 
 
 def is_consumable(run: RunState, reader: int, *, is_cheap: bool) -> bool:
-    """Return whether a task may take a value that is not in `keep`, if it is the last to read it."""
+    """Return whether a value that is not in `keep` may go unstored, if this task of its batch is the last to read it."""
     option = run.option(reader)
     if option.retries or option.timeout is not None:
         return False  # it is likely to need the value again
@@ -61,12 +62,27 @@ def note_unstored(run: RunState, task: int) -> None:
 
 def note_end(run: RunState, task: int) -> None:
     """Drop a settled task's references to its inputs, and release the values that are not to be retained."""
-    if task not in run.unstored:
+    if task not in run.unstored and not _needs_inputs(run, task):
         drop_needs(run, task)
         if not run.needed[task]:
             _mark_idle(run, task)
-    if run.spare > run.budget:
+    if run.rules.reruns_readers:
+        _release_largest(run)
+    elif run.spare > run.budget:
         _release_oldest(run)
+
+
+def note_reopened(run: RunState, task: int) -> None:
+    """Account for a settled task that will run again. Call this before its state changes."""
+    run.held -= run.sizes.get(task, 0)
+    if not _needs_inputs(run, task):
+        note_need(run, task)
+
+
+def _needs_inputs(run: RunState, task: int) -> bool:
+    if run.rules.reruns_readers:
+        return run.state[task] != COMPLETED  # a retry would run it
+    return run.state[task] not in SETTLED
 
 
 def drop_needs(run: RunState, task: int) -> None:
@@ -101,9 +117,11 @@ def keep_value(run: RunState, task: int) -> None:
     """Exempt a task's value from release."""
     if not run.is_kept(task):
         run.keep[task] = None
+    if run.rules.reruns_readers:
+        _unmark_idle(run, task)
     if run.kind(task) is TaskKind.OPTIONAL_GATHER:
         run.kinds[task] = TaskKind.GATHER
-        if run.state[task] not in SETTLED:
+        if _needs_inputs(run, task):
             note_need(run, task)
 
 
@@ -120,12 +138,21 @@ def _mark_idle(run: RunState, task: int) -> None:
         else:
             run.idle[task] = None
             run.spare += run.sizes[task]
+            if run.rules.reruns_readers:
+                heappush(run.largest, (-run.sizes[task], task))
 
 
 def _unmark_idle(run: RunState, task: int) -> None:
     if task in run.idle:
         del run.idle[task]
         run.spare -= run.sizes[task]
+
+
+def _release_largest(run: RunState) -> None:
+    while run.spare > run.budget:
+        _, task = heappop(run.largest)
+        if task in run.idle:
+            _release(run, task)
 
 
 def _release_oldest(run: RunState) -> None:
@@ -187,8 +214,8 @@ def _become_lean(run: RunState) -> None:
 
 def _begin_counting(run: RunState) -> None:
     run.needed = [0] * len(run.ids)
-    for task, state in enumerate(run.state):
-        if state not in SETTLED:
+    for task in range(len(run.ids)):
+        if _needs_inputs(run, task):
             for each in run.inputs(task):
                 run.needed[each] += 1
     for row in run.history:

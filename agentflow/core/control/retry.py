@@ -1,7 +1,7 @@
 """Rerunning settled tasks, on request or because a value that other tasks need was lost.
 
 Invariant: a rerun task reads only values that exist. Missing inputs are recomputed too, as far upstream
-as necessary.
+as necessary, and so is everything that was derived from them; see `lineage`.
 A lost value is recomputed at most `run.rules.lineage_limit` times, so one that keeps disappearing causes an error
 and not a loop.
 """
@@ -10,8 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from agentflow.core.control.added_tasks import retire_graft
 from agentflow.core.control.commands import ErrorReport, TaskKind
-from agentflow.core.control.retention import note_need
+from agentflow.core.control.lineage import Affected
+from agentflow.core.control.retention import note_reopened
 from agentflow.core.control.runs import SETTLED, RunState, StateCode, Tally
 from agentflow.core.control.triggers import Decision, decide
 from agentflow.ids import AttemptId
@@ -22,13 +24,14 @@ FAILED_STATES = frozenset({StateCode.FAILED, StateCode.CANCELLED})
 def unfinished(run: RunState, everything: bool) -> list[int]:
     """Return the settled tasks that did not complete, or with `everything` all settled tasks."""
     wanted = SETTLED if everything else SETTLED - {StateCode.COMPLETED}
-    return [task for task, state in enumerate(run.state) if state in wanted]
+    at_rest = {task for task in run.retired if run.state[task] == StateCode.SKIPPED}
+    return [task for task, state in enumerate(run.state) if state in wanted and task not in at_rest]
 
 
 def reopen(
     run: RunState, tasks: Iterable[int], at: float, attempts: AttemptId
 ) -> tuple[list[int], list[tuple[int, Decision]]]:
-    """Reset tasks to PENDING, together with the tasks whose released values they need.
+    """Reset tasks to PENDING, together with those that `lineage` adds.
 
     Parameters
     ----------
@@ -44,29 +47,30 @@ def reopen(
     tuple
         The queued tasks that must leave the queue, and each reset task with the decision of its trigger rule.
     """
-    back: dict[int, None] = {}
-    stack = list(tasks)
-    while stack:
-        task = stack.pop()
-        if task not in back:
-            back[task] = None
-            stack += [each for each in run.inputs(task) if each in run.released]
+    chosen = set(tasks)
+    affected = Affected(run, chosen)
+    # A running attempt is left to end, and its outcome is discarded. Stopping it would lose the rest of its batch, and
+    # a thread would go on beside the new attempt.
+    running = {task for task in affected.tasks - chosen if run.state[task] == StateCode.RUNNING}
+    run.outdated.update(dict.fromkeys(sorted(running), attempts))
+    back = affected.tasks - running
     order = sorted(back)
+    withdrawn = [task for task in order if run.state[task] == StateCode.READY]
     reopened: list[tuple[float, AttemptId, int]] = []
     for task in order:
         if run.state[task] in SETTLED:
             run.left += 1
             run.changes.append(task)
             reopened.append((at, attempts, task))
-            run.held -= run.sizes.get(task, 0)
-            note_need(run, task)
+            note_reopened(run, task)
         run.move(task, StateCode.PENDING)
         run.value[task] = -1
         run.settled_at[task] = -1.0
         for table in (run.errors, run.root, run.failures, run.released):
             table.pop(task, None)
     run.reopened += tuple(reopened)
-    withdrawn = []
+    for task in sorted(affected.grafts):
+        retire_graft(run, task)
     for task in order:
         for after in run.after(task):
             if (
@@ -76,7 +80,7 @@ def reopen(
             ):
                 run.move(after, StateCode.PENDING)
                 withdrawn.append(after)
-    touched = {after for task in order for after in run.after(task)} - back.keys()
+    touched = {after for task in order for after in run.after(task)} - back
     for task in touched:
         if run.state[task] == StateCode.PENDING:
             recount(run, task)
@@ -89,6 +93,8 @@ def recount(run: RunState, task: int) -> Decision:
     needs = run.dependencies[task]
     if run.kind(task) is TaskKind.INPUT:
         return Decision.WAIT
+    if task in run.retired:
+        return Decision.SKIP
     tally = Tally()
     for each in needs:
         state = run.state[each]

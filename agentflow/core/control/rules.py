@@ -59,7 +59,12 @@ class Rules(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     # --- intermediate values; see `retention` ---------------------------------------------------------------
 
     may_consume: bool = True
-    """Whether the last reader may take a value that is not retained, which then need not be stored."""
+    """Whether a value that is not retained may go unstored if all its readers complete in its batch."""
+    reruns_readers: bool = False
+    """Whether the run keeps the law of `lineage`, and retains the inputs of every task that has not completed."""
+
+    # --- lean runs, which occur only in logs of disk format 5 -----------------------------------------------
+
     forecast_share: float = 0.125
     """A forecast is made whenever the stored bytes have grown by this share of the allowance, or of themselves."""
     small_bytes: int = 1 << 10
@@ -105,5 +110,7 @@ class Rules(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         return size >= self.small_bytes and secs < min(self.slow_secs, size * self.slow_byte_secs)
 
 
-RULES: Final = Rules(minimum_secs=0.05, open_stretch=10, may_skip_ahead=False, workers_time_calls=True)
+RULES: Final = Rules(
+    minimum_secs=0.05, open_stretch=10, may_skip_ahead=False, workers_time_calls=True, reruns_readers=True
+)
 """The rules of new runs."""

@@ -124,11 +124,19 @@ class Tally(msgspec.Struct):
 
 
 class Graft(msgspec.Struct, frozen=True, array_like=True):
-    """The workflow that a task returned: its first position, the attempt that returned it, and its final tasks."""
+    """The workflow that a task returned: its first position, the attempt that returned it, and its final tasks.
+
+    `size` is its number of tasks without the items of maps, and `shape` a digest of its `Grown`. `kind` and `option` are
+    those that the task had as a call. These four are set only under `Rules.reruns_readers`.
+    """
 
     base: int
     attempt: AttemptId
     ends: tuple[int, ...]
+    size: int = 0
+    shape: bytes = b""
+    kind: TaskKind = TaskKind.CALL
+    option: int = 0
 
 
 class RunState(msgspec.Struct):
@@ -176,6 +184,12 @@ class RunState(msgspec.Struct):
         The placeholders for tasks of other runs, and the placeholders in other runs for tasks of this one.
     grafts, within
         The workflows that tasks returned: by task, and as (first position, end position, attempt).
+    former_grafts, retired
+        The workflows that were built from values since replaced, by task, and the tasks in them, which stay SKIPPED.
+    outdated
+        The tasks that were running when an input was replaced, each with the plane's latest attempt at that time.
+    largest
+        A heap of the `idle` values as (-bytes, task). It may hold stale entries.
     rows, ranges
         The parts of `history`. An attempt with an error, output or a cached value is always in `rows`.
     keep, kept_below
@@ -251,6 +265,11 @@ class RunState(msgspec.Struct):
     kept_below: int = 0
     warnings: tuple[tuple[int, TaskWarning], ...] = ()
     """The distinct warnings of its attempts, each with the length that `changes` had when it arrived."""
+    former_grafts: dict[int, Graft] = {}
+    retired: dict[int, None] = {}
+    outdated: dict[int, AttemptId] = {}
+    largest: list[tuple[int, int]] = []
+    uncached: dict[int, None] = {}
 
     @property
     def history(self) -> Sequence[AttemptRow]:
@@ -348,7 +367,9 @@ class RunState(msgspec.Struct):
         This applies once the trigger rule has been evaluated: a map item then needs only its first
         dependency, and a task that returned a workflow needs only the final tasks of that workflow.
         """
-        if task in self.item_of:
+        # Before disk format 6, an item that had returned a workflow was started even if that workflow failed.
+        is_joining = task in self.grafts and self.rules.reruns_readers
+        if task in self.item_of and not is_joining:
             return self.dependencies[task][0] != before
         return task in self.grafts and before not in self.grafts[task].ends
 
@@ -436,6 +457,8 @@ def start_run(run_id: RunId, command: SubmitRun, client: NodeId, at: float) -> R
         function_names=dict(enumerate(command.function_names)),
         rules=command.rules,
         allowance=command.allowance,
+        released=dict.fromkeys(command.freed),
+        uncached=dict.fromkeys(command.uncached),
     )
     for gather, expander in command.streams:
         run.streams.setdefault(gather, []).append(expander)

@@ -25,12 +25,13 @@ from agentflow.core.raft.messages import ConfState, HardState, Snapshot, Stored,
 from agentflow.errors import InvalidConfig
 from agentflow.ids import AttemptId, NodeId, RunId
 
-VERSION = 6
+VERSION = 7
 
-READABLE = (2, 3, 4, 5, VERSION)
+READABLE = (2, 3, 4, 5, 6, VERSION)
 """The snapshot formats that can be loaded. Missing fields get their defaults.
 
-Format 5 lacks rules, allowances, caps and ranges; format 4 also lacks rate limits, shared slots, function names and peak
+Format 6 lacks outdated attempts, retired workflows and uncached tasks.
+Format 5 also lacks rules, allowances, caps and ranges; format 4 also lacks rate limits, shared slots, function names and peak
 memory; format 3 also lacks the identity, steps and ticks; format 2 also lacks
 orders, costs and batches.
 """

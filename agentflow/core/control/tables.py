@@ -497,5 +497,5 @@ def _completed_row(live: Live, done: Completion) -> AttemptRow:
 
 
 def is_plain(run: RunState) -> bool:
-    """Return whether a run can use `complete_all`: it has no trigger rules, added tasks or consumers in other runs."""
-    return not (run.tallies or run.feeds or run.later) and len(run.offsets) > len(run.ids)
+    """Return whether a run can use `complete_all`: no trigger rules, added tasks, outdated attempts or takers."""
+    return not (run.tallies or run.feeds or run.later or run.outdated) and len(run.offsets) > len(run.ids)

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from agentflow.core.control.added_tasks import add_items, graft, stream_items
+from agentflow.core.control.added_tasks import add_items, graft, regraft, stream_items
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.commands import (
     AttemptState,
@@ -112,7 +112,9 @@ def _decline(tables: Tables, completion: Completion) -> None:
 
 def finish_attempt(tables: Tables, completion: Completion) -> None:
     """Apply a worker's report on one attempt."""
-    if completion.settlement is Settlement.COMPLETED:
+    if _is_outdated(tables, completion):
+        _discard_outcome(tables, completion)
+    elif completion.settlement is Settlement.COMPLETED:
         live = end_attempt(tables, completion.attempt, AttemptState.COMPLETED, completion)
         run, task = live.run, live.task
         run.value[task] = completion.attempt
@@ -166,6 +168,26 @@ def finish_attempt(tables: Tables, completion: Completion) -> None:
         _retry_or_fail(tables, live.run, live.task, completion.error)
 
 
+def _is_outdated(tables: Tables, completion: Completion) -> bool:
+    """Return whether an input was replaced during an attempt. A timeout counts even so, since its call goes on."""
+    live = tables.live[completion.attempt]
+    has_old_input = completion.attempt <= live.run.outdated.get(live.task, -1)
+    return has_old_input and completion.settlement is not Settlement.TIMED_OUT
+
+
+def _discard_outcome(tables: Tables, completion: Completion) -> None:
+    """Run the task of an outdated attempt again, without using a retry."""
+    if completion.settlement in (Settlement.RETURNED, Settlement.DECLINED):
+        live = _detach(tables, completion.attempt)
+        live.run.tries[live.task] -= 1
+    else:
+        error = ErrorReport("ObjectLost", "one of its inputs was computed again while it ran")
+        completion = msgspec.structs.replace(completion, error=completion.error or error)
+        live = end_attempt(tables, completion.attempt, AttemptState.LOST, completion)
+    del live.run.outdated[live.task]
+    rerun(tables, live.run, [live.task])
+
+
 def _has_timeout(live: Live) -> bool:
     return live.run.option(live.task).timeout is not None
 
@@ -195,6 +217,9 @@ def requeue_batched(tables: Tables, run: RunState, task: int) -> None:
 
 def _graft(tables: Tables, run: RunState, task: int, attempt: AttemptId, grown: Grown) -> str:
     """Make a task wait for the workflow that it returned. Return an error message, or "" on success."""
+    if inner := regraft(run, task, attempt, grown):
+        rerun(tables, run, [task, *(each for each in inner if run.state[each] != StateCode.RUNNING)])
+        return ""
     ready, problem = graft(run, task, attempt, grown)
     if problem:
         return problem
@@ -417,12 +442,17 @@ def _record_root_cause(run: RunState, task: int, *first: int) -> None:
 
 
 def rerun(tables: Tables, run: RunState, tasks: Iterable[int]) -> None:
-    """Run settled tasks again, together with the tasks whose released values they need."""
+    """Run settled tasks again, together with those that `lineage` adds."""
     if run.finished_at > tables.at:
         backdate(run, tables.at)
     withdrawn, decisions = reopen(run, tasks, tables.at, tables.attempts_made)
     if withdrawn:
         tables.queue.purge()
+    for task, _ in decisions:
+        if (
+            task in run.retired
+        ):  # all at once, or the trigger rule of one could start it when another is skipped
+            mark_settled(tables, run, task, StateCode.SKIPPED)
     for task, decision in decisions:
         if run.state[task] != StateCode.PENDING:
             continue
@@ -434,6 +464,9 @@ def rerun(tables: Tables, run: RunState, tasks: Iterable[int]) -> None:
             _skip(tables, run, task)
     if tables.directing:
         tables.changed[run.id] = run
+    for each in (run.id, *tables.takers.get(run.id, ())):
+        if (taker := tables.runs.get(each)) is not None and (replaced := _replaced_sources(tables, taker)):
+            rerun(tables, taker, replaced)
 
 
 def _skip(tables: Tables, run: RunState, task: int) -> None:
@@ -473,10 +506,24 @@ def link_source(tables: Tables, run: RunState, task: int) -> None:
         tables.settled_sources.append((source, at))
 
 
+def _replaced_sources(tables: Tables, run: RunState) -> list[int]:
+    """Return the placeholders whose values their runs have replaced, if newer values are about to join them."""
+    if not run.rules.reruns_readers or all(run.state[task] in SETTLED for task in run.borrowed):
+        return []
+    sources = {source for source, _ in run.borrowed.values()}
+    current = {each: set(tables.runs[each].value) for each in sources if each in tables.runs}
+    return [
+        task
+        for task, (source, _) in run.borrowed.items()
+        if run.state[task] == COMPLETED and source in current and run.value[task] not in current[source]
+    ]
+
+
 def forward_outcome(tables: Tables, source: RunState, task: int) -> None:
     """Copy a task's outcome to its placeholders in other runs."""
-    if (source.order or source.is_lean) and source.state[task] not in SETTLED:
-        return  # its value was not stored and is being recomputed for these runs
+    waits_for_reruns = source.rules.reruns_readers or source.order or source.is_lean
+    if waits_for_reruns and source.state[task] not in SETTLED:
+        return  # it was reopened after it settled
     for run_id, place in source.feeds.pop(task, ()):
         run = tables.runs.get(run_id)
         if run is None or run.state[place] != StateCode.PENDING:

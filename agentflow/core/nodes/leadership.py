@@ -468,7 +468,6 @@ def progress_from(run: RunState, have: int, known: int) -> Progress:
         added=tuple(run.ids[known:]),
         done=run.done,
         released=tuple(task for task in tasks if task in run.released) if run.released else (),
-        is_lean=run.is_lean,
         warnings=tuple(each for at, each in run.warnings if at >= have) if run.warnings else (),
     )
 

@@ -116,7 +116,7 @@ class Progress(msgspec.Struct, frozen=True, tag="progress", array_like=True, gc=
 
     `states` and `values` are parallel to `tasks`. `errors` and `roots` cover only failures, and
     `released` lists the tasks whose values may be deleted. `added` holds the ids of the tasks added during
-    the run, from position `known` on. If the run `is_lean`, reading a released value should recompute it.
+    the run, from position `known` on.
     `warnings` are those that tasks first issued since `start`; they may be repeated.
     """
 
@@ -131,7 +131,6 @@ class Progress(msgspec.Struct, frozen=True, tag="progress", array_like=True, gc=
     added: tuple[TaskId, ...]
     done: bool
     released: tuple[int, ...] = ()
-    is_lean: bool = False
     warnings: tuple[TaskWarning, ...] = ()
 
 
@@ -188,8 +187,8 @@ class Order(msgspec.Struct, frozen=True, array_like=True, gc=False):
     expected_secs : float
         The expected duration of the whole batch. It is set only in the batch's first order.
     last : tuple of int
-        The attempts in `inputs` whose values are large, not kept, and have no later reader. This attempt
-        may consume them.
+        The attempts in `inputs` that belong to its batch, are not kept and have no later reader. Their values need not
+        be stored if this attempt completes.
     reach_secs : float
         Positive for a rate-limited attempt: how long after its call the worker reports the call as made.
     slot : int

@@ -43,7 +43,7 @@ def orders_for(starts: Sequence[Start], batch: AttemptId = 0) -> list[Order]:
             if each in run.costs
         )
         orders[0] = msgspec.structs.replace(orders[0], expected_secs=secs, more=more)
-    if (run.budget == 0 or run.is_lean) and run.needed:
+    if made_here and run.budget == 0 and run.needed:
         for at, last in _last_reads(starts, run, made_here).items():
             orders[at] = msgspec.structs.replace(orders[at], last=tuple(last))
     return orders
@@ -132,7 +132,7 @@ def _plain_orders(
 def _last_reads(
     starts: Sequence[Start], run: RunState, made_here: Mapping[int, AttemptId]
 ) -> dict[int, list[AttemptId]]:
-    """Return the large values that each attempt is the last to read, by the attempt's index in `starts`."""
+    """Return the values of a batch that each attempt is the last to read, by the attempt's index in `starts`."""
     rules = run.rules
     if run.held < rules.large_bytes and all(cost.bytes < rules.large_bytes for cost in run.costs.values()):
         return {}
@@ -143,19 +143,8 @@ def _last_reads(
             continue  # it may run once more, so no later task of the batch is the last reader of its inputs either
         for each in run.inputs(start.task):
             reads[each] += 1
-            if reads[each] != run.needed[each] or run.is_kept(each):
-                continue
-            if each in made_here:
-                cost = run.costs.get(run.function(each))
-                value, is_cheap = made_here[each], cost is not None and rules.is_cheap(cost.bytes, cost.secs)
-            elif run.sizes.get(each, 0) >= rules.large_bytes and not run.deaths:
-                # If this attempt is lost, everything upstream must be recomputed. A run should risk that only
-                # once.
-                value, is_cheap = run.value[each], each in run.cheap
-            else:
-                continue
-            if is_consumable(run, start.task, is_cheap=is_cheap):
-                found.setdefault(at, []).append(value)
+            if each in made_here and reads[each] == run.needed[each] and not run.is_kept(each):
+                found.setdefault(at, []).append(made_here[each])
     return found
 
 

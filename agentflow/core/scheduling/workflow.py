@@ -1056,6 +1056,20 @@ def waits_for_whole_source(flow: Workflow, task: TaskId) -> bool:
     return task in flow._barriers
 
 
+class _Submitted(Workflow):
+    """A workflow whose dependencies are final. The handles in its calls belong to the one that was submitted."""
+
+    def _refresh_dependencies(self) -> None:
+        pass
+
+
+def with_stored_calls(flow: Workflow, calls: dict[TaskId, Call]) -> Workflow:
+    """Return a copy of a submitted workflow that has its run's copies of the calls."""
+    made = outline(flow)
+    made.__class__, made.calls = _Submitted, calls
+    return made
+
+
 def outline(flow: Workflow) -> Workflow:
     """Return a copy of a workflow's tasks, dependencies and settings, without functions and arguments."""
     made, search = Workflow.__new__(Workflow), ArgumentSearch(HANDLE_TYPES)

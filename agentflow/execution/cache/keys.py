@@ -25,7 +25,7 @@ import msgspec
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.cache.ambient import Ambient
-from agentflow.execution.cache.folder import CacheFolder, Entry, folder_at
+from agentflow.execution.cache.folder import CacheFolder, Entry, Found, folder_at
 from agentflow.execution.cache.survey import Reach, Survey, Watch, file_digest
 from agentflow.execution.cache.values import CachedValue, Receipt
 from agentflow.execution.caller_settings import CallerSettings
@@ -248,6 +248,16 @@ class RunKeys(msgspec.Struct, dict=True):
         if flaw := self.flaw(found.entry):
             self.flaws[key] = flaw
             return None
+        return self._reference(key, found)
+
+    def find_again(self, key: bytes, digest: bytes) -> CachedValue | None:
+        """Return a reference to a value that this run has had, whatever became of the files that its call read."""
+        found = self.folder.find(key) if key else None
+        if found is None or found.entry.digest != digest or set(found.entry.classes) - self.classes.keys():
+            return None
+        return self._reference(key, found)
+
+    def _reference(self, key: bytes, found: Found) -> CachedValue:
         entry = found.entry
         classes = {digest: self.classes[digest] for digest in entry.classes} if entry.classes else None
         receipt = Receipt(entry.digest, entry.token, entry.items, "", True, created=entry.created)

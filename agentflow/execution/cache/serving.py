@@ -56,7 +56,7 @@ def checks_of(objects: ObjectStore, orders: Sequence[Order], table: CallTable) -
 
 
 class Serving:
-    """The cache as one attempt sees it.
+    """The cache as one attempt sees it. It belongs to that attempt's thread.
 
     Parameters
     ----------
@@ -106,6 +106,14 @@ class Serving:
             return self._find_items(call)
         doubt_here(call.ambient)
         return keys.find(call.key(call.inputs(self._receipt), self._item())) if order.kind in CALLS else None
+
+    def find_result_of(self, attempt: AttemptId) -> CachedValue | None:
+        """Return the value that an earlier attempt at the task had, if the cache has that very value."""
+        call = self._keys.calls.get(self._task)
+        if call is None or self._order.kind not in CALLS:
+            return None
+        key = call.key(call.inputs(self._receipt), self._item())
+        return self._keys.find_again(key, self._receipt_of(attempt).digest)
 
     def _find_gathered(self) -> CachedValue | None:
         parts: list[CachedValue] = []

@@ -183,13 +183,6 @@ def test_a_run_follows_the_rules_in_its_submission(slot):
     assert max(map(len, run_to_end(slot))) == 3
 
 
-def test_the_first_result_predicts_that_the_allowance_will_not_suffice(slot):
-    submit_chains(slot, 10, budget=1 << 30, allowance=5 * LARGE_BYTES)
-    finish(slot, slot.take(), size=LARGE_BYTES)
-    batch = slot.take()
-    assert orders_for(batch, batch[0].attempt)[1].last == (batch[0].attempt,)
-
-
 def batches_of_pairs(bench, rules):
     """Run pairs of large values on eight slots, one batch at a time in depth-first order. Return each batch's tasks."""
     bench.workers(slots=8, takes_batches=True)

@@ -1,0 +1,316 @@
+"""Gets the results that a run has freed: from the cache, or else by calling their functions in the reader's thread.
+
+Invariant: reading never changes a run. The masters do not hear of it, and the new value is stored under an id of its
+own, so neither a retry nor `reuse=` can take it for the one that the run's tasks received.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import math
+import warnings
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from agentflow.cluster.run_progress import RunProgress
+from agentflow.core.control.commands import FIRST_CACHED
+from agentflow.core.control.lineage import Affected
+from agentflow.core.control.runs import RunState
+from agentflow.core.nodes.messages import Order
+from agentflow.core.nodes.orders import order_again
+from agentflow.core.scheduling import Workflow
+from agentflow.deploy.backend import Backend
+from agentflow.errors import AgentflowError, Closed, ObjectLost, Refused, TimedOut
+from agentflow.errors.tracebacks import level_of_caller
+from agentflow.execution.cache.serving import Serving
+from agentflow.execution.compile import ITEMS_SUFFIX
+from agentflow.execution.current_task import CurrentTask, enter
+from agentflow.execution.fingerprint import Fingerprinter
+from agentflow.execution.unchanged import has_other_code
+from agentflow.ids import CLIENT, AttemptId, TaskId
+from agentflow.objects.files import DividedStore
+from agentflow.objects.lending import Result
+
+__all__ = [
+    "FIRST_RESTORED",
+    "FreedResult",
+    "call_here",
+    "freed_error",
+    "restore",
+    "restore_sources",
+    "restored_id",
+    "stored_attempts",
+    "with_restored",
+]
+
+FIRST_RESTORED: Final = FIRST_CACHED // 2
+"""The ids of restored values lie between this and `FIRST_CACHED`, far above those of the plane's attempts."""
+
+_FROM_CACHE: Final = object()
+"""The token in `RunProgress.restored` of a reference to the cache, whose entry may be gone by the next read."""
+
+
+class FreedResult(UserWarning):
+    """A result is recomputed, because its run did not retain it."""
+
+
+def restore(
+    run: RunProgress, tasks: Iterable[int], deadline: float = math.inf, *, may_call: bool = True
+) -> dict[int, Exception]:
+    """Store those of these values that were freed under their `restored_id`. Return why that failed, by task.
+
+    Without `may_call`, only the values that the run itself had are restored, from the cache.
+    """
+    backend, objects = run.backend, run.backend.calls.objects
+    with run.changed:
+        wanted = {at: run.attempts[at] for at in tasks if at in run.released}
+    # Such a folder was deleted with all results, and must not be created again.
+    is_deleted = backend.closed and isinstance(objects, DividedStore)
+    if not wanted or backend.must_await or is_deleted or ("payload", run.key) not in objects:
+        return {}
+    with run.restoring:
+        errors = _Restoration(run, wanted, may_call=may_call).execute(deadline)
+    return {at: errors[attempt] for at, attempt in wanted.items() if attempt in errors}
+
+
+def restore_sources(sources: Mapping[TaskId, tuple[RunProgress, int]]) -> dict[TaskId, AttemptId]:
+    """Restore the freed results that a new run takes, given as runs and tasks by placeholder, and return their ids.
+
+    Nothing is returned if they could meet a result of another execution. The masters then fail those placeholders, with
+    the advice to retry their tasks.
+    """
+    freed = {name: (run, at) for name, (run, at) in sources.items() if at in run.released}
+    if not freed:
+        return {}
+    taken: dict[RunProgress, set[int]] = {}
+    for run, at in sources.values():
+        taken.setdefault(run, set()).add(at)
+    if next(iter(taken)).backend.read(lambda: _may_mix(taken)):
+        return {}
+    for run, tasks in taken.items():
+        restore(run, tasks)
+        reads = {run.restored.get(run.attempts[at]) for at in tasks if at in run.released}
+        if len(reads) > 1 or None in reads:
+            return {}
+    return {name: restored_id(run.attempts[at]) for name, (run, at) in freed.items()}
+
+
+def _may_mix(taken: Mapping[RunProgress, set[int]]) -> bool:
+    """Return whether a stored one of these results may descend from a value that restoring the others would replace."""
+    for run, tasks in taken.items():
+        state = run.backend.plane().runs.get(run.id)
+        if state is None:
+            return True
+        freed = tasks & state.released.keys()
+        has_values_of_others = state.borrowed or set(state.value) - state.finished_attempts() - {-1}
+        if (len(taken) > 1 and has_values_of_others) or Affected(state, freed).tasks & (tasks - freed):
+            return True
+    return False
+
+
+def restored_id(attempt: AttemptId) -> AttemptId:
+    """Return the id under which a freed value is stored again."""
+    return FIRST_RESTORED + attempt % FIRST_RESTORED
+
+
+def stored_attempts(state: RunState) -> set[AttemptId]:
+    """Return the ids under which a run's attempts, or the readers of its freed results, may have stored values."""
+    made = state.finished_attempts()
+    freed = {state.value[task] for task in state.released}
+    if state.needed and state.reopened:  # a retry may have replaced a freed value
+        freed |= made.difference(state.value)
+    return made.union(map(restored_id, freed))
+
+
+def with_restored(order: Order, restored: Collection[AttemptId]) -> Order:
+    """Return an order that reads the restored values of these attempts."""
+    inputs = tuple((task, restored_id(each) if each in restored else each) for task, each in order.inputs)
+    return msgspec.structs.replace(order, inputs=inputs)
+
+
+def freed_error(run: RunProgress, at: int, cause: Exception | None) -> ObjectLost:
+    """Return the error for a freed value that was not restored."""
+    name, why = run.ids[at], ""
+    if cause is not None:
+        why = f", and {cause}" if isinstance(cause, Refused) else f", and computing it here raised {cause!r}"
+    advice = "submit(keep=...) keeps it"
+    if not run.backend.closed:
+        advice += f", and run.retry(tasks=[{name!r}]) computes it again, with everything derived from it"
+    error = ObjectLost(
+        f"the value of {name!r} of {run.id} was released when no task needed it any more{why}; {advice}",
+        key=name,
+    )
+    error.__cause__ = cause
+    return error
+
+
+def call_here(backend: Backend, order: Order, call: Callable[[], Any]) -> Any:
+    """Make a call in this thread as the task of an order, with its locks."""
+    context = contextvars.Context()
+    with contextlib.ExitStack() as stack:
+        locked = None
+        if order.locks:
+            if backend.closed or backend.locks is None:
+                raise Closed(f"{order.id!r} needs the locks of an open cluster")
+            locked = CurrentTask(order, CLIENT, stack.enter_context(backend.locks.hold_all(CLIENT, order)))
+        context.run(enter, order, CLIENT, locked=locked)
+        value = context.run(call)
+        if not asyncio.iscoroutine(value):
+            return value
+        with ThreadPoolExecutor(1) as pool:  # in a notebook, this thread already runs a loop
+            return pool.submit(context.run, asyncio.run, value).result()
+
+
+class _Step(NamedTuple):
+    """How to compute a freed value. `refusal` says why its function must not be called, if so."""
+
+    order: Order
+    function: str
+    refusal: str
+
+
+class _Restoration:
+    """One read of freed values, given as attempts by task. It belongs to the reader, which holds `run.restoring`."""
+
+    def __init__(self, run: RunProgress, wanted: Mapping[int, AttemptId], *, may_call: bool) -> None:
+        self._run = run
+        self._may_call = may_call
+        self._calls = run.backend.calls
+        self._wanted = wanted
+        self._errors: dict[AttemptId, Exception] = {}
+        self._fingerprinter = Fingerprinter(is_thorough=True)
+        self._read = object()
+
+    def execute(self, deadline: float) -> dict[AttemptId, Exception]:
+        """Restore the values, but keep none of their ancestors. Return the errors by attempt."""
+        run, kept = self._run, set(self._wanted.values())
+        steps = run.backend.read(self._read_steps)
+        plan = self._plan(steps)
+        self._warn({steps[each].function for each in plan} - {""})
+        readers = Counter(each for order in plan.values() for _, each in order.inputs)
+        for attempt, order in plan.items():
+            if run.backend.clock() > deadline:
+                raise TimedOut(
+                    f"the freed results of {run.id} were not computed again in time; give a longer timeout",
+                    run=run.id,
+                )
+            if not self._inherit_error(attempt, order):
+                self._compute(attempt, with_restored(order, steps))
+            for _, each in order.inputs:
+                readers[each] -= 1
+                if not readers[each] and each in plan and each not in kept:
+                    self._calls.objects.delete(("value", restored_id(each)))
+        return self._errors
+
+    def _read_steps(self) -> dict[AttemptId, _Step]:
+        """Return the steps for the wanted values and their freed ancestors. This runs on the loop."""
+        plane, stack = self._run.backend.plane(), list(self._wanted.items())
+        steps: dict[AttemptId, _Step] = {}
+        while stack:
+            at, attempt = stack.pop()
+            if attempt in steps:
+                continue
+            try:
+                order = order_again(plane, self._run.id, at)
+            except AgentflowError as error:
+                self._errors[attempt] = error
+                continue
+            state = plane.runs[order.run]
+            steps[attempt] = _Step(
+                order, state.function_name(at, attempt), _refusal(state, order, may_call=self._may_call)
+            )
+            inputs = [(order.base + task, each) for task, each in order.inputs]
+            stack += [(task, each) for task, each in inputs if task in state.released]
+        return steps
+
+    def _plan(self, steps: Mapping[AttemptId, _Step]) -> dict[AttemptId, Order]:
+        """Take what the cache has, and return the orders for the rest: depth first, so few values exist at a time."""
+        plan: dict[AttemptId, Order] = {}
+        entered: set[AttemptId] = set()
+        stack = [(attempt, False) for attempt in reversed(list(self._wanted.values()))]
+        while stack:
+            attempt, has_inputs = stack.pop()
+            if has_inputs and not self._inherit_error(attempt, steps[attempt].order):
+                plan[attempt] = steps[attempt].order
+            if attempt in entered or attempt not in steps:
+                continue
+            entered.add(attempt)
+            step = steps[attempt]
+            if self._find(attempt, step.order):
+                continue
+            if self._calls.is_user_call(step.order) and (why := step.refusal or self._change_in(step.order)):
+                self._errors[attempt] = Refused(why)
+            else:
+                stack += [(attempt, True), *((each, False) for _, each in step.order.inputs)]
+        return plan
+
+    def _find(self, attempt: AttemptId, order: Order) -> bool:
+        """Return whether a value needs no call, because an earlier read stored it or the cache has it."""
+        objects, stored = self._calls.objects, restored_id(attempt)
+        was_computed = self._run.restored.get(attempt) not in (None, _FROM_CACHE)
+        if self._may_call and was_computed and ("value", stored) in objects:
+            return True
+        table = self._calls.table(order)
+        hit = None if table.cache is None else Serving(objects, order, table).find_result_of(attempt)
+        if hit is not None:
+            self._store(attempt, hit, _FROM_CACHE)
+            objects.put(("receipt", stored), hit.receipt)  # for the keys of other runs' tasks
+        return hit is not None
+
+    def _change_in(self, order: Order) -> str:
+        """Say so if a task's code or globals are known to have changed. Other processes hold copies, which cannot."""
+        run, table = self._run, self._calls.table(order)
+        if order.payload != run.key or not run.backend.deployment.holds_nodes:
+            return ""
+        task, call = table.name_at(order.call).removesuffix(ITEMS_SUFFIX), table.calls[order.call]
+        if call is None or not has_other_code(run.marks, task, call, self._fingerprinter):
+            return ""
+        return f"a function or a variable that {order.id!r} uses has changed since it was submitted"
+
+    def _warn(self, functions: set[str]) -> None:
+        if functions:
+            warnings.warn(
+                f"{self._run.id} freed the result that you are reading, because its intermediate results were too large "
+                f"to keep. Calling {', '.join(sorted(functions))} again in this thread, with any side effects. A task "
+                "that is random, or whose files have changed, may return another value than the run's other tasks "
+                "received. cluster.submit(..., keep=True) keeps all results",
+                FreedResult,
+                stacklevel=level_of_caller(),
+            )
+
+    def _inherit_error(self, attempt: AttemptId, order: Order) -> bool:
+        """Give a value the error of one of its inputs, and return whether there is any."""
+        failed = [each for _, each in order.inputs if each in self._errors]
+        if failed:
+            self._errors[attempt] = self._errors[failed[0]]
+        return bool(failed)
+
+    def _compute(self, attempt: AttemptId, order: Order) -> None:
+        try:
+            value = call_here(self._run.backend, order, self._calls.local_call(order))
+            if isinstance(value, Workflow):
+                raise Refused(f"{order.id!r} returns a workflow, which only the cluster can run")
+            self._calls.objects.delete(("receipt", restored_id(attempt)))
+            self._store(attempt, Result(value), self._read)
+        except Exception as error:  # raised for the reader of this value; the others are still of use
+            self._errors[attempt] = error
+
+    def _store(self, attempt: AttemptId, value: Any, read: object) -> None:
+        self._calls.objects.put(("value", restored_id(attempt)), value)
+        self._run.restored[attempt] = read
+
+
+def _refusal(state: RunState, order: Order, *, may_call: bool) -> str:
+    if state.budget == 0:
+        return "a run with keep= calls nothing again when it is read"
+    # Before disk format 6, the masters knew only of a lean run that none of its freed tasks has cache=False.
+    is_unknown = not (state.rules.reruns_readers or state.is_lean)
+    if is_unknown or order.base + order.call in state.uncached:
+        return f"{order.id!r} may have side effects (cache=False)"
+    return "" if may_call else "only run.result(task) calls a function again (errors='skip' leaves it out)"

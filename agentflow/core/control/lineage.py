@@ -1,0 +1,82 @@
+"""Which tasks must run again together.
+
+Law: a run never mixes two executions of a task. Every value was computed from the current values of its dependencies.
+
+A task may return another value at each call, so replacing a value outdates everything that was derived from it. Those
+tasks need their other inputs in turn, and an input that was released has to be replaced too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from agentflow.core.control.added_tasks import grafted_tasks
+from agentflow.core.control.runs import RunState, StateCode
+
+
+class Affected:
+    """What it takes to run some tasks again. Finding that out does not change the run.
+
+    Attributes
+    ----------
+    tasks : set of int
+        Those tasks, and all that must run with them.
+    grafts : set of int
+        The tasks among them that returned a workflow, and built it from a value that is replaced.
+    """
+
+    def __init__(self, run: RunState, tasks: Iterable[int]) -> None:
+        self.tasks: set[int] = set()
+        self.grafts: set[int] = set()
+        self._run = run
+        self._outdated: set[int] = set()
+        self._to_run = list(tasks)
+        self._to_outdate: list[int] = []
+        while self._to_run or self._to_outdate:
+            if self._to_run:
+                self._include(self._to_run.pop())
+            else:
+                self._outdate(self._to_outdate.pop())
+
+    def _include(self, task: int) -> None:
+        run = self._run
+        if task in self.tasks:
+            return
+        self.tasks.add(task)
+        is_joining = run.rules.reruns_readers and task in run.grafts
+        self._need(run.grafts[task].ends if is_joining else run.inputs(task))
+        if run.rules.reruns_readers and run.state[task] == StateCode.COMPLETED:
+            self._to_outdate.append(task)
+
+    def _need(self, inputs: Sequence[int]) -> None:
+        self._to_run += [each for each in inputs if each in self._run.released]
+
+    def _outdate(self, task: int) -> None:
+        run = self._run
+        if task in self._outdated:
+            return
+        self._outdated.add(task)
+        self._to_run.append(task)
+        for reader in run.after(task):
+            if reader in run.grafts and task not in run.grafts[reader].ends:
+                self._call_again(reader)
+            elif _has_used_inputs(run, reader):
+                self._to_outdate.append(reader)
+
+    def _call_again(self, task: int) -> None:
+        run, callers = self._run, [task]
+        while callers:
+            caller = callers.pop()
+            if caller not in self.grafts:
+                self.grafts.add(caller)
+                self._need(run.inputs(caller))
+                inner = grafted_tasks(run, run.grafts[caller])
+                self._to_outdate += [caller, *inner]
+                callers += [each for each in inner if each in run.grafts]
+
+
+def _has_used_inputs(run: RunState, task: int) -> bool:
+    """Return whether a task has, or is computing, a value or a decision to skip. A failure stays until it is retried."""
+    if run.state[task] == StateCode.SKIPPED:
+        return task not in run.root
+    return run.state[task] in (StateCode.COMPLETED, StateCode.RUNNING)
