@@ -7,13 +7,14 @@ those that do two things, so that the analyses need not know the release. Any ot
 from __future__ import annotations
 
 import dis
+import functools
 import hashlib
 import itertools
 from collections.abc import Iterator
-from types import CodeType
+from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
 
-__all__ = ["Instruction", "code_digest", "instructions", "nested_code", "string_literals"]
+__all__ = ["Instruction", "code_digest", "instructions", "may_be_acquiring", "nested_code", "string_literals"]
 
 _SYNONYMS: Final = {
     "LOAD_NAME": "LOAD_GLOBAL",
@@ -76,6 +77,21 @@ def _operations(step: dis.Instruction) -> list[tuple[str, Any, int]]:
             for verb, variable in zip(name.split("FAST"), value, strict=False)
         ]
     return [(_SYNONYMS.get(name, name), value, dis.stack_effect(step.opcode, step.arg))]
+
+
+def may_be_acquiring(frame: FrameType) -> bool:
+    """Return whether a thread's innermost frame is entering a `with` block, or is on a line that calls `acquire`."""
+    return frame.f_lineno in _acquiring_lines(frame.f_code)
+
+
+@functools.lru_cache(maxsize=256)
+def _acquiring_lines(code: CodeType) -> frozenset[int]:
+    steps = instructions(code)
+    return frozenset(
+        step.line
+        for step in steps
+        if step.opname in ("BEFORE_WITH", "LOAD_SPECIAL") or step.argval in ("acquire", "__enter__")
+    )
 
 
 def nested_code(code: CodeType) -> Iterator[CodeType]:

@@ -7,10 +7,11 @@ would draw the same numbers. A task in another process uses that process's gener
 from __future__ import annotations
 
 import importlib
+import os
 import sys
 from typing import Any, Final
 
-__all__ = ["global_generator", "module_of_generator"]
+__all__ = ["global_generator", "jitter", "module_of_generator"]
 
 _MODULES: Final = {"Random": "random", "RandomState": "numpy.random"}
 """The module that owns a global generator, by the generator's class name."""
@@ -32,3 +33,8 @@ def module_of_generator(value: Any) -> str | None:
 def global_generator(module: str) -> Any:
     """Return the global generator of a module in this process."""
     return importlib.import_module(module).random.__self__
+
+
+def jitter(low: float, high: float) -> float:
+    """Return a random number for a pause. A draw from the global generator would change a seeded program's numbers."""
+    return low + (high - low) * int.from_bytes(os.urandom(4)) / (1 << 32)

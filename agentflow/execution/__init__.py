@@ -30,6 +30,7 @@ Running:
 - The package `admission` decides when a batch starts on a thread. `advice` reports losses that the user can avoid.
 - `lazy_arguments` copies only the rows that a call looks up in a long table.
 - `shipping` packs calls and values for a worker process, and `process_batch` runs a batch there.
+- The package `global_state` keeps the seeds and the figures of concurrent calls apart.
 - The package `observing` records the files and random numbers that a cached call uses.
 - `shared_slots` implements `concurrency=`. `async_objects` finds the calls that need the common event loop.
 - `engine_calls` packs an attempt for Dask or Ray, `engine_job` runs it there, and `sent_modules` imports the user's

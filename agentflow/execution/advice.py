@@ -11,9 +11,10 @@ import sys
 import threading
 from typing import Final
 
+from agentflow.core.nodes.messages import Order
 from agentflow.objects.shared_memory import MANY_READERS
 
-__all__ = ["Advisor"]
+__all__ = ["Advisor", "TurnAdvisor"]
 
 SERIAL_SECS: Final = 2.0
 """How long tasks hold the GIL before the user hears of it. Starting processes can take a second."""
@@ -27,11 +28,14 @@ COPY_SECS: Final = 0.25
 SLOW_COPY_SECS: Final = 5e-4
 """An argument that is copied faster is not a large one."""
 
+TURN_SECS: Final = 0.5
+"""How long a task waits for its turn at global state before the user hears of it."""
+
 _log = logging.getLogger("agentflow")
 
 
 class Advisor:
-    """Collects the measured losses of one cluster."""
+    """Collects the measured losses of one cluster. Its lock guards the copies, and the gate's watcher owns the rest."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -93,11 +97,43 @@ class Advisor:
         )
 
 
+class TurnAdvisor:
+    """Tells once per process and library that tasks take turns. The turn's lock guards it."""
+
+    def __init__(self) -> None:
+        self._advised: set[str] = set()
+
+    def note_wait(self, holder: Order, use: str, remedy: str, waited_secs: float) -> None:
+        """Record for how long a task has been waiting for the turn."""
+        if waited_secs >= TURN_SECS and use not in self._advised:
+            self._advised.add(use)
+            _start_logging(
+                "Task %r %s, whose state all threads share, so such tasks run one at a time. To run them in parallel, "
+                'write %s, or use af.Cluster(executor="processes")',
+                holder.id,
+                use,
+                remedy,
+            )
+
+    def note_overlap(self, holder: Order, use: str) -> str:
+        """Report that a task has lost the turn and may still draw. Return that as a reason not to cache results."""
+        fact = (
+            f"{holder.id!r} of {holder.run} {use} and was given up or is blocked, so other tasks use that generator "
+            'while it still runs, and their numbers may not be reproducible; use af.Cluster(executor="processes")'
+        )
+        _start_logging("%s", fact)
+        return fact
+
+
 def _advise(text: str, *args: object) -> None:
+    _start_logging(text, *args).join()
+
+
+def _start_logging(text: str, *args: object) -> threading.Thread:
     """Log from a new thread. On a task's thread, the text would go to the task's output instead of the user's."""
     thread = threading.Thread(target=_log.warning, args=(text, *args), name="agentflow-advice", daemon=True)
     thread.start()
-    thread.join()
+    return thread
 
 
 def _idle_secs() -> float:

@@ -1,7 +1,7 @@
 """One attempt at a task, as a picklable record that behaves the same on a thread, in a process and on an engine.
 
 Everything that surrounds the user's call is here, and nowhere else: the caller's settings, the trace context, the
-timeout, the rate limit, the cache's observation, and the hints on errors.
+timeout, the rate limit, the cache's observation, its share of global state, and the hints on errors.
 """
 
 from __future__ import annotations
@@ -24,8 +24,11 @@ from agentflow.execution.cache.ambient import doubt_here
 from agentflow.execution.cache.serving import Checks
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.current_task import CurrentTask, enter, follow_libraries, stamp_records
+from agentflow.execution.global_state.calls import RunningCall
+from agentflow.execution.global_state.hooks import follow_global_state
 from agentflow.execution.observing.observation import Observation, Observed
 from agentflow.execution.tracing import spans_here
+from agentflow.executors.base import IS_WANTED
 from agentflow.executors.common_loop import on_common_loop
 from agentflow.executors.output_buffer import BufferPool
 from agentflow.executors.timeouts import Mark, MarkFile
@@ -71,6 +74,8 @@ class BatchContext(msgspec.Struct, frozen=True):
         For attempts in another process, which exports no spans, the contexts of those that the worker makes for them.
     checks : mapping
         For the attempts whose results may be cached, what is checked in the process that runs them.
+    is_wanted : callable or None
+        Asks a worker in this process whether it still waits for an attempt.
     """
 
     worker: NodeId = ""
@@ -81,6 +86,7 @@ class BatchContext(msgspec.Struct, frozen=True):
     advise: Callable[[SlowCopy], None] | None = None
     spans: Mapping[AttemptId, str] = {}
     checks: Mapping[AttemptId, Checks] = {}
+    is_wanted: Callable[[Order], bool] | None = None
 
 
 class Attempt(msgspec.Struct, frozen=True):
@@ -105,6 +111,7 @@ class Attempt(msgspec.Struct, frozen=True):
         """Run in a process to which the attempt was sent alone."""
         stamp_records()
         follow_libraries()
+        follow_global_state()
         enter(self.order, self.context.worker, self.context.pool, self.context.locked)
         return self.settings.call(self.run)
 
@@ -121,29 +128,35 @@ class Attempt(msgspec.Struct, frozen=True):
             span = spans.enter_attempt(self.traceparent, self.order, context.worker)
         if context.announce and not is_async(self.call):
             context.announce(Called(self.order.attempt))
+        is_wanted = functools.partial(context.is_wanted, self.order) if context.is_wanted else IS_WANTED.get()
+        running = RunningCall(self.order, context.mark, is_wanted)
         try:
             if checks:
                 seen = Observation(self.call, checks.hints)
             value = self.call()
         except BaseException as error:
-            self._end(span, seen, error=error)
+            self._end(running, span, seen, error=error)
             raise
         if type(value) is CoroutineType:
-            return self._await(value, span, seen)
-        return self._end(span, seen, value) if span or context.mark or seen else value
+            return self._await(value, running, span, seen)
+        return self._end(running, span, seen, value)
 
-    async def _announce_and_await(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+    async def _announce_and_await(self, coroutine: Coroutine[Any, Any, Any], running: RunningCall) -> Any:
         # Until a coroutine first waits it may block its loop, as with an import, and cannot have reached its service.
         if self.context.announce and is_async(self.call):
             asyncio.get_running_loop().call_soon(self.context.announce, Called(self.order.attempt))
-        return await coroutine
+        return await running.follow(coroutine)
 
     async def _await(
-        self, coroutine: CoroutineType[Any, Any, Any], span: Any, seen: Observation | None
+        self,
+        coroutine: CoroutineType[Any, Any, Any],
+        running: RunningCall,
+        span: Any,
+        seen: Observation | None,
     ) -> Any:
         if seen:
             seen.resume()
-        finish = functools.partial(self._announce_and_await, coroutine)
+        finish = functools.partial(self._announce_and_await, coroutine, running)
         try:
             # `max_running=` also serves the clients that the search cannot see, such as a library's own.
             if awaits(coroutine.cr_code) and (self.order.is_capped or uses_async_objects(self.call)):
@@ -153,23 +166,32 @@ class Attempt(msgspec.Struct, frozen=True):
             else:
                 value = await finish()
         except BaseException as error:
-            self._end(span, seen, error=error)
+            self._end(running, span, seen, error=error)
             raise
-        return self._end(span, seen, value)
+        return self._end(running, span, seen, value)
 
     def _end(
-        self, span: Any, seen: Observation | None, value: Any = None, error: BaseException | None = None
+        self,
+        running: RunningCall,
+        span: Any,
+        seen: Observation | None,
+        value: Any = None,
+        error: BaseException | None = None,
     ) -> Any:
         context = self.context
-        if context.mark:
-            context.mark(0)
-        findings = seen and seen.close(value)
+        running.mark = None
+        try:
+            if context.mark:
+                context.mark(0)
+            findings = seen and seen.close(value)
+        finally:
+            running.close()
         if span:
             spans_here().end(span, error)
         if error is not None:
             _add_hints(error, self.call.keywords)
         elif findings:
-            doubt = doubt_here(context.checks[self.order.attempt].ambient)
+            doubt = running.doubt or doubt_here(context.checks[self.order.attempt].ambient)
             return Observed(value, msgspec.structs.replace(findings, doubt=doubt) if doubt else findings)
         return value
 

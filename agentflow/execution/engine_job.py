@@ -21,6 +21,7 @@ from agentflow._util.sent_classes import classes_in_use, reading_calls, reading_
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import AgentflowError
 from agentflow.execution.attempt import Attempt
+from agentflow.execution.global_state.hooks import follow_global_state
 from agentflow.execution.live_output import LiveOutput, OutputBoard
 from agentflow.execution.observing.observation import Observed
 from agentflow.execution.sent_modules import importing_from
@@ -104,6 +105,7 @@ class EngineJob(msgspec.Struct, frozen=True):
             def call() -> Any:
                 for variable, value in variables.items():  # such as the one that Dask's `get_worker` reads
                     variable.set(value)
+                follow_global_state()  # first, so that `random.random` in the call is unpickled with its hook
                 box = copy_context().run(self._unpack, inputs)
                 return stack.enter_context(_watched(box, post)).pop()()
 

@@ -20,9 +20,9 @@ from agentflow.core.nodes.worker import Notice
 from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.current_task import follow_libraries
+from agentflow.execution.global_state.hooks import follow_global_state
 from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks
-from agentflow.execution.slot_lending import follow_threads
 from agentflow.execution.worker_runner import WorkerRunner
 from agentflow.executors import ExecutorRunner, Runner
 from agentflow.ids import AttemptId, NodeId, RunId
@@ -228,7 +228,7 @@ class RunnerLauncher:
     def _begin(self, node_id: NodeId, incarnation: int, done: ReportEnds) -> WorkerRunner:
         self.retire(node_id)
         FOR_TASKS.hold(self)
-        follow_threads()
+        follow_global_state()
         follow_libraries()
         notify = None if self._notify is None else functools.partial(self._notify, node_id)
         worker_runner = WorkerRunner(

@@ -17,6 +17,7 @@ from typing import Protocol, TypeAlias
 
 from agentflow._util.patching import FOR_TASKS
 from agentflow.core.nodes.messages import Order
+from agentflow.execution.global_state.calls import lending_turn, mark_thread
 from agentflow.ids import AttemptId, RunId
 
 __all__ = [
@@ -81,6 +82,7 @@ def _mark_and_start(start: Callable[[threading.Thread], None], thread: threading
     if (slot := _current_slot()) is not None:
         # A weak reference, because a pool's thread may outlive the cluster.
         setattr(thread, _MARK, (weakref.ref(slot[0]), slot[1]))
+    mark_thread(thread)
     start(thread)
 
 
@@ -111,11 +113,13 @@ def lending(calls: object, run: RunId) -> Iterator[None]:
     """Lend the current task's slot for the duration of a block that waits for `run`. Outside a task, do nothing."""
     slot = _current_slot()
     if slot is None:
-        yield
+        with lending_turn():
+            yield
         return
     lender, order = slot
     lender.lend(order.attempt, run if lender.is_of(calls) else f"{run} of another cluster")
     try:
-        yield
+        with lending_turn():
+            yield
     finally:
         lender.take_back(order.attempt)

@@ -123,7 +123,9 @@ class WorkerRunner:
         self._notify = notify
         self._warn = warn
         self._board = board or OutputBoard()
-        self._context = BatchContext(worker, self._board.pool, advise=self._receive)
+        self._context = BatchContext(
+            worker, self._board.pool, advise=self._receive, is_wanted=self._is_wanted
+        )
         self._is_here = isinstance(runner, ThreadRunner | InlineRunner)
         self._works: dict[AttemptId, Work] = {}
         self._batches: dict[AttemptId, BatchRun[Ended] | ProcessBatch] = {}
@@ -271,6 +273,10 @@ class WorkerRunner:
         set_slot(self, order)
         enter(order, context.worker, context.pool, context.locked)
         return self._calls.perform(order, given, context)
+
+    def _is_wanted(self, order: Order) -> bool:
+        work = self._works.get(order.batch or order.attempt)
+        return work is not None and work.is_wanted
 
     def _receive(self, message: Any, batch: ProcessBatch | None = None) -> None:
         """Handle a message from a running batch."""

@@ -108,6 +108,9 @@ THREAD_TIME: Final[Clock] = getattr(time, "thread_time", time.process_time)
 CPU_ELSEWHERE: Final = ContextVar("agentflow_cpu", default=0.0)
 """The CPU seconds that the current call has used on the common loop, which its own thread's clock misses."""
 
+IS_WANTED: Final[ContextVar[Callable[[], bool] | None]] = ContextVar("agentflow_is_wanted", default=None)
+"""Asks the engine that runs the current call whether that has not been cancelled. Any thread may call it."""
+
 SAMPLE_SECS: Final = 1e-4
 
 

@@ -10,7 +10,6 @@ and it never ends idle threads, which would keep their connections open.
 from __future__ import annotations
 
 import os
-import random
 import threading
 import time
 from collections import deque
@@ -19,6 +18,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar, cast
 
+from agentflow._util.global_generators import jitter
 from agentflow.errors import AgentflowError, Closed, Disconnected, Refused, TimedOut, Unknown
 from agentflow.locks.dialects.base import Connection, Dialect, ErrorKind
 from agentflow.locks.thread_events import AwaitableEvent
@@ -455,7 +455,7 @@ class Database:
         return self.dialect.connect_error(error, self.where)
 
     def _sleep(self, call: DatabaseCall[Any], pause_s: float) -> bool:
-        pause_s *= random.uniform(0.5, 1.5)
+        pause_s *= jitter(0.5, 1.5)
         if time.monotonic() + pause_s >= call.deadline:
             return False
         time.sleep(pause_s)

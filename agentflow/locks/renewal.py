@@ -10,7 +10,6 @@ from __future__ import annotations
 import atexit
 import logging
 import os
-import random
 import threading
 import time
 import weakref
@@ -18,6 +17,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Final
 
+from agentflow._util.global_generators import jitter
 from agentflow.errors import AgentflowError, LockLost
 from agentflow.locks.database import Database
 from agentflow.locks.request import Grant, margin, releasing, renewing
@@ -122,7 +122,7 @@ class Renewal:
         self._clock = clock
         self._window = TrustWindow(ttl_s, trusted_until=grant.trusted_until, now=clock())
         # Jitter spreads out the renewals of locks that were acquired together.
-        self._window.renew_at -= random.uniform(0.0, ttl_s / 6)
+        self._window.renew_at -= jitter(0.0, ttl_s / 6)
         self._guard = threading.Lock()
         self._stop = threading.Event()
         self.is_abandoned = False
@@ -247,7 +247,7 @@ class Renewal:
             )
             left_s = call.wait(self._window.trusted_until - sent)
         except AgentflowError as error:
-            self._window.failed(self._clock(), random.uniform(0.5, 1.5))
+            self._window.failed(self._clock(), jitter(0.5, 1.5))
             log.warning(
                 "lock %r could not be renewed: %s", self.info.key, error, extra={"key": self.info.key}
             )

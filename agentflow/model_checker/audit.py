@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from agentflow._util.global_generators import global_generator
 from agentflow.check.shared_state import SHARING, SharedState, sharing_message
+from agentflow.execution.global_state import python_generator
 from agentflow.model_checker.hash_order import ORDERS, HashOrder, may_depend_on_hashes
 from agentflow.model_checker.instrumented import Instrumented
 from agentflow.model_checker.local_states import Action, Move
@@ -219,6 +220,10 @@ class Audit:
             module = next((kind.__module__ for kind in reversed(kinds) if name in vars(kind)), "builtins")
         module = module.partition(".")[0].lstrip("_")
         is_pure = (module in _PURE_MODULES and name not in _IMPURE) or name in _HARMLESS
+        if module == "random" and frame.f_globals is vars(
+            python_generator
+        ):  # an open cluster's hook passes it on
+            frame = frame.f_back or frame
         if not is_pure and frame.f_globals.get("__name__") not in _BOOKKEEPERS and _is_node_code(frame):
             self._obstacles[f"{user_location()} calls {module}.{name}; use ctx.now and ctx.random"] = None
 

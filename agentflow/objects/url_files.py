@@ -12,7 +12,6 @@ import functools
 import logging
 import os
 import pickle
-import random
 import threading
 import time
 from collections.abc import Callable
@@ -22,6 +21,7 @@ from secrets import token_hex
 from typing import Any, Final, TypeVar
 
 from agentflow._util.forks import free_in_children, in_children
+from agentflow._util.global_generators import jitter
 from agentflow._util.paths import url_of
 from agentflow.errors import InvalidConfig, MissingExtra
 from agentflow.objects.base import StoreUnavailable
@@ -256,7 +256,7 @@ class UrlFiles:
                 if waited_secs >= OUTAGE_SECS_MAX or self._closed.is_set():
                     raise self._unavailable(error, waited_secs) from error
                 self._warn_once(error)
-                if self._closed.wait(pause_secs * random.uniform(0.5, 1.0)):
+                if self._closed.wait(pause_secs * jitter(0.5, 1.0)):
                     raise self._unavailable(error, waited_secs) from error
                 pause_secs = min(2 * pause_secs, PAUSE_SECS_MAX)
             else:

@@ -394,7 +394,7 @@ def test_a_numpy_that_does_not_report_its_draws_costs_no_right_answer(book, monk
 
     monkeypatch.setattr(np.random, "set_bit_generator", refuse)
     with book.cluster() as cluster:
-        assert randomness._ReportingLock.is_refused
+        assert randomness.Router.is_refused
         assert len({cluster.submit(lambda: np.random.rand()).result() for _ in range(2)}) == 2
 
 

@@ -56,6 +56,14 @@ def test_a_source_of_choice_that_is_not_searched_is_named(function, named):
     assert named in str(found)
 
 
+@pytest.mark.real_time
+def test_a_global_draw_is_named_while_a_cluster_hooks_the_generator():
+    with af.Cluster(masters=1, workers=1) as cluster:
+        cluster.submit(int).wait()
+        found = af.explore({"a": computing(lambda ctx: random.uniform(0, 1) < 0)}, TWICE, never=is_set)
+    assert "random.random" in str(found)
+
+
 def test_printing_logging_and_random_timers_leave_a_proof():
     def chatter(ctx):
         print("hello", sorted({2, 1}), copy.deepcopy([np.zeros(2)]))

@@ -27,7 +27,7 @@ _BOOKKEEPERS: Final = (
 )
 """The modules whose files are neither a call's input nor its output."""
 
-_PACKAGE: Final = __name__.rpartition(".")[0]
+_HOOKS: Final = ("agentflow.execution.observing", "agentflow.execution.global_state")
 _BOUNDARY: Final = "agentflow.execution.attempt"
 
 
@@ -68,7 +68,7 @@ def caller() -> Caller:
             user = user or frame
             if name := memo_name(code, frame.f_globals):
                 memos.append(name)
-        elif user is None and not module.startswith(_PACKAGE):
+        elif user is None and not module.startswith(_HOOKS):
             if module == "asyncio.events":  # what runs the event loop has no part in this
                 break
             if _keeps_books(module):

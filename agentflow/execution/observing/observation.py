@@ -19,11 +19,11 @@ from agentflow.execution.observing.file_log import FileLog, file_names, is_withi
 from agentflow.execution.observing.hidden_reads import MemoUse
 from agentflow.execution.observing.hooks import HOOKS
 from agentflow.execution.observing.patches import Hook, Hooks, listener
-from agentflow.execution.observing.randomness import NUMPY, Draws, follow_numpy
+from agentflow.execution.observing.randomness import NUMPY, Draws, observe_numpy
 
 __all__ = ["PATCHES", "Findings", "Hints", "Observation", "Observed"]
 
-PATCHES: Final = Hooks(HOOKS, {NUMPY: follow_numpy})
+PATCHES: Final = Hooks(HOOKS, {NUMPY: observe_numpy})
 
 HASHING_SHARE: Final = 0.02
 """Hashing large files may add this share to the time of a call."""

@@ -22,7 +22,7 @@ from typing import Any, Final, TypeAlias
 from agentflow._util.forks import free_in_children
 from agentflow._util.patching import Patches, unwrapped
 
-__all__ = ["Hook", "Hooks", "bypasses_hook", "listener", "original_of"]
+__all__ = ["Hook", "Hooks", "bypasses_hook", "divert", "listener", "original_of", "rebind"]
 
 Hook: TypeAlias = Callable[..., Any]
 """Takes the listener's observation and the arguments. It may return a decorator, to make the call itself."""
@@ -120,7 +120,7 @@ class Hooks:
             except (AttributeError, TypeError) as error:  # as for a class that has become immutable
                 self.doubt = f"this version of {name} cannot be observed ({error}); upgrade agentflow"
         if proxies:
-            _rebind(proxies)
+            rebind(proxies)
         # Only now may other threads see that nothing is left to hook.
         for name in modules:
             for path in " ".join(self._hooks[name]).split():
@@ -132,14 +132,14 @@ class Hooks:
     def _restore(self) -> None:
         self.doubt = ""
         self._foreign.clear()
-        _rebind({id(each): each.__wrapped__ for each in list(_proxies.values())})
+        rebind({id(each): each.__wrapped__ for each in list(_proxies.values())})
 
     def _hook(self, module: str, path: str, hook: Hook, proxies: dict[int, Proxy]) -> None:
         owner, target = _find(module, path)
         if target is None:  # this version does not have it, so nothing calls it
             return
         if type(target) is types.FunctionType:
-            self._patches.once(target, _divert, self._patches, target, hook)
+            self._patches.once(target, divert, self._patches, target, functools.partial(_choose, hook))
             return
         proxy = _proxy_of(target, f"{module}:{path}")
         proxy.hook = hook
@@ -182,15 +182,15 @@ def _choose(hook: Hook | None, original: Any, args: tuple[Any, ...], kwargs: dic
 # --- Python functions -------------------------------------------------------------------------------------------
 
 
-def _divert(patches: Patches, fn: types.FunctionType, hook: Hook) -> None:
-    """Give a function code that reports the call and then calls a copy of it."""
+def divert(patches: Patches, fn: types.FunctionType, choose: Callable[..., Any]) -> None:
+    """Give a function code that calls what `choose(a copy of the function, args, kwargs)` returns."""
     code = fn.__code__
     copy = types.FunctionType(code, fn.__globals__, fn.__name__, fn.__defaults__, fn.__closure__)
     copy.__kwdefaults__ = fn.__kwdefaults__
     if not hasattr(fn, "__wrapped__"):
         patches.set_attribute(fn, "__wrapped__", copy)  # for `inspect.signature`
     # Libraries skip the frames of their own files, to warn at the user's line.
-    detour = _filled(_detour(len(code.co_freevars)), functools.partial(_choose, hook, copy)).replace(
+    detour = _filled(_detour(len(code.co_freevars)), functools.partial(choose, copy)).replace(
         co_filename=code.co_filename,
         co_firstlineno=code.co_firstlineno,
         co_name=code.co_name,
@@ -207,7 +207,7 @@ def _divert(patches: Patches, fn: types.FunctionType, hook: Hook) -> None:
 
 @functools.cache
 def _detour(free_variables: int) -> types.CodeType:
-    """Return the code for `_divert`. Python requires it to have as many free variables as the code that it replaces."""
+    """Return the code for `divert`. Python requires it to have as many free variables as the code that it replaces."""
     names = ", ".join(f"_{at}" for at in range(free_variables))
     call = f"{_PLACEHOLDER!r}.__call__(args, kwargs)(*args, **kwargs)"
     make = eval(f"lambda {names}: lambda *args, **kwargs: {call} if True else [{names}]")
@@ -303,7 +303,7 @@ def _unregister(kind: type) -> None:
         del copyreg.dispatch_table[kind]
 
 
-def _rebind(replacements: Mapping[int, Any]) -> None:
+def rebind(replacements: Mapping[int, Any]) -> None:
     """Replace objects, given by their ids, in the variables of `builtins` and of all modules written in Python."""
     # The import system calls the functions of `posix`, and pickle finds native classes in their own modules.
     native = set(sys.builtin_module_names) - {"builtins"}

@@ -1,8 +1,8 @@
 """Finds out whether a call drew random numbers that no seed of its own determines.
 
-Tasks on threads share the global generators, so a change of state does not show who drew. Hooks on the draws would, but would
-slow a seeded simulation down several times. NumPy takes a lock for each draw, which reports the caller only while that is of
-interest. A change of the state of `random` counts for a call whose own code uses that module, so a client's jitter does not.
+Unseeded tasks on threads share the global generators, so a change of state does not show who drew. NumPy takes a lock for each
+draw, which reports the caller. A change of the state of `random` counts for a call whose own code uses that module,
+so a client's jitter does not.
 
 A draw that only sets the length of a pause does not count.
 """
@@ -12,32 +12,27 @@ from __future__ import annotations
 import dis
 import functools
 import itertools
-import pickle
 import random
-import sys
-import threading
 import types
 from collections.abc import Iterable
 from typing import Any, Final, TypeAlias
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.global_generators import global_generator
 from agentflow._util.patching import Patches
+from agentflow.execution.global_state.numpy_generator import NUMPY, Router, follow_numpy, numpy_state
 from agentflow.execution.observing.callers import Caller, caller, module_of
 from agentflow.execution.observing.patches import listener
 
-__all__ = ["NUMPY", "PYTHON", "Draws", "follow_numpy", "only_pauses", "overwrites_entropy"]
+__all__ = ["NUMPY", "PYTHON", "Draws", "observe_numpy", "only_pauses", "overwrites_entropy"]
 
 PYTHON: Final = "random"
-NUMPY: Final = "numpy.random"
 
 _KEEP: Final = 'keep the first result with @af.cache_key(ignore="random")'
 
 _Span: TypeAlias = tuple[tuple[int, int], tuple[int, int]]
 
 _undecided: Final[set[Draws]] = set()
-"""The running calls that have neither seeded NumPy's generator nor drawn from it."""
-
-_lock: Final = free_in_children(threading.RLock())
+"""The running calls that have neither seeded NumPy's generator nor drawn from it. Readers take a copy."""
 
 
 class Draws:
@@ -52,10 +47,8 @@ class Draws:
         self._seeded: set[str] = set()
         if uses_random:
             self.suspect(PYTHON)
-        with _lock:
-            _undecided.add(self)
-            _ReportingLock.set_reporting(True)
-        if _ReportingLock.is_refused:  # a draw in any thread then counts for this call
+        _undecided.add(self)
+        if Router.is_refused:  # a draw in any thread then counts for this call
             self.suspect(NUMPY)
 
     def suspect(self, generator: str) -> None:
@@ -96,7 +89,7 @@ class Draws:
 def _state_of(generator: str) -> object:
     if generator == PYTHON:
         return random.getstate()
-    return pickle.dumps(sys.modules[NUMPY].get_state(legacy=False))
+    return numpy_state()
 
 
 def _counts(by: Caller) -> bool:
@@ -112,30 +105,10 @@ def _counts(by: Caller) -> bool:
 # --- NumPy ------------------------------------------------------------------------------------------------------
 
 
-class _ReportingLock:
-    """The lock of NumPy's global generator. While no call is undecided, its methods are those of the real lock."""
-
-    real: Any = threading.Lock()
-    is_refused = False
-    """Whether this version of NumPy does not take such a lock."""
-    __enter__: Any
-    __exit__: Any
-
-    @classmethod
-    def set_reporting(cls, is_on: bool) -> None:
-        cls.__enter__ = cls._report if is_on else cls.real.__enter__
-
-    def _report(self) -> Any:
-        observation = listener.get()
-        if observation is not None and observation.draws in _undecided:
-            observation.notice(_note_draw, (), {})
-        elif not _undecided:
-            with _lock:
-                self.set_reporting(bool(_undecided))
-        return self.real.__enter__()
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.real, name)
+def _report_draw() -> None:
+    observation = listener.get()
+    if observation is not None and observation.draws in _undecided:
+        observation.notice(_note_draw, (), {})
 
 
 def _note_draw(observation: Any) -> None:
@@ -143,32 +116,13 @@ def _note_draw(observation: Any) -> None:
         observation.draws.suspect(NUMPY)
 
 
-def follow_numpy(patches: Patches) -> None:
-    """Give NumPy's global generator a `_ReportingLock`."""
-    module = sys.modules[NUMPY]
-    generator, bits = module.random.__self__, module.get_bit_generator()
-
-    def use(lock: Any) -> None:
-        if module.get_bit_generator() is bits:  # otherwise the program has set its own meanwhile
-            state = module.get_state(legacy=False)
-            try:
-                module.set_bit_generator(types.SimpleNamespace(capsule=bits.capsule, lock=lock))
-            finally:
-                generator._bit_generator = bits
-            if state["has_gauss"]:  # it has forgotten the second of a pair of normal numbers
-                module.set_state(state)
-
-    _ReportingLock.real, _ReportingLock.__exit__ = bits.lock, bits.lock.__exit__
-    _ReportingLock.set_reporting(True)
-    try:
-        generator._bit_generator = bits
-        use(_ReportingLock())
-    except (AttributeError, TypeError, ValueError):
-        patches.set_attribute(_ReportingLock, "is_refused", True)
+def observe_numpy(patches: Patches) -> None:
+    """Make NumPy's global generator report its draws."""
+    follow_numpy(patches)
+    patches.set_attribute(Router, "on_draw", _report_draw)
+    if Router.is_refused:
         for each in _undecided.copy():
             each.suspect(NUMPY)
-    else:
-        patches.undo_later(follow_numpy, use, bits.lock)
 
 
 def overwrites_entropy(frame: types.FrameType) -> bool:
@@ -208,7 +162,9 @@ def _is_random(name: str, fn: types.FunctionType) -> bool:
     if name in fn.__globals__:
         value = fn.__globals__[name]
         is_method = type(value) in (types.MethodType, types.BuiltinMethodType)
-        return value is random or (is_method and type(value.__self__) is random.Random)
+        return value is random or (
+            is_method and type(value.__self__) in (random.Random, type(global_generator(PYTHON)))
+        )
     # What a function imports itself is among its constants.
     is_imported = any(type(each) is tuple and name in each for each in fn.__code__.co_consts)
     return name == PYTHON or (name in random.__all__ and (is_imported or name in fn.__code__.co_freevars))

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from agentflow.errors import Closed, Disconnected
 from agentflow.executors.adapters.base import Capacity, Ended, Job, JobLost, Returned
+from agentflow.executors.base import IS_WANTED
 
 __all__ = ["DaskAdapter"]
 
@@ -176,6 +177,10 @@ class _Task:
             event = {"agentflow": self._key, "is_report": is_report, "data": data}
             (get_client() if waits else worker).log_event(self._topic, event)
 
+        def is_wanted() -> bool:
+            return getattr(worker.state.tasks.get(self._key), "state", None) != "cancelled"
+
+        IS_WANTED.set(is_wanted)
         report, value = pickle.loads(self._run)(post, [value for _, value in inputs])
         if value is not None or len(report) < EVENT_BYTES:
             post(report, False, is_report=True)

@@ -1,0 +1,325 @@
+"""The running calls of this process, their shares of global state, and the turn to use them.
+
+Invariant: only the holder of the turn has its `TurnShare`s installed. It keeps the turn until it ends, unless the others
+would otherwise wait for ever. There is one turn for all libraries, so that two calls cannot each wait for the other's.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import math
+import sys
+import threading
+import time
+import types
+import weakref
+from collections import deque
+from collections.abc import Callable, Coroutine, Generator, Iterator
+from contextvars import ContextVar
+from typing import Any, ClassVar, Final, TypeVar
+
+from agentflow._util.bytecode import may_be_acquiring
+from agentflow._util.forks import free_in_children, in_children
+from agentflow._util.patching import FOR_TASKS
+from agentflow.core.nodes.messages import Order
+from agentflow.execution.advice import TurnAdvisor
+from agentflow.executors.timeouts import Mark
+
+__all__ = [
+    "LOCK",
+    "TURN",
+    "RunningCall",
+    "Share",
+    "TurnShare",
+    "call_here",
+    "current",
+    "lending_turn",
+    "mark_thread",
+]
+
+POLL_SECS: Final = 0.02
+"""How often the first call in line checks whether the holder was given up or is blocked."""
+
+LOCK: Final[Any] = free_in_children(threading.RLock())
+"""Guards the turn, all shares and the program's generators. Waiting for the turn releases it."""
+
+current: Final[ContextVar[RunningCall | None]] = ContextVar("agentflow_call", default=None)
+
+_MARK: Final = "_agentflow_call"
+
+_running: Final[set[RunningCall]] = set()
+"""Each call adds and removes itself, without the lock. Readers take a copy."""
+
+_S = TypeVar("_S", bound="Share")
+
+
+class GivenUp(BaseException):
+    """Ends a call whose result nobody wants, when it asks for the turn."""
+
+
+class Share:
+    """A call's own version of some global state. `LOCK` guards it."""
+
+    def close(self, *, is_last: bool) -> None:
+        """End with the call. If no other call is running, leave the state to the program, as a plain call would."""
+        raise NotImplementedError
+
+
+class TurnShare(Share):
+    """A share that can be used only with the turn."""
+
+    use: ClassVar[str]
+    remedy: ClassVar[str]
+    """What the call does, and what it could write instead."""
+    patience_secs: ClassVar[float] = 0.1
+    """A holder that waits this long for one lock loses the turn, since a call in line may have that lock."""
+    is_hooked: ClassVar[bool] = True
+    """Whether a call that has lost the turn asks for it again at its next use."""
+
+    def install(self) -> None:
+        """Put the call's state in the place of the program's."""
+
+    def remove(self) -> None:
+        """Save the call's state, and put the program's back."""
+
+
+class RunningCall:
+    """A call, from its start in the current context until `close`. `LOCK` guards its fields once it has a share.
+
+    Attributes
+    ----------
+    thread : int
+        The thread on which it last ran or asked for the turn.
+    doubt : str
+        The reason if another call may have disturbed its state.
+    """
+
+    __slots__ = (
+        "__weakref__",
+        "_is_wanted",
+        "doubt",
+        "is_lending",
+        "is_open",
+        "mark",
+        "order",
+        "shares",
+        "thread",
+        "timed_from",
+    )
+
+    def __init__(self, order: Order, mark: Mark | None, is_wanted: Callable[[], bool] | None) -> None:
+        self.order = order
+        self.mark = mark
+        self._is_wanted = is_wanted
+        self.shares: dict[type[Share], Any] = {}
+        self.thread = threading.get_ident()
+        self.timed_from = time.monotonic()
+        self.is_open = True
+        self.is_lending = False
+        self.doubt = ""
+        _running.add(self)
+        current.set(self)
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether its worker still waits for its result. Some executors cannot tell."""
+        return self._is_wanted is None or self._is_wanted()
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether it has exceeded its timeout, on an executor that cannot tell whether it is wanted."""
+        timeout = self.order.timeout or math.inf
+        return self._is_wanted is None and time.monotonic() - self.timed_from > timeout
+
+    @property
+    def turn_shares(self) -> list[TurnShare]:
+        """The shares for which it needs the turn."""
+        return [each for each in self.shares.copy().values() if isinstance(each, TurnShare)]
+
+    def share(self, kind: type[_S]) -> _S:
+        """Return the call's share of a kind, ready for use. This may wait for the turn."""
+        with LOCK:
+            if issubclass(kind, TurnShare):
+                TURN.take(self)
+            if kind not in self.shares:
+                # The call may outlast its cluster. `hold` would take a lock that must come before `LOCK`.
+                FOR_TASKS.holders.add(self)
+                new = self.shares[kind] = kind()
+                if isinstance(new, TurnShare):
+                    new.install()
+            share: _S = self.shares[kind]
+            return share
+
+    def resume(self) -> None:
+        """Continue on this thread, with the turn if the call has needed it before."""
+        self.thread = threading.get_ident()
+        if self.shares and self.turn_shares:
+            TURN.take(self)
+
+    @types.coroutine
+    def follow(self, coroutine: Coroutine[Any, Any, Any]) -> Generator[Any, Any, Any]:
+        """Await the call's coroutine. Before each step it takes the turn back from the others on its event loop."""
+        current.set(self)
+        step = functools.partial(coroutine.send, None)
+        while True:
+            try:
+                with contextlib.suppress(GivenUp):  # it is being cancelled, and may have to clean up
+                    self.resume()
+                awaited = step()
+            except StopIteration as end:
+                return end.value
+            finally:
+                del step  # the traceback of its error refers to this frame
+            try:
+                step = functools.partial(coroutine.send, (yield awaited))
+            except BaseException as error:
+                step = functools.partial(coroutine.throw, error)
+
+    def time_call(self, *, is_waiting: bool) -> None:
+        """Stop the clock of the call's timeout, or start it again from zero."""
+        if self.mark and self.is_open and self.is_wanted:
+            self.timed_from = math.inf if is_waiting else time.monotonic()
+            self.mark(0 if is_waiting else self.order.attempt)
+
+    def close(self) -> None:
+        """End the call's shares, and pass the turn on."""
+        self.is_open = False
+        _running.discard(self)
+        if self.shares:
+            with LOCK:
+                TURN.release(self)
+                while self.shares:
+                    self.shares.popitem()[1].close(is_last=not _running and self.is_wanted)
+            FOR_TASKS.release(self)
+
+
+class _Turn:
+    """The right to use `TurnShare`s, which calls get in the order in which they ask. `LOCK` guards it."""
+
+    def __init__(self) -> None:
+        self.holder: RunningCall | None = None
+        self._line: deque[threading.Condition] = deque()
+        self._blocked_at: tuple[types.FrameType, int] | None = None
+        self._blocked_since = 0.0
+        self._advisor = TurnAdvisor()
+
+    def take(self, call: RunningCall) -> None:
+        """Wait for the turn, and install the call's shares."""
+        with LOCK:
+            call.thread = threading.get_ident()
+            if self.holder is not call:
+                self._check_wanted(call)
+                # A holder on this very thread is a suspended coroutine or a caller, and cannot end while this waits.
+                must_wait = self.holder.thread != call.thread if self.holder else bool(self._line)
+                if must_wait:
+                    self._wait(call)
+                self._pass_to(call)
+
+    def release(self, call: RunningCall) -> None:
+        """Remove a call's shares, if it has the turn."""
+        if self.holder is call:
+            self.holder = self._blocked_at = None
+            for share in call.turn_shares:
+                share.remove()
+            self._wake_first()
+
+    def forget_line(self) -> None:
+        """Forget the waiting threads, which a forked child does not have."""
+        self._line.clear()
+
+    def _pass_to(self, call: RunningCall) -> None:
+        if self.holder is call:  # another of its threads was ahead in the line
+            return
+        if (previous := self.holder) is not None:
+            self.release(previous)
+            may_continue = previous.thread != call.thread and not previous.is_lending
+            if may_continue and (unhooked := [each for each in previous.turn_shares if not each.is_hooked]):
+                previous.doubt = self._advisor.note_overlap(previous.order, unhooked[0].use)
+        for share in call.turn_shares:
+            share.install()
+        self.holder = call
+        call.doubt = call.doubt or next((each.doubt for each in _running.copy() if each.doubt), "")
+
+    def _wait(self, call: RunningCall) -> None:
+        # The other coroutines of this thread wait too.
+        delayed = [each for each in _running.copy() if each.thread == call.thread]
+        self._line.append(place := threading.Condition(LOCK))
+        began = time.monotonic()
+        try:
+            for each in delayed:
+                each.time_call(is_waiting=True)
+            while self.holder is not call and not (self._line[0] is place and self._is_available()):
+                if self.holder and (shares := self.holder.turn_shares):
+                    self._advisor.note_wait(
+                        self.holder.order, shares[0].use, shares[0].remedy, time.monotonic() - began
+                    )
+                place.wait(POLL_SECS if self._line[0] is place else 10 * POLL_SECS)
+                self._check_wanted(call)
+        finally:
+            self._line.remove(place)
+            self._wake_first()
+            for each in delayed:
+                each.time_call(is_waiting=False)
+
+    def _wake_first(self) -> None:
+        if self._line:
+            self._line[0].notify()
+
+    @staticmethod
+    def _check_wanted(call: RunningCall) -> None:
+        if not call.is_wanted:
+            raise GivenUp(f"{call.order.id!r} was cancelled or has timed out")
+
+    def _is_available(self) -> bool:
+        holder = self.holder
+        if (
+            holder is None
+            or holder.is_lending
+            or not holder.is_open
+            or not holder.is_wanted
+            or holder.is_overdue
+        ):
+            return True
+        frame = sys._current_frames().get(holder.thread)
+        if frame is None:  # its thread has ended, or was left behind by a fork
+            return True
+        if not may_be_acquiring(frame):
+            self._blocked_at = None
+            return False
+        if self._blocked_at != (frame, frame.f_lasti):
+            self._blocked_at, self._blocked_since = (frame, frame.f_lasti), time.monotonic()
+        return all(time.monotonic() - self._blocked_since > each.patience_secs for each in holder.turn_shares)
+
+
+TURN: Final = _Turn()
+in_children(TURN.forget_line)
+
+
+def call_here() -> RunningCall | None:
+    """Return the running call of this context, or the one that has started this thread."""
+    call = current.get()
+    if call is None and _running and (mark := getattr(threading.current_thread(), _MARK, None)):
+        call = mark()
+    return call if call is not None and call.is_open else None
+
+
+def mark_thread(thread: threading.Thread) -> None:
+    """Make a thread that is about to start a part of the current call."""
+    if (call := call_here()) is not None:
+        setattr(thread, _MARK, weakref.ref(call))  # a pool's thread may outlive the cluster
+
+
+@contextlib.contextmanager
+def lending_turn() -> Iterator[None]:
+    """Let others have the turn during a block in which the current call waits for them."""
+    call = call_here()
+    if call is None or not call.shares:
+        yield
+        return
+    call.is_lending = True
+    try:
+        yield
+    finally:
+        call.is_lending = False
+        call.resume()

@@ -1,0 +1,205 @@
+"""Gives each call that seeds NumPy's global generator a stream of its own.
+
+The global `RandomState` stays the same object, since SciPy, scikit-learn and `from numpy.random import seed` refer to it. It
+gets a stand-in for its bit generator, which notices seeding, and whose lock selects the caller's stream before each draw.
+"""
+
+from __future__ import annotations
+
+import pickle
+import sys
+from collections.abc import Callable
+from typing import Any, ClassVar, Final
+
+from agentflow._util.patching import Patches
+from agentflow.execution.global_state.calls import LOCK, Share, call_here
+
+__all__ = ["NUMPY", "Router", "follow_numpy", "numpy_state"]
+
+NUMPY: Final = "numpy.random"
+
+_PATCHES: Final = Patches()
+"""Both the workers' threads and the cache hold it."""
+
+_NO_STATE: Final = {"bit_generator": "MT19937", "state": None}
+
+_unused: Final[dict[type, list[Any]]] = {}
+"""The bit generators of ended calls, by class. None is freed: a `Generator` made from the stand-in may point into one."""
+
+
+class _Stream:
+    """A bit generator, with the second of a pair of normal numbers, which `RandomState` keeps. `LOCK` guards it."""
+
+    def __init__(self, bits: Any) -> None:
+        self.bits = bits
+        self.gauss: float | None = None
+        self.changes = 0
+
+
+class _Seeded(Share):
+    def __init__(self) -> None:
+        self._router = router = Router.latest
+        kind = type(router.program.bits)
+        self._unused = _unused.setdefault(kind, [])
+        self.stream = _Stream(self._unused.pop() if self._unused else kind(0))
+        self._changes = router.program.changes
+
+    def close(self, *, is_last: bool) -> None:
+        router, program = self._router, self._router.program
+        if is_last and program.changes == self._changes:
+            router.select(self.stream)
+            program.bits.state, program.gauss = self.stream.bits.state, router.pending_gauss()
+        router.select(program)
+        self._unused.append(self.stream.bits)
+
+
+class Router:
+    """The lock of NumPy's global generator. `LOCK` guards its fields."""
+
+    latest: ClassVar[Router]
+    on_draw: ClassVar[Callable[[], None] | None] = None
+    """Called before each draw."""
+    is_refused: ClassVar[bool] = False
+    """Whether this version of NumPy does not take the stand-in."""
+
+    def __init__(self, module: Any) -> None:
+        self.module = module
+        self.program = self.selected = _Stream(module.get_bit_generator())
+        self.stand_in = _StandIn(self)
+        self.is_switching = False
+
+    def __enter__(self) -> None:
+        try:
+            LOCK.acquire()
+            if not self.is_switching:
+                if (on_draw := Router.on_draw) is not None:
+                    on_draw()
+                self.stream_here().changes += 1
+        except BaseException:  # such as KeyboardInterrupt, after which NumPy does not call `__exit__`
+            if LOCK._is_owned():
+                LOCK.release()
+            raise
+
+    __exit__ = LOCK.__exit__
+    acquire, release = __enter__, LOCK.release
+
+    def stream_here(self, *, is_seeding: bool = False) -> _Stream:
+        """Select the caller's stream, and return it."""
+        stream, call = self.program, call_here()
+        if call is not None and (share := call.share(_Seeded) if is_seeding else call.shares.get(_Seeded)):
+            stream = share.stream
+        if stream is not self.selected:
+            self.select(stream)
+        return stream
+
+    def select(self, stream: _Stream) -> None:
+        """Make the global generator draw from a stream, unless the program has set a bit generator of its own."""
+        if self.module.get_bit_generator() is self.stand_in:
+            self.selected.gauss, self.selected = self.pending_gauss(), stream
+            self._switch(self.module.set_bit_generator, self.stand_in)
+            self.set_gauss(stream.gauss)
+
+    def pending_gauss(self) -> float | None:
+        """Return the normal number that the global generator has kept for its next draw."""
+        state = self._switch(self.module.get_state, False)
+        return state["gauss"] if state["has_gauss"] else None
+
+    def set_gauss(self, gauss: float | None) -> None:
+        """Set that number."""
+        self._switch(
+            self.module.set_state, {**_NO_STATE, "has_gauss": gauss is not None, "gauss": gauss or 0.0}
+        )
+
+    def _switch(self, function: Callable[[Any], Any], argument: Any) -> Any:
+        """Call NumPy without touching the state of the bit generator, which is slow to copy."""
+        try:
+            self.is_switching = True
+            return function(argument)
+        finally:
+            self.is_switching = False
+
+
+class _Unlocker:
+    """Releases `LOCK` when it is dropped, without running Python code, in which another thread could take over."""
+
+    __del__ = LOCK.release
+
+
+class _StandIn:
+    """Stands for the bit generator of the caller's stream."""
+
+    def __init__(self, router: Router) -> None:
+        self.lock = router
+
+    # NumPy calls `_legacy_seeding` only on an instance of this class.
+    __class__ = property(lambda self: self.lock.module.MT19937)
+
+    def _legacy_seeding(self, seed: Any) -> _Unlocker:
+        with LOCK:
+            stream = self.lock.stream_here(is_seeding=seed is not None)
+            stream.changes += 1
+            if isinstance(stream.bits, self.__class__):
+                stream.bits._legacy_seeding(seed)
+            else:
+                stream.bits.state = type(stream.bits)(seed).state
+            # NumPy next drops the pending normal number of the selected stream. Older versions do not lock for that.
+            LOCK.acquire()
+            return _Unlocker()
+
+    @property
+    def state(self) -> Any:
+        with LOCK:
+            return dict(_NO_STATE) if self.lock.is_switching else self.lock.stream_here().bits.state
+
+    @state.setter
+    def state(self, state: Any) -> None:
+        with LOCK:
+            if not self.lock.is_switching:
+                stream = self.lock.stream_here(is_seeding=True)
+                stream.changes += 1
+                stream.bits.state = state
+                self.lock.set_gauss(state["gauss"] if state.get("has_gauss") else None)
+
+    def __getattr__(self, name: str) -> Any:
+        with LOCK:
+            stream = self.lock.selected if self.lock.is_switching else self.lock.stream_here()
+            return getattr(stream.bits, name)
+
+    def __reduce__(self) -> Any:
+        return self.__getattr__("__reduce__")()
+
+
+def numpy_state() -> bytes:
+    """Return the state of the caller's stream, for comparison."""
+    with LOCK:
+        return pickle.dumps(sys.modules[NUMPY].get_state(legacy=False))
+
+
+def follow_numpy(patches: Patches) -> None:
+    """Hook the global generator for as long as some other patches last."""
+    _PATCHES.hold(patches)
+    patches.undo_later(follow_numpy, _PATCHES.release, patches)
+    _PATCHES.once(_install, _install)
+
+
+def _install() -> None:
+    try:
+        router = Router.latest = Router(sys.modules[NUMPY])
+        with LOCK:
+            gauss = router.pending_gauss()
+            _PATCHES.undo_later(_install, _uninstall, router)
+            router.module.set_bit_generator(router.stand_in)
+            router.set_gauss(gauss)
+    except (AttributeError, TypeError, ValueError):
+        _PATCHES.set_attribute(Router, "is_refused", True)
+
+
+def _uninstall(router: Router) -> None:
+    module, bits = router.module, router.program.bits
+    with LOCK:
+        if module.get_bit_generator() is router.stand_in:  # otherwise the program has set its own meanwhile
+            router.select(router.program)
+            gauss = router.pending_gauss()
+            module.set_bit_generator(bits)
+            if gauss is not None:
+                module.set_state({**bits.state, "has_gauss": 1, "gauss": gauss})

@@ -1,0 +1,136 @@
+"""Lends the global generator of `random` to the call that has seeded it. Meanwhile all others draw from a copy.
+
+The call gets the real one because `random.random` is native: a reference to it in a closure or an argument cannot be hooked.
+"""
+
+from __future__ import annotations
+
+import _random
+import random as _module
+from typing import Any, Final
+
+from agentflow._util.global_generators import global_generator
+from agentflow._util.patching import FOR_TASKS
+from agentflow.execution.global_state.calls import LOCK, TURN, TurnShare, call_here, current
+from agentflow.execution.observing.patches import rebind
+
+__all__ = ["follow_python"]
+
+_NATIVE: Final[Any] = _random.Random
+_REAL: Final = global_generator("random")
+_COPY: Final = _NATIVE(0)
+_draw_float: Final = _NATIVE.random
+_draw_bits: Final = _NATIVE.getrandbits
+
+_seeded: Final[set[_Seeded]] = set()
+"""The shares of the running calls. While there is none, a draw takes no lock."""
+
+
+class _Seeded(TurnShare):
+    use = "calls random.seed()"
+    remedy = "rng = random.Random(seed)"
+
+    def __init__(self) -> None:
+        _seeded.add(self)
+        self._state = self._found = _NATIVE.getstate(_REAL)
+        self.gauss_next = None
+
+    def install(self) -> None:
+        _NATIVE.setstate(_COPY, _NATIVE.getstate(_REAL))
+        _NATIVE.setstate(_REAL, self._state)
+
+    def remove(self) -> None:
+        self._state = _NATIVE.getstate(_REAL)
+        _NATIVE.setstate(_REAL, _NATIVE.getstate(_COPY))
+
+    def close(self, *, is_last: bool) -> None:
+        if is_last and _NATIVE.getstate(_REAL) == self._found:
+            _NATIVE.setstate(_REAL, self._state)
+            _REAL.gauss_next = self.gauss_next
+        _seeded.discard(self)
+
+
+def _generator() -> Any:
+    """Return the generator that has the caller's state."""
+    if (call := call_here()) is not None and _Seeded in call.shares:
+        TURN.take(call)
+        return _REAL
+    return _COPY if (holder := TURN.holder) is not None and _Seeded in holder.shares else _REAL
+
+
+def _set(method: Any, value: Any) -> None:
+    if (call := call_here()) is not None:
+        FOR_TASKS.once(_replace_native_functions, _replace_native_functions)
+        call.share(_Seeded)
+    with LOCK:
+        method(_generator(), value)
+
+
+def _variables() -> dict[str, Any]:
+    call = call_here()
+    return vars(_REAL if call is None else call.shares.get(_Seeded, _REAL))
+
+
+class _Routed(_random.Random):
+    """Stands between `random.Random` and its native base class, where every function of the module ends up."""
+
+    __slots__ = ()
+
+    def random(self) -> Any:
+        if not _seeded or (TURN.holder or False) is current.get():
+            return _draw_float(self)
+        with LOCK:
+            return _draw_float(_generator())
+
+    def getrandbits(self, k: int, /) -> Any:
+        if not _seeded or (TURN.holder or False) is current.get():
+            return _draw_bits(self, k)
+        with LOCK:
+            return _draw_bits(_generator(), k)
+
+    def seed(self, n: object = None, /) -> None:
+        if n is not None:
+            _set(_NATIVE.seed, n)
+            return
+        # A forked child does this before `LOCK` is freed, so it must neither lock nor wait.
+        call, holder = call_here(), TURN.holder
+        is_lent = holder is not None and holder is not call and _Seeded in holder.shares
+        _NATIVE.seed(_COPY if is_lent else _REAL)
+
+    def getstate(self) -> Any:
+        with LOCK:
+            return _NATIVE.getstate(_generator())
+
+    def setstate(self, state: Any, /) -> None:
+        _set(_NATIVE.setstate, state)
+
+
+class Random(_module.Random, _Routed):
+    """The class of the global generator while it is hooked. `module_of_generator` relies on its name."""
+
+    __slots__ = ()
+
+    gauss_next = property(
+        lambda _: _variables()["gauss_next"], lambda _, value: _variables().update(gauss_next=value)
+    )
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _module.Random, (), self.getstate()
+
+
+def follow_python() -> None:
+    """Hook the global generator."""
+    FOR_TASKS.undo_later(follow_python, setattr, _REAL, "__class__", type(_REAL))
+    _REAL.__class__ = Random
+
+
+def _replace_native_functions() -> None:
+    """Hook `random.random` and `random.getrandbits` in all modules. That slows them, so it waits for the first seed."""
+    functions = (_module.random, _module.getrandbits)
+    pairs = [
+        (each, getattr(_REAL, each.__name__))
+        for each in functions
+        if getattr(each, "__self__", None) is _REAL
+    ]
+    FOR_TASKS.undo_later(_replace_native_functions, lambda: rebind({id(new): old for old, new in pairs}))
+    rebind({id(old): new for old, new in pairs})

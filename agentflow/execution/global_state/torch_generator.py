@@ -1,0 +1,46 @@
+"""Gives the turn to a call that seeds PyTorch. Its draws are native, and cannot be hooked."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from agentflow._util.patching import FOR_TASKS
+from agentflow.execution.global_state.calls import TurnShare, call_here
+from agentflow.execution.observing.patches import divert
+
+__all__ = ["follow_torch"]
+
+
+class _Seeded(TurnShare):
+    use = "calls torch.manual_seed()"
+    remedy = "generator=torch.Generator().manual_seed(seed)"
+    patience_secs = 30.0
+    is_hooked = False
+
+    def __init__(self) -> None:
+        self._generator = sys.modules["torch.random"].default_generator
+        self._other = self._generator.get_state()
+
+    def install(self) -> None:
+        state, self._other = self._other, self._generator.get_state()
+        self._generator.set_state(state)
+
+    remove = install
+
+    def close(self, *, is_last: bool) -> None:
+        if is_last:
+            self.install()
+
+
+def follow_torch() -> None:
+    """Hook the functions that set the state of the global generator."""
+    module = sys.modules["torch.random"]
+    for function in (module.manual_seed, module.set_rng_state):
+        divert(FOR_TASKS, function, _take_turn)
+
+
+def _take_turn(original: Any, *_: Any) -> Any:
+    if (call := call_here()) is not None:
+        call.share(_Seeded)
+    return original
