@@ -60,9 +60,11 @@ def gc_paused() -> Iterator[None]:
     False
     """
     was_enabled = gc.isenabled()
-    if was_enabled:  # otherwise another thread's pause could end just before this line, and ours never would
-        gc.disable()
     try:
+        if (
+            was_enabled
+        ):  # otherwise another thread's pause could end just before this line, and ours never would
+            gc.disable()
         yield
     finally:
         if was_enabled:

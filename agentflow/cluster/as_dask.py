@@ -8,11 +8,11 @@ import warnings
 from collections.abc import Mapping
 from typing import Any, Final, Self
 
-from agentflow.cluster.feeder import common_settings, retried_after_a_crash
+from agentflow.cluster.feeder import cancelled_if_interrupted, common_settings, retried_after_a_crash
 from agentflow.cluster.results import raised_by, wait_for
-from agentflow.cluster.run import Run, progress_of
+from agentflow.cluster.run import progress_of
 from agentflow.cluster.run_manager import RunManager
-from agentflow.core.scheduling import TaskHandle
+from agentflow.core.scheduling import TaskHandle, Workflow
 from agentflow.errors import AgentflowError, MissingExtra, Refused, TaskFailed
 from agentflow.execution.dask_tasks import DaskData
 from agentflow.ids import TaskId
@@ -82,7 +82,7 @@ class DaskScheduler:
             is_sent=is_sent,
         )
         tasks = [each.id for key in wanted if isinstance(each := made[key], TaskHandle)]
-        results = self._results(self._runs.submit(flow, keep=tasks), tasks) if tasks else {}
+        results = self._results(flow, tasks) if tasks else {}
 
         def value_of(key: Any) -> Any:
             if isinstance(key, list):
@@ -92,9 +92,11 @@ class DaskScheduler:
 
         return value_of(keys)
 
-    def _results(self, run: Run, tasks: list[TaskId]) -> dict[TaskId, Any]:
-        """Wait for results. As in Dask, the first failure or an interrupt ends the computation."""
-        progress = progress_of(run)
+    def _results(self, flow: Workflow, tasks: list[TaskId]) -> dict[TaskId, Any]:
+        """Run a workflow and return results. As in Dask, the first failure or an interrupt ends the computation."""
+        with cancelled_if_interrupted(self._runs) as key:
+            run = self._runs.submit(flow, key, keep=tasks)
+            progress = progress_of(run)
         try:
             wait_for(
                 progress,

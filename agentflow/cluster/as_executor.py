@@ -40,6 +40,7 @@ from agentflow.execution.lost_writes import warn_of_lost_writes
 from agentflow.execution.slot_lending import level_here
 from agentflow.execution.tracing import spans_here
 from agentflow.executors.processes import close_at_exit
+from agentflow.runtime.wait import interrupt_safe_future
 
 __all__ = ["ClusterExecutor"]
 
@@ -139,7 +140,7 @@ class ClusterExecutor(Executor):
         warn_of_lost_writes(fn, args, kwargs)
         if _exiting.is_set() and not threading.current_thread().is_alive():  # the main thread, in `atexit`
             raise RuntimeError("cannot schedule new futures after interpreter shutdown")
-        future: Future[T] = Future()
+        future: Future[T] = interrupt_safe_future()
         with self._condition:
             if self._is_closed:
                 raise RuntimeError(
@@ -150,9 +151,14 @@ class ClusterExecutor(Executor):
                 thread = threading.Thread(target=self._work, name="agentflow executor", daemon=False)
                 thread.start()
                 self._thread = thread
-            self._waiting.append(_Call(future, fn, args, kwargs, caller))
-            if self._admit() or len(self._waiting) == 1:
+            call = _Call(future, fn, args, kwargs, caller)
+            if not self._waiting:
                 self._condition.notify_all()
+            # Earlier calls are left to the thread: an interrupt here would lose the one that was being moved.
+            if self._waiting or not self._window.is_low:
+                self._waiting.append(call)
+            else:
+                self._enter_window(call)
         return future
 
     def map(
@@ -236,15 +242,16 @@ class ClusterExecutor(Executor):
         """Move waiting calls into the window while it has room; return whether any call needs to be submitted."""
         waiting, window = self._waiting, self._window
         if waiting and window.is_low:
-            now = self._backend.clock()
             while waiting and window.has_room:
-                call = waiting.popleft()
-                if call.future.set_running_or_notify_cancel():
-                    function = name_of(call.fn), id(getattr(call.fn, "__code__", None))
-                    self._admitted.append((call, window.enter(now, function=function)))
+                self._enter_window(waiting.popleft())
             if not window.count:  # all were cancelled
                 window.reset()
         return bool(self._admitted)
+
+    def _enter_window(self, call: _Call) -> None:
+        if call.future.set_running_or_notify_cancel():
+            function = name_of(call.fn), id(getattr(call.fn, "__code__", None))
+            self._admitted.append((call, self._window.enter(self._backend.clock(), function=function)))
 
     # --- the thread ---------------------------------------------------------------------------------------
 
@@ -255,6 +262,8 @@ class ClusterExecutor(Executor):
     def _step(self) -> bool:
         """Wait for work and do it; return whether the thread is still needed."""
         with self._condition:
+            if self._thread is not threading.current_thread():  # its start was interrupted
+                return False
             if not (self._admit() or self._feeder.has_news):
                 idle_secs = 0.0 if self._is_closed or _exiting.is_set() else IDLE_SECS
                 self._condition.wait(

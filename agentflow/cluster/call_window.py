@@ -99,12 +99,13 @@ class CallWindow:
     def enter(self, now: float, *, calls: int = 1, function: Hashable = None) -> WindowEntry:
         """Add calls. Those of each `function` are timed separately."""
         known = self._functions[function]
-        known.count += calls
-        self.count += calls
-        self._load += calls * known.share
+        count, load = self.count + calls, self._load + calls * known.share
         # Short calls ahead of a slow one count by their load, or it would seem as short as they are.
-        queued = min(self.count, self._load / known.share)
-        return WindowEntry(known, calls, now, max(1.0, queued / self.slots))
+        queued = min(count, load / known.share)
+        entry = WindowEntry(known, calls, now, max(1.0, queued / self.slots))
+        # Last, so that an interrupt leaves no calls in the window for which nobody has an entry.
+        self.count, self._load, known.count = count, load, known.count + calls
+        return entry
 
     def leave(self, entry: WindowEntry, now: float) -> None:
         """Remove calls that have ended, and update the estimate for their function by Little's law."""

@@ -92,8 +92,8 @@ class Commands:
             return []
         backend = self._backend
         pipeline = Pipeline(backend.ask, client, commands, sizes, limit, may_bundle=backend.may_bundle())
-        pipeline.fill()
         try:
+            pipeline.fill()
             backend.wait(pipeline.gate, lambda: pipeline.is_done, None)
         finally:
             pipeline.stop()

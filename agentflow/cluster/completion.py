@@ -5,7 +5,6 @@ Invariant: a run is yielded once for each time that it is added while it is not 
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
@@ -27,6 +26,7 @@ from agentflow.execution.slot_lending import lending
 from agentflow.ids import TaskId
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.waiting import JobCounts, Watcher
+from agentflow.runtime.wait import InterruptSafeCondition
 
 __all__ = ["as_completed"]
 
@@ -127,7 +127,7 @@ class _FinishedRuns(SuggestsNames, Iterator[Run[T]]):
     _suggestions = OF_AS_COMPLETED
 
     def __init__(self, runs: Iterable[Run[T]], timeout: float | None, progress: bool) -> None:
-        self._changed = free_in_children(threading.Condition())
+        self._changed = free_in_children(InterruptSafeCondition())
         self._unread: dict[Future[None], Run[T]] = {}
         self._members: set[Run[T]] = set()
         self._finished: deque[Future[None]] = deque()

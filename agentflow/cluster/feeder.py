@@ -8,9 +8,9 @@ Invariant: a batch becomes at most one run, however often it is sent.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
-import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
@@ -36,8 +36,16 @@ from agentflow.errors import (
 from agentflow.execution.slot_lending import lending
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.waiting import JobCounts, Watcher
+from agentflow.runtime.wait import InterruptSafeCondition
 
-__all__ = ["Batch", "Feeder", "common_settings", "count_slots", "retried_after_a_crash"]
+__all__ = [
+    "Batch",
+    "Feeder",
+    "cancelled_if_interrupted",
+    "common_settings",
+    "count_slots",
+    "retried_after_a_crash",
+]
 
 T = TypeVar("T")
 
@@ -67,10 +75,11 @@ class Batch(Generic[T]):
     def has_ended(self, at: int) -> bool:
         """Return whether a task can be read. Raise if the run's updates have ended without its outcome."""
         run = self.progress
-        if run.states[at] in SETTLED:
-            return True
-        if run.lost is not None:
-            raise run.lost
+        with run.changed:  # an update sets the state of a task before its error
+            if run.states[at] in SETTLED:
+                return True
+            if run.lost is not None:
+                raise run.lost
         # If a lost value is being recomputed after the run had ended, no news will come, and `read` waits for it.
         return self.is_over
 
@@ -111,7 +120,7 @@ class Feeder(Generic[T]):
     def __init__(
         self, runs: RunManager, name: str, slots: int, counts: Callable[[], JobCounts] | None = None
     ) -> None:
-        self.changed = free_in_children(threading.Condition())
+        self.changed = free_in_children(InterruptSafeCondition())
         self.window = CallWindow(slots)
         self.is_stopped = False
         self._runs, self._backend = runs, runs.backend
@@ -133,7 +142,11 @@ class Feeder(Generic[T]):
             backend.check_open()
             began = backend.clock()
             try:
-                batch = send(items, key)
+                with cancelled_if_interrupted(self._runs, key) as sent_key:
+                    batch = send(items, sent_key)
+                    with self.changed:
+                        self.window.note_round_trip(backend.clock() - began)
+                        self._unfinished[batch] = None
             except (NoQuorum, Unknown) as error:
                 # Nobody can repair a simulation while its only thread waits here.
                 if self.window.round_trip_secs is None or (began > overdue_at and backend.moves_time):
@@ -145,9 +158,6 @@ class Feeder(Generic[T]):
                 key = getattr(error, "key", key)
                 backend.wait(self.changed, lambda: self.is_stopped, RETRY_SECS)
             else:
-                with self.changed:
-                    self.window.note_round_trip(backend.clock() - began)
-                    self._unfinished[batch] = None
                 self._follow(batch)
                 return batch
         return None
@@ -245,6 +255,24 @@ class Feeder(Generic[T]):
                 if isinstance(error, NoQuorum | Unknown):
                     return  # each of the others would wait for the masters as long
             runs.pop()
+
+
+@contextlib.contextmanager
+def cancelled_if_interrupted(runs: RunManager, key: str | None = None) -> Iterator[str | None]:
+    """Yield the idempotency key for a submission. An interrupt of the block cancels its run, which nobody would read."""
+    backend = runs.backend
+    if key is None and not backend.moves_time:  # a simulation would write it into its script
+        key = backend.new_key()
+    try:
+        yield key
+    except KeyboardInterrupt as interrupt:
+        for run in map(runs.registry.progress, runs.registry):
+            if run is not None and run.key == key and not run.done:
+                try:
+                    runs.cancel(run.id)
+                except AgentflowError as error:  # raising it would hide the interrupt
+                    interrupt.add_note(f"{run.id} may still be running: {error}")
+        raise
 
 
 def common_settings(options: dict[str, Any]) -> dict[str, Any]:

@@ -215,7 +215,7 @@ class Membership:
             undo = backend.silence_worker(worker_id)
             try:
                 self._commands.send(CLIENT, RemoveWorker(worker_id))
-            except AgentflowError:
+            except (AgentflowError, KeyboardInterrupt):
                 undo()
                 raise
         backend.read(stop)
@@ -344,7 +344,8 @@ class Adaptive:
 
     def _adapt(self) -> None:
         backend = self._backend
-        workers = [each for each, spec in backend.deployment.worker_specs.items() if spec.group == self.group]
+        specs = backend.deployment.worker_specs.copy()  # the loop may be adding a worker
+        workers = [each for each, spec in specs.items() if spec.group == self.group]
         waiting, idle = backend.read(lambda: demand_of(backend.plane(), self.group, workers))
         if len(workers) < self.least or (waiting and len(workers) < self.most):
             _log.info("%d tasks wait for group %r: one more worker", waiting, self.group)

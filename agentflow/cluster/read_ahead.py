@@ -108,5 +108,6 @@ class ReadAhead:
     def _end(self, error: BaseException | None) -> None:
         with self._changed:
             if not self.has_ended:
-                self.has_ended, self.error = True, error
+                self.error = error  # first: the consumer reads both without the lock
+                self.has_ended = True
                 self._changed.notify_all()

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextvars
 import itertools
-import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
@@ -23,6 +22,7 @@ from agentflow.errors import AgentflowError, Closed, NoSuchTask
 from agentflow.execution.definitions import Definitions
 from agentflow.execution.unchanged import CodeMarks
 from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.runtime.wait import InterruptSafeCondition, interrupt_safe_future
 
 __all__ = ["RunProgress"]
 
@@ -120,7 +120,7 @@ class RunProgress:
         self.roots: dict[int, int] = {}
         self.done = not ids
         self.lost: AgentflowError | None = None
-        self.changed = free_in_children(threading.Condition())
+        self.changed = free_in_children(InterruptSafeCondition())
         self.attentive = 0
         self.is_followed = False
         self.waiters: dict[object, Callable[[], None]] = {}
@@ -153,9 +153,9 @@ class RunProgress:
                 future.set_result(None)
 
     def _apply(self, update: Progress) -> None:
-        self.ids += update.added
         self.states.extend(bytes(len(update.added)))
         self.attempts.extend([-1] * len(update.added))
+        self.ids += update.added  # after their states, which readers look up without the lock
         self.left += len(update.added)
         settled, states, attempts = self.settled, self.states, self.attempts
         for task, state, attempt in zip(update.tasks, update.states, update.values, strict=True):
@@ -220,7 +220,7 @@ class RunProgress:
 
     def when_done(self) -> Future[None]:
         """Return a new future that completes with the run. Cancelling it does not affect the run."""
-        future: Future[None] = Future()
+        future = interrupt_safe_future()
         with self.changed:
             if self.done:
                 future.set_result(None)
@@ -230,7 +230,7 @@ class RunProgress:
 
     def when_changed(self, seen: int) -> Future[None]:
         """Return a future that completes at the next update, or at once if more than `seen` tasks have settled."""
-        future: Future[None] = Future()
+        future = interrupt_safe_future()
         with self.changed:
             if self.done or len(self.settled) > seen:
                 future.set_result(None)

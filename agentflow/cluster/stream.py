@@ -115,7 +115,11 @@ class Stream(Iterator[Result_co]):
 
     @ends_at_caller
     def __next__(self) -> Result_co:
-        result: Result_co = self._buffer.next_result()
+        try:
+            result: Result_co = self._buffer.next_result()
+        except KeyboardInterrupt:
+            self.close()  # it may have taken a result, and the stream must not go on without that
+            raise
         return result
 
     def close(self) -> None:

@@ -229,7 +229,7 @@ class RemoteBackend(RealtimeBackend):
 
     def run(self, coroutine: Coroutine[Any, Any, _T]) -> _T:
         """Run a coroutine on the loop and wait for its result."""
-        return asyncio.run_coroutine_threadsafe(coroutine, self.loops.loop).result()
+        return self.loops.start(coroutine).result()
 
     def _on_message(self, sent: Record) -> None:
         if not self.history.refuses(sent.source):

@@ -17,13 +17,14 @@ import logging
 import os
 import sys
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
 from agentflow._util.forks import free_in_children, in_children
 from agentflow.errors import Refused
+from agentflow.runtime.wait import interrupt_safe_future
 
-__all__ = ["LoopThread", "LoopWaker", "allow_nested_loops", "run_sync"]
+__all__ = ["LoopThread", "LoopWaker", "allow_nested_loops", "run_sync", "schedule_call"]
 
 T = TypeVar("T")
 
@@ -107,16 +108,25 @@ class LoopThread:
         """Run `fn()` on the loop's thread and return its result."""
         if self.is_on_loop:
             return fn()
-        future: concurrent.futures.Future[T] = concurrent.futures.Future()
+        return schedule_call(self.loop, fn).result()
 
-        def run() -> None:
-            try:
-                future.set_result(fn())
-            except BaseException as error:
-                future.set_exception(error)
+    def start(self, coroutine: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
+        """Like `asyncio.run_coroutine_threadsafe`, whose future an interrupt can leave locked."""
+        loop, future = self.loop, interrupt_safe_future()
 
-        self.loop.call_soon_threadsafe(run)
-        return future.result()
+        def finish(task: asyncio.Task[T]) -> None:
+            if task.cancelled():
+                future.cancel()
+            elif future.set_running_or_notify_cancel():
+                _complete(future, task.result)
+
+        def begin() -> None:
+            task = loop.create_task(coroutine)
+            task.add_done_callback(finish)
+            future.add_done_callback(lambda _: task.done() or loop.call_soon_threadsafe(task.cancel))
+
+        loop.call_soon_threadsafe(begin)
+        return future
 
     def run(self, awaitable: Awaitable[T]) -> T:
         """Run an awaitable on the loop and block for its result; see `run_sync`."""
@@ -131,7 +141,7 @@ class LoopThread:
             finally:
                 ended.set()
 
-        future = asyncio.run_coroutine_threadsafe(guarded(), self.loop)
+        future = self.start(guarded())
         try:
             result, error = future.result()
         except KeyboardInterrupt:
@@ -167,6 +177,20 @@ class LoopThread:
 
 
 in_children(LoopThread.forget)
+
+
+def schedule_call(loop: asyncio.AbstractEventLoop, fn: Callable[[], T]) -> concurrent.futures.Future[T]:
+    """Schedule `fn()` on a loop from another thread, and return the future of its result."""
+    future = interrupt_safe_future()
+    loop.call_soon_threadsafe(_complete, future, fn)
+    return future
+
+
+def _complete(future: concurrent.futures.Future[T], fn: Callable[[], T]) -> None:
+    try:
+        future.set_result(fn())
+    except BaseException as error:
+        future.set_exception(error)
 
 
 class LoopWaker:

@@ -28,7 +28,7 @@ from agentflow.core.machine import Event
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
-from agentflow.runtime.loops import LoopThread, LoopWaker
+from agentflow.runtime.loops import LoopThread, LoopWaker, schedule_call
 from agentflow.runtime.ports import Disk, load
 
 __all__ = ["RealtimeDriver"]
@@ -124,6 +124,7 @@ class RealtimeDriver:
         self._timer: TimerHandle | None = None
         self._signalled = False
         self._closed = False
+        self._ending: concurrent.futures.Future[None] | None = None
         self._lock = free_in_children(threading.RLock())
         self._disks: dict[NodeId, concurrent.futures.ThreadPoolExecutor] = {}
         host.driver = self
@@ -172,20 +173,19 @@ class RealtimeDriver:
 
     def call(self, fn: Callable[..., T], *args: Any, **kwargs: Any) -> T:
         """Run `fn` between two turns and return its result. After `close`, it runs in the calling thread."""
+        if self._loops.is_on_loop:
+            return fn(*args, **kwargs)
         with self._lock:
-            if self._closed or self._loops.is_on_loop:
-                return fn(*args, **kwargs)
-            self.fork_guard.check()
-            future: concurrent.futures.Future[T] = concurrent.futures.Future()
-
-            def run() -> None:
-                try:
-                    future.set_result(fn(*args, **kwargs))
-                except BaseException as error:
-                    future.set_exception(error)
-
-            self._loop.call_soon_threadsafe(run)
-        return future.result()
+            future = None
+            if not self._closed:
+                self.fork_guard.check()
+                future = schedule_call(self._loop, lambda: fn(*args, **kwargs))
+        if future is not None:
+            return future.result()
+        if self._ending is not None and self.fork_guard.is_here:
+            self._ending.exception()  # waits, since the loop may still be stopping the nodes
+        with self._lock:
+            return fn(*args, **kwargs)
 
     @property
     def is_on_loop(self) -> bool:
@@ -197,7 +197,9 @@ class RealtimeDriver:
         self._loop.call_later(seconds, fn)
 
     def call_threadsafe(self, fn: Callable[[], None]) -> None:
-        """Schedule `fn` on the loop. This takes no lock, so it is safe to call from a finalizer."""
+        """Schedule `fn` on the loop, unless the driver is closed. This takes no lock, so a finalizer may call it."""
+        if self._closed:  # at exit, the globals that the next lines need may be gone
+            return
         call = self._loop.call_soon if self._loops.is_on_loop else self._loop.call_soon_threadsafe
         with contextlib.suppress(RuntimeError):  # the loop has ended
             call(fn, context=contextvars.Context())
@@ -231,39 +233,39 @@ class RealtimeDriver:
             # A `call` that took the lock earlier is already queued on the loop, ahead of this one.
             if self._loops.is_on_loop:
                 self._end()
-                ended = None
             else:
-                ended = threading.Event()
-                self._loop.call_soon_threadsafe(self._end, ended)
+                self._ending = schedule_call(self._loop, self._end)
             self._closed = True
-        if ended is not None:
-            ended.wait()
-        for disk in self._disks.values():
-            disk.shutdown(wait=ended is not None)
-        self._loops.release()
-
-    def _end(self, ended: threading.Event | None = None) -> None:
         try:
-            if self._timer is not None:
-                self._timer.cancel()
-                self._timer = None
-            self._in_flight.clear()
-            self._soon.clear()
-            self._when_idle.clear()
-            self._signalled = True  # disables `wake`
-            self._waker.close()
-            self.host.close()
+            if self._ending is not None:
+                self._ending.result()
         finally:
-            if ended is not None:
-                ended.set()
+            for disk in list(self._disks.values()):
+                disk.shutdown(wait=self._ending is not None)
+            self._loops.release()
+
+    def _end(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._in_flight.clear()
+        self._soon.clear()
+        self._when_idle.clear()
+        self._signalled = True  # disables `wake`
+        self._waker.close()
+        self.host.close()
 
     # --- the loop ---------------------------------------------------------------------------------------
 
     def wake(self) -> None:
         """Schedule a turn. Only the first call of a burst has any cost."""
         if not self._signalled:
-            self._signalled = True
-            self._signal()
+            try:
+                self._signalled = True
+                self._signal()
+            except KeyboardInterrupt:
+                self._signal()  # or every later call would rely on a signal that was never sent
+                raise
 
     def defer_turns(self) -> bool:
         """Defer turns while the caller, on the loop, queues several events.

@@ -5,13 +5,15 @@ A keyboard interrupt ends the wait, but does not cancel the operation that was w
 
 from __future__ import annotations
 
+import operator
 import os
 import queue
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Future
 from types import TracebackType
-from typing import Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 SLICE_SECS = 0.05 if os.name == "nt" else 1.0
 """The longest single wait. On Windows, waiting for a lock cannot be interrupted, so it is kept short."""
@@ -66,6 +68,34 @@ class OneTimeGate:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Do nothing."""
+
+
+class InterruptSafeCondition(threading.Condition):
+    """A condition whose lock a `KeyboardInterrupt` does not leave held, which would block the loop forever.
+
+    Python handles signals between the steps of Python code, and the base class takes and releases its lock in such code.
+    """
+
+    _is_owned: Callable[[], bool]
+
+    if not TYPE_CHECKING:
+        __enter__ = property(operator.attrgetter("_lock.__enter__"))
+        __exit__ = property(operator.attrgetter("_lock.__exit__"))
+
+    def wait(self, timeout: float | None = None) -> bool:  # noqa: D102
+        try:
+            return super().wait(timeout)
+        except KeyboardInterrupt:
+            if not self._is_owned():  # the caller's `with` is about to release it
+                self.acquire()
+            raise
+
+
+def interrupt_safe_future() -> Future[Any]:
+    """Return a future that can be completed even if another thread was interrupted while it used the future."""
+    future: Future[Any] = Future()
+    future._condition = InterruptSafeCondition()
+    return future
 
 
 class SignalSafeEvent:
