@@ -7,12 +7,23 @@ from __future__ import annotations
 
 from typing import Any
 
+from agentflow.core.scheduling import Call
 from agentflow.execution.arguments import Wrapper
 
-__all__ = ["WithGroup", "WithValue"]
+__all__ = ["LikePandas", "WithGroup", "WithValue"]
 
 
-class WithValue(Wrapper):
+class LikePandas(Wrapper):
+    """A wrapper whose keyword `args` holds further positional arguments."""
+
+    def inner_call(self, call: Call) -> Call:
+        """Return the call with `args` after the item."""
+        constants = dict(call.kwargs)
+        args = constants.pop("args", ())
+        return Call(self.fn, (*call.args, *args), constants)
+
+
+class WithValue(LikePandas):
     """Calls a function with a value of a Series."""
 
     def __call__(self, item: Any, /, args: tuple[Any, ...] = (), **constants: Any) -> Any:
@@ -20,7 +31,7 @@ class WithValue(Wrapper):
         return self.fn(item, *args, **constants)
 
 
-class WithGroup(Wrapper):
+class WithGroup(LikePandas):
     """Calls a function with a group, given as its key and its rows."""
 
     def __call__(self, item: tuple[Any, Any], /, args: tuple[Any, ...] = (), **constants: Any) -> Any:

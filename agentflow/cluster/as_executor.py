@@ -28,7 +28,7 @@ from agentflow.cluster.feeder import Batch, Feeder, common_settings, count_slots
 from agentflow.cluster.run import progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.submit import Spread
-from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_limits import calls_at_once
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import AgentflowError, NoQuorum, Unknown
@@ -36,7 +36,6 @@ from agentflow.execution.batches import InBatches, as_yielded
 from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.dask_tasks import DaskData, batch_execute_tasks
-from agentflow.execution.lost_writes import warn_of_lost_writes
 from agentflow.execution.slot_lending import level_here
 from agentflow.execution.tracing import spans_here
 from agentflow.executors.processes import close_at_exit
@@ -137,7 +136,7 @@ class ClusterExecutor(Executor):
         self._fork_guard.check()
         if getattr(fn, "__module__", None) == "dask.local" and name_of(fn) == batch_execute_tasks.__name__:
             fn, args = batch_execute_tasks, (fn, DaskData(*args))
-        warn_of_lost_writes(fn, args, kwargs)
+        self._runs.lost_writes.check(Call(fn, args, kwargs))  # here, since another thread submits it
         if _exiting.is_set() and not threading.current_thread().is_alive():  # the main thread, in `atexit`
             raise RuntimeError("cannot schedule new futures after interpreter shutdown")
         future: Future[T] = interrupt_safe_future()

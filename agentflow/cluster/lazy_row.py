@@ -11,7 +11,7 @@ from typing import Any, Final
 import numpy as np
 import pandas as pd
 
-from agentflow.execution.arguments import Wrapper
+from agentflow.cluster.apply_calls import LikePandas
 
 __all__ = ["WithRow"]
 
@@ -21,7 +21,7 @@ _get: Final = object.__getattribute__
 _set: Final = object.__setattr__
 
 
-class WithRow(Wrapper):
+class WithRow(LikePandas):
     """Calls a function with a row, given as its values and then its label. Stored runs refer to this class by name."""
 
     def __init__(self, fn: Any, columns: pd.Index[Any], dtype: Any) -> None:

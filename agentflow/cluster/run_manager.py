@@ -54,6 +54,7 @@ from agentflow.execution.definitions import definitions_in
 from agentflow.execution.failures import Raised
 from agentflow.execution.fingerprint import Fingerprinter
 from agentflow.execution.locks import NO_LOCKS
+from agentflow.execution.lost_writes import LostWrites
 from agentflow.execution.reused_items import ReusedItems
 from agentflow.execution.slot_lending import level_here
 from agentflow.execution.tracing import spans_here
@@ -106,6 +107,7 @@ class RunManager:
         self.backend = backend
         self.retention = retention
         self.registry = RunRegistry() if retention is None else retention.registry
+        self.lost_writes = LostWrites()
         self._commands = commands
         self._undeleted: dict[RunId, tuple[RunState, set[AttemptId]]] = {}
         """The released runs that still have objects in the store, with the attempts of their values."""
@@ -222,6 +224,7 @@ class RunManager:
         command = self._completed(command, flow, tick)
         if flow.asks_for_cache and self.cache is None and reuse is None:
             warn_of_no_cache()
+        self.lost_writes.check_all(table.calls)
         warn_of_copied_generators(command, table, sends_functions=self.backend.sends_functions())
 
         run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id

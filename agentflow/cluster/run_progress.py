@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextvars
 import itertools
+import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future

@@ -190,6 +190,12 @@ class Wrapper(PassesKeywords):
         """Return the positional and the keyword arguments that `fn` receives in place of a first argument."""
         return (row,), {}
 
+    def inner_call(self, call: Call) -> Call:
+        """Return the first call of `fn` that a call of this wrapper makes, for inspection only."""
+        row, *others = call.args
+        args, kwargs = self.split(row)
+        return Call(self.fn, (*args, *others), kwargs | call.kwargs)
+
     def __init_subclass__(cls) -> None:
         register_copier(_copy_wrapper, cls)
 

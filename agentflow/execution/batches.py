@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 
 from agentflow._util.numeric import whole
 from agentflow.core.references import is_private
-from agentflow.core.scheduling import MapHandle, Workflow
+from agentflow.core.scheduling import Call, MapHandle, Workflow
 from agentflow.core.scheduling.map_items import is_stored, items_of, read_all, with_group_read
 from agentflow.core.scheduling.task_options import GivenOptions, name_of
 from agentflow.core.value_copies import is_constant
@@ -60,6 +60,10 @@ class InBatches(Wrapper):
                 f"{name_of(fn)} is a coroutine function, and chunksize= calls functions", field="chunksize"
             )
         super().__init__(fn)
+
+    def inner_call(self, call: Call) -> Call:
+        """Return the call for the first item."""
+        return Call(self.fn, (call.args[0][0],), call.kwargs)
 
     def __call__(self, items: list[Any], /, **kwargs: Any) -> list[Any]:
         """Return the results for all items. An exception gets a note that identifies the item."""

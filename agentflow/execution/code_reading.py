@@ -14,7 +14,7 @@ from typing import Final, Literal, NamedTuple
 
 from agentflow._util.bytecode import Instruction, code_digest, instructions, nested_code, string_literals
 
-__all__ = ["CodeAnalysis", "Use", "read_only_parameters", "reading_of"]
+__all__ = ["FRAME_READERS", "CodeAnalysis", "Use", "read_only_parameters", "reading_of"]
 
 _SIMPLE_LOADS: Final = frozenset({"LOAD_CONST", "LOAD_FAST"})
 _ITEM_INCREMENT: Final = ("COPY", "COPY", "BINARY", "SIMPLE", "BINARY", "SWAP", "SWAP", "STORE_SUBSCR")
@@ -184,7 +184,7 @@ def _is_store(name: str, after: Sequence[Instruction]) -> bool:
 # --- parameters that are only read --------------------------------------------------------------------------
 
 _READING_METHODS: Final = frozenset({"get", "keys", "values", "items", "index", "count"})
-_FRAME_READERS: Final = frozenset(
+FRAME_READERS: Final = frozenset(
     {"locals", "vars", "eval", "exec", "f_locals", "currentframe", "_getframe", "query"}
 )
 _PLAIN_LOADS: Final = ("LOAD_FAST", "LOAD_CONST", "LOAD_GLOBAL", "LOAD_DEREF")
@@ -201,7 +201,7 @@ def read_only_parameters(
     """
     names = set(code.co_varnames[: code.co_argcount + code.co_kwonlyargcount])
     for part in nested_code(code):
-        if not _FRAME_READERS.isdisjoint(part.co_names):
+        if not FRAME_READERS.isdisjoint(part.co_names):
             return frozenset()
         steps = instructions(part)
         cells = {*part.co_cellvars, *part.co_freevars}

@@ -21,7 +21,7 @@ from agentflow.execution.code_reading import read_only_parameters, reading_of
 from agentflow.objects.bulk_copies import Layout
 from agentflow.objects.copying import IMMUTABLE, CopyContext
 
-__all__ = ["copy_call"]
+__all__ = ["copy_call", "is_named_in_text"]
 
 LAZY_FROM_ITEMS: Final = 1000
 
@@ -74,8 +74,13 @@ def _is_only_read(fn: Any, place: int | str) -> bool:
         name = "" if place in code.co_varnames[: code.co_posonlyargcount] else place
     if name not in read_only_parameters(code, has_builtin_len="len" not in fn.__globals__, may_bind=False):
         return False
-    # Libraries for formulas and SQL find the variables that a string names in their caller's frame.
-    return not any(re.search(rf"\b{name}\b", text) for text in reading_of(code).strings if text != fn.__doc__)
+    return not is_named_in_text(fn, name)
+
+
+def is_named_in_text(fn: types.FunctionType, name: str) -> bool:
+    """Return whether a string in a function names a variable, which a library for formulas or SQL may then read."""
+    strings = reading_of(fn.__code__).strings
+    return any(re.search(rf"\b{name}\b", text) for text in strings if text != fn.__doc__)
 
 
 class LazyCopy:

@@ -109,7 +109,7 @@ def _pandas(kind: type) -> Copier | None:
 def _array(context: CopyContext, value: Any) -> Any:
     if value.dtype.hasobject:
         return context.copy_or_share(value, _with_cells)
-    if _is_file(value):
+    if is_file(value):
         return pinned(context, value)
     is_large = context.hints is not None and value.nbytes >= context.large_from
     made = _large(context, value) if is_large else value.copy("K")
@@ -150,10 +150,10 @@ def _subclass(context: CopyContext, value: Any) -> Any:
 
 def _mapped(context: CopyContext, value: Any) -> Any:
     """Share a file-backed `memmap`. An array computed from one has the same type, but is copied as usual."""
-    return pinned(context, value) if _is_file(value) else context.copy_or_share(value, _with_cells)
+    return pinned(context, value) if is_file(value) else context.copy_or_share(value, _with_cells)
 
 
-def _is_file(value: Any) -> bool:
+def is_file(value: Any) -> bool:
     """Return whether an array is backed by a file that the user mapped.
 
     Such a file may be huge, so it is never read.
