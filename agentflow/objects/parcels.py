@@ -8,11 +8,11 @@ Invariant: what a reader does to its value is seen by no other reader.
 from __future__ import annotations
 
 import contextlib
-import copy
 import hashlib
 import os
 import pickle
 import threading
+import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Literal, SupportsIndex, TypeAlias
 
@@ -99,7 +99,9 @@ class Parcel:
     def item(self, at: int) -> Any:
         """Return a private copy of one item of a list."""
         pickled, buffers = _split(self._claim()[0])
-        return copy.deepcopy(unpickle(pickled, [each.toreadonly() for each in buffers])[at])
+        used = _used_by_item(pickled, buffers, at)
+        own = [_copied(each) if number in used else each.toreadonly() for number, each in enumerate(buffers)]
+        return unpickle(pickled, own)[at]
 
     def _private(self, buffers: list[memoryview]) -> list[memoryview]:
         """Return buffers that a reader may write to: copies for the first readers, and then copy-on-write maps."""
@@ -139,6 +141,19 @@ def _split(frames: list[memoryview]) -> tuple[memoryview, list[memoryview]]:
     if not frames:
         raise ObjectLost("the value was given to its last reader", key="value")
     return frames[0], frames[1:]
+
+
+def _used_by_item(pickled: memoryview, buffers: list[memoryview], at: int) -> set[int]:
+    """Return the positions of the buffers that stay alive if only one item of a list is kept."""
+    if not buffers:
+        return set()
+    import numpy as np
+
+    owners = [np.frombuffer(each.toreadonly(), np.uint8) for each in buffers]
+    alive = weakref.WeakValueDictionary(enumerate(owners))
+    _item = unpickle(pickled, [each.data for each in owners])[at]
+    owners.clear()
+    return set(alive)
 
 
 def _copied(buffer: memoryview) -> memoryview:

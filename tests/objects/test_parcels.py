@@ -4,6 +4,7 @@ import itertools
 import pickle
 
 import numpy as np
+import pandas as pd
 import pytest
 
 from agentflow.errors import ObjectLost
@@ -51,3 +52,11 @@ def test_the_only_reader_takes_the_arrays_and_a_later_one_finds_them_lost():
     assert not sent(parcel).is_of(b"")
     with pytest.raises(ObjectLost):
         parcel.open()
+
+
+def test_the_reader_of_an_item_may_write_to_an_array_in_a_cell():
+    parcel = Parcel.of([pd.Series([np.full(10_000, n), None]) for n in range(3)], plain_dumps)
+    for n in (0, 1, 1, 2):
+        array = parcel.item(n)[0]
+        array += 1
+        assert array[0] == n + 1
