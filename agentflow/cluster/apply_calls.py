@@ -16,6 +16,10 @@ __all__ = ["LikePandas", "WithGroup", "WithValue"]
 class LikePandas(Wrapper):
     """A wrapper whose keyword `args` holds further positional arguments."""
 
+    def forwards(self, keyword: str) -> bool:
+        """Return whether a keyword is the function's."""
+        return keyword != "args"
+
     def inner_call(self, call: Call) -> Call:
         """Return the call with `args` after the item."""
         constants = dict(call.kwargs)

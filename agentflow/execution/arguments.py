@@ -190,6 +190,10 @@ class Wrapper(PassesKeywords):
         """Return the positional and the keyword arguments that `fn` receives in place of a first argument."""
         return (row,), {}
 
+    def forwards(self, keyword: str) -> bool:
+        """Return whether it does nothing with a keyword argument but pass it to one call of `fn`."""
+        return False
+
     def inner_call(self, call: Call) -> Call:
         """Return the first call of `fn` that a call of this wrapper makes, for inspection only."""
         row, *others = call.args

@@ -17,6 +17,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from agentflow.execution.arguments import Wrapper
 from agentflow.execution.code_reading import read_only_parameters, reading_of
 from agentflow.objects.bulk_copies import Layout
 from agentflow.objects.copying import IMMUTABLE, CopyContext
@@ -65,6 +66,8 @@ def _layout_if_lazy(context: CopyContext, value: Any) -> Layout | None:
 
 def _is_only_read(fn: Any, place: int | str) -> bool:
     """Return whether a function certainly only reads the argument with this position or keyword."""
+    if isinstance(fn, Wrapper) and isinstance(place, str) and fn.forwards(place):
+        fn = fn.fn
     if type(fn) is not types.FunctionType:
         return False
     code = fn.__code__

@@ -12,6 +12,7 @@ import cloudpickle
 import pytest
 
 from agentflow import Cluster
+from agentflow.cluster.apply_calls import WithValue
 from agentflow.execution.lazy_arguments import LAZY_FROM_ITEMS, LazyCopy, copy_call
 from agentflow.objects.copying import BULK_BYTES, CopyContext
 from agentflow.objects.lending import Result, keep
@@ -122,3 +123,9 @@ def test_tasks_that_change_a_row_of_a_common_table_do_not_see_each_other(options
     with Cluster(masters=1, workers=1) as cluster:
         for table in table_of(dict), cluster.submit(table_of, list):
             assert cluster.map(tag, range(6), table=table, **options).result() == [[0, at] for at in range(6)]
+
+
+def test_a_function_written_for_pandas_gets_a_lazy_copy_of_a_keyword():
+    fn, args, kwargs = lent(WithValue(lambda at, table: table[at]["id"]), 3, table=table_of(dict))
+    assert type(kwargs["table"]) is LazyCopy
+    assert fn(*args, **kwargs) == 3
