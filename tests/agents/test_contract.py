@@ -564,6 +564,7 @@ def test_a_handler_that_sends_after_its_agent_was_closed_is_not_logged(home, cap
     assert "raised on" not in caplog.text
 
 
+@pytest.mark.logs_exception("the handler of b raised")
 def test_a_handler_that_raises_on_a_plain_message_is_logged_and_counted(home, caplog):
     a, b = home.agents("a", "b")
 

@@ -308,6 +308,7 @@ def test_a_node_is_there_when_its_start_returns(tmp_path):
 
 
 @pytest.mark.parametrize("blocking", [False, True])
+@pytest.mark.logs_exception("a crashed: StorageFailed")
 def test_a_node_whose_store_is_unsafe_does_not_start_and_says_why(blocking, caplog):
     async def scenario():
         memory = MemoryDisk("a")

@@ -239,6 +239,7 @@ def test_the_slot_of_work_that_runs_too_long_can_be_given_to_other_work(runners,
 
 
 @pytest.mark.parametrize("kind", REAL)
+@pytest.mark.logs_exception("could not report the outcome")
 def test_a_report_that_raises_does_not_end_the_runner(runners, ends, kind, caplog):
     runner = runners(kind, slots=1)
 

@@ -236,6 +236,7 @@ def tried_again(view):
 
 
 @pytest.mark.real_time
+@pytest.mark.logs_exception("cannot be drawn")
 def test_a_view_that_cannot_be_drawn_says_so_and_follows_again_when_it_can(cluster, caplog):
     view = widget_of(Fragile, cluster)
     until(lambda: shown(view).get("leader"))
@@ -256,6 +257,7 @@ def test_a_view_that_cannot_be_drawn_says_so_and_follows_again_when_it_can(clust
 
 
 @pytest.mark.real_time
+@pytest.mark.logs_exception("cannot be drawn")
 def test_a_view_that_cannot_be_drawn_leaves_the_others_alone(cluster, caplog):
     broken, whole = widget_of(Fragile, cluster), cluster.watch()
     broken.scene.wrong = ValueError("no such state")
@@ -267,6 +269,7 @@ def test_a_view_that_cannot_be_drawn_leaves_the_others_alone(cluster, caplog):
 
 
 @pytest.mark.real_time
+@pytest.mark.logs_exception("cannot be drawn")
 def test_a_trace_that_cannot_be_read_is_told_in_every_view(cluster, caplog):
     feed = feeds.feed_of(cluster)
     views = [cluster.watch(), cluster.watch("queue")]
@@ -279,6 +282,7 @@ def test_a_trace_that_cannot_be_read_is_told_in_every_view(cluster, caplog):
 
 
 @pytest.mark.real_time
+@pytest.mark.logs_exception("cannot be drawn")
 def test_a_view_that_cannot_be_drawn_does_not_keep_its_cluster_from_closing(caplog):
     cluster = af.Cluster(masters=1, workers=0)
     view = widget_of(Fragile, cluster)
@@ -312,6 +316,7 @@ def test_the_retry_button_brings_a_finished_view_back_and_it_stays_live(cluster)
 
 
 @pytest.mark.real_time
+@pytest.mark.logs_exception("cannot be drawn")
 def test_a_final_snapshot_that_failed_is_sent_at_the_next_heartbeat(cluster, monkeypatch, caplog):
     run = cluster.submit(abs, -1).wait(60)
     with monkeypatch.context() as patch:
