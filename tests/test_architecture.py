@@ -8,13 +8,10 @@ import tomllib
 from importlib.metadata import packages_distributions
 from pathlib import Path
 
-import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 import agentflow
-
-pytestmark = pytest.mark.real_time
 
 PACKAGE = Path(agentflow.__file__).parent
 ASKED_FOR = ("agentflow.git", "agentflow.monitoring", "agentflow.web", "prometheus_client", "tornado")

@@ -8,8 +8,6 @@ import pytest
 import agentflow as af
 from agentflow._compat import MOVED
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.mark.parametrize("old", MOVED)
 def test_every_old_name_can_be_imported(old):

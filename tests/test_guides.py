@@ -9,8 +9,6 @@ import pytest
 
 import agentflow
 
-pytestmark = pytest.mark.real_time
-
 ROOT = Path(agentflow.__file__).parent
 
 

@@ -14,8 +14,6 @@ import nbformat
 import pandas as pd
 import pytest
 
-pytestmark = pytest.mark.real_time
-
 FOLDER = Path(__file__).resolve().parents[1] / "notebooks"
 NOTEBOOKS = sorted(FOLDER.glob("*.ipynb"))
 refreshing = SimpleNamespace(**runpy.run_path(str(FOLDER / "refresh.py")))

@@ -1,23 +1,23 @@
-"""The plugins in `support` retry only real-time tests, and put every test file into a suite that CI runs."""
+"""The plugins in `support` retry few tests, notice logged exceptions, and put every test file into a suite that CI runs."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from retries import OUTSIDE_FILES
 from suites import EXTENDED, ROOT, TESTS, suites_of
-
-pytestmark = pytest.mark.real_time
 
 FAILS_ONCE = """
 import pytest
 
 tried = set()
 
-{marker}
+@pytest.mark.parametrize("database", ["{database}"])
 @pytest.mark.parametrize("number", range({count}))
-def test_late(number):
+def test_late(database, number):
     if number not in tried:
         tried.add(number)
         print("waiting for", number)
@@ -25,37 +25,81 @@ def test_late(number):
 """
 
 
-@pytest.mark.parametrize(
-    ("marker", "count", "status", "summary"),
-    [
-        (
-            "@pytest.mark.real_time",
-            3,
-            0,
-            "3 tests were retried, and up to 3 are allowed: test_late.py::test_late[0], ",
-        ),
-        ("@pytest.mark.real_time", 4, 1, "4 tests were retried, which fails the run"),
-        ("", 1, 1, "1 failed in"),
-    ],
-)
-def test_only_real_time_tests_are_retried_and_only_a_few(tmp_path, marker, count, status, summary):
-    (tmp_path / "test_late.py").write_text(FAILS_ONCE.format(marker=marker, count=count))
-    done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "retries", "-p", "rerunfailures"],
-        cwd=tmp_path,
+def run_pytest(folder):
+    return subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-q",
+            "-p",
+            "retries",
+            "-p",
+            "logged_exceptions",
+            "-p",
+            "rerunfailures",
+        ],
+        cwd=folder,
         env={**os.environ, "PYTHONPATH": str(TESTS / "support"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         capture_output=True,
         text=True,
         check=False,
         timeout=300,
     )
+
+
+@pytest.mark.parametrize(
+    ("database", "count", "status", "summary"),
+    [
+        ("postgresql", 3, 0, "3 tests were retried, and up to 3 are allowed: test_late.py::test_late[0-"),
+        ("postgresql", 4, 1, "4 tests were retried, which fails the run"),
+        ("sqlite", 1, 1, "1 failed in"),
+    ],
+    ids=["a few", "too many", "no server"],
+)
+def test_only_tests_of_outside_servers_are_retried_and_only_a_few(tmp_path, database, count, status, summary):
+    (tmp_path / "test_late.py").write_text(FAILS_ONCE.format(database=database, count=count))
+    done = run_pytest(tmp_path)
     assert done.returncode == status, done.stdout + done.stderr
     assert summary in done.stdout
     assert all(f"TimeoutError: late {number}" in done.stdout for number in range(count))
     assert all(f"waiting for {number}" in done.stdout for number in range(count))
 
 
-def test_the_extended_suite_names_files_that_exist():
+LOGS = """
+import pytest
+import agentflow as af
+from agentflow.cluster.api import backend_of
+
+def raise_on_the_loop():
+    with af.Cluster(masters=1, workers=0) as cluster:
+        backend_of(cluster).driver.call_threadsafe(lambda: 1 / 0)
+
+@pytest.mark.parametrize("database", ["postgresql"])
+def test_unexpected(database):
+    raise_on_the_loop()
+
+@pytest.mark.logs_exception("KeyError")
+def test_another():
+    raise_on_the_loop()
+
+@pytest.mark.logs_exception("ZeroDivisionError")
+def test_expected():
+    raise_on_the_loop()
+"""
+
+
+def test_an_exception_on_the_loop_fails_a_test_that_does_not_expect_it_without_a_retry(tmp_path):
+    (tmp_path / "test_logs.py").write_text(LOGS)
+    output = run_pytest(tmp_path).stdout
+    assert re.findall(r"^ERROR test_logs.py::(\w+)", output, re.M) == ["test_unexpected", "test_another"], (
+        output
+    )
+    assert "retried" not in output
+
+
+def test_the_plugins_name_files_that_exist():
+    assert [name for name in OUTSIDE_FILES if not (ROOT / name).exists()] == []
     assert [name for name in EXTENDED if not (TESTS / name).exists()] == []
 
 

@@ -18,8 +18,6 @@ from agentflow.cluster.keyvalue import KeyValueClient
 from agentflow.core.context import Context
 from agentflow.observe.tables.frames import ClusterFrames
 
-pytestmark = pytest.mark.real_time
-
 ROOT = Path(__file__).resolve().parents[1]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 GUIDE = ROOT / "notebooks" / "guide"

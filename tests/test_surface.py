@@ -10,8 +10,6 @@ import pytest
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 NAMES = [name for name in af.__all__ if name != "__version__"]
 
 

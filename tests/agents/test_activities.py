@@ -7,7 +7,6 @@ import pytest
 import agentflow as af
 
 
-@pytest.mark.real_time
 def test_a_coroutine_of_an_agent_runs_beside_its_handlers_and_gives_its_result(home):
     a, b = home.agents("a", "b")
     b.on("task_request")(lambda message: 10 * message.content)
@@ -26,7 +25,6 @@ def test_a_coroutine_of_an_agent_runs_beside_its_handlers_and_gives_its_result(h
     assert home.until(lambda: "runs" not in repr(a))
 
 
-@pytest.mark.real_time
 def test_to_cancel_its_call_cancels_it_and_to_close_the_agent_does_too(home):
     a = home.agent("a")
     ended = []
@@ -136,7 +134,6 @@ def test_what_a_handler_starts_is_a_conversation_of_its_own(sim):
     assert len(sim.frames.mail("later")) == 1
 
 
-@pytest.mark.real_time
 def test_a_simulation_with_agents_that_act_can_go_back(sim):
     a = sim.agent("a")
     sim.agent("b").on("notification")(print_nothing)

@@ -29,7 +29,6 @@ def talk(home):
     return a, b
 
 
-@pytest.mark.real_time
 def test_every_stage_of_every_message_is_a_row(home, tmp_path):
     path = tmp_path / "audit.sqlite"
     listener = home.agent("listener")
@@ -55,7 +54,6 @@ def test_every_stage_of_every_message_is_a_row(home, tmp_path):
     assert a.frames.audit().query("event == 'handled'").content.tolist()[-1] == {"secret": "xyz"}
 
 
-@pytest.mark.real_time
 def test_secrets_can_be_left_out_and_are_still_told_apart_by_their_hash(home, tmp_path):
     listener = home.agent("listener")
     redacted, bare = tmp_path / "redacted.sqlite", tmp_path / "bare.sqlite"
@@ -71,7 +69,6 @@ def test_secrets_can_be_left_out_and_are_still_told_apart_by_their_hash(home, tm
     assert b"xyz" not in bare.read_bytes() + redacted.read_bytes()
 
 
-@pytest.mark.real_time
 def test_an_audit_goes_on_in_the_same_file(kernel, tmp_path):
     path = tmp_path / "audit.sqlite"
     a, b = kernel.agents("a", "b")
@@ -110,7 +107,6 @@ def test_a_message_under_way_when_the_audit_begins_is_known_by_what_it_says(sim,
     assert rows(path, "seq, event, content") == [(1, "delivered", '"early"'), (2, "handled", '"early"')]
 
 
-@pytest.mark.real_time
 def test_what_the_trace_forgot_before_it_was_read_is_a_row_that_says_so(sim, tmp_path):
     path = tmp_path / "audit.sqlite"
     a, b = sim.agent("a"), sim.agent("b")

@@ -12,8 +12,6 @@ import pytest
 import agentflow as af
 from agentflow import AgentMessage, MessageType
 
-pytestmark = pytest.mark.real_time
-
 ALL_TYPES = [
     "task_request",
     "task_response",

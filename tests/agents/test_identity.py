@@ -6,8 +6,6 @@ from agentflow import AgentMessage
 from agentflow.core.agents.messages import Presence
 from agentflow.core.record import Record
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(params=["clients", "remotes"])
 def group(request, clients, remotes):

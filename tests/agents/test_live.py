@@ -9,8 +9,6 @@ import pytest
 import agentflow as af
 from agentflow import AgentMessage
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def pair(kernel):

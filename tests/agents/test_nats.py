@@ -15,8 +15,6 @@ from agentflow import AgentMessage
 from agentflow.core.agents.subjects import EMPTY, as_pattern, as_subject, matches
 from agentflow.errors import InvalidConfig
 
-pytestmark = pytest.mark.real_time
-
 ACCEPTED = 250
 """Examples of each property."""
 

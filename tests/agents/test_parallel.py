@@ -24,7 +24,6 @@ class Model:
         return message.content
 
 
-@pytest.mark.real_time
 def test_an_agent_is_at_work_on_as_many_messages_as_it_may_and_begins_them_in_order(home):
     a, b, model = home.agent("a"), home.agent("b", parallel=3), Model()
     b.on("task_request")(model)
@@ -42,7 +41,6 @@ def test_an_agent_is_at_work_on_as_many_messages_as_it_may_and_begins_them_in_or
     assert home.until(lambda: b.stats().handling == 0)
 
 
-@pytest.mark.real_time
 def test_an_agent_that_waits_for_another_can_be_asked_back_by_it(home):
     user, planner, critic = home.agent("user"), home.agent("planner", parallel=2), home.agent("critic")
 
@@ -85,7 +83,6 @@ def test_who_asks_back_an_agent_that_waits_for_it_is_told_of_the_circle(sim):
     assert (told.agent, told.request) == ("planner", "critic/1")
 
 
-@pytest.mark.real_time
 def test_plain_handlers_run_in_as_many_threads(kernel):
     a, b = kernel.agent("a"), kernel.agent("b", parallel=3)
     met = threading.Barrier(3)
@@ -98,7 +95,6 @@ def test_plain_handlers_run_in_as_many_threads(kernel):
     assert not [thread for thread in threading.enumerate() if thread.name == "agentflow-agent-b"]
 
 
-@pytest.mark.real_time
 def test_a_crash_ends_all_that_an_agent_is_at_work_on(sim):
     a, b, model = sim.agent("a"), sim.agent("b", parallel=3), Model()
     b.on("task_request")(model)
@@ -114,7 +110,6 @@ def test_a_crash_ends_all_that_an_agent_is_at_work_on(sim):
     assert model.at_work == 3, "a handler went on after the crash"
 
 
-@pytest.mark.real_time
 def test_the_verdict_on_messages_knows_that_quick_ones_may_overtake_slow_ones(sim):
     a, b = sim.agent("a"), sim.agent("b", parallel=4)
 

@@ -7,8 +7,6 @@ from pathlib import Path
 import pytest
 from message_mutants import MUTANTS
 
-pytestmark = pytest.mark.real_time
-
 PROGRAM = Path(__file__).resolve().parents[1] / "faults" / "messages.py"
 
 

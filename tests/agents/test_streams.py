@@ -9,8 +9,6 @@ import pytest
 import agentflow as af
 from agentflow.agents.consumer import READER_TIMEOUT_SECS
 
-pytestmark = pytest.mark.real_time
-
 
 class Counting:
     """A handler that counts for ever, or to what it is told; it notes how far it came and whether it ended."""

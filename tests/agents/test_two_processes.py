@@ -13,8 +13,6 @@ import agentflow as af
 from agentflow.cluster.api import backend_of
 from agentflow.observe.status.details import mailboxes
 
-pytestmark = pytest.mark.real_time
-
 OTHER = """
 import sys, threading
 import agentflow as af

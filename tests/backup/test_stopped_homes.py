@@ -26,8 +26,6 @@ from agentflow.remote.home import FORMAT, Home, HomeSettings
 from agentflow.remote.values import home_values, open_place
 from agentflow.storage.sqlite import SqliteDisk
 
-pytestmark = pytest.mark.real_time
-
 MASTERS = ("master-1", "master-2", "master-3")
 
 

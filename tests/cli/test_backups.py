@@ -63,7 +63,6 @@ def homes(tmp_path, monkeypatch):
         follow(f"agentflow stop {each.parent.name}")
 
 
-@pytest.mark.real_time
 @pytest.mark.usefixtures("homes")
 def test_a_restored_home_has_its_values_and_finishes_open_runs_and_repeats_no_number(tmp_path):
     with af.Cluster(masters=1, workers=1, home="etl") as cluster:
@@ -141,7 +140,6 @@ def kill_all(machines):
         machines.end(name, signal.SIGKILL)
 
 
-@pytest.mark.real_time
 def test_masters_on_several_machines_are_restored_with_their_values(machines, tmp_path):
     places = {"m1.lab:6767": machines.places["m1"], "s3://bucket/restored": str(tmp_path / "restored")}
     with machines.connect() as cluster:

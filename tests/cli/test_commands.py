@@ -32,13 +32,11 @@ def printed(capsys):
     return json.loads(text)
 
 
-@pytest.mark.real_time
 def test_the_version_is_the_packages():
     for module in (True, False):
         assert command("--version", module=module).stdout == f"agentflow {agentflow.__version__}\n"
 
 
-@pytest.mark.real_time
 def test_without_a_command_it_says_what_there_is():
     done = command(check=False)
     assert "demo" in done.stdout
@@ -58,7 +56,6 @@ main()
 """
 
 
-@pytest.mark.real_time
 def test_the_demo_as_json_is_one_object_with_what_was_promised(installed, tmp_path):
     done = subprocess.run(
         [installed, "-c", A_THIRD_OF_THE_DEMO],
@@ -93,7 +90,6 @@ def test_the_demo_as_json_is_one_object_with_what_was_promised(installed, tmp_pa
     assert len(found["killed"]) == 2
 
 
-@pytest.mark.real_time
 def test_the_demo_on_a_screen_tells_what_happens(monkeypatch, capsys):
     few(monkeypatch)
     assert run_demo(faults=True, seed=1, masters=3, workers=4, as_json=False) == 0
@@ -109,7 +105,6 @@ def test_the_demo_on_a_screen_tells_what_happens(monkeypatch, capsys):
     assert "What the standard library imports most" in shown
 
 
-@pytest.mark.real_time
 def test_without_faults_nobody_is_killed(monkeypatch, capsys):
     sources = few(monkeypatch)
     assert run_demo(faults=False, seed=0, masters=3, workers=4, as_json=True) == 0
@@ -118,7 +113,6 @@ def test_without_faults_nobody_is_killed(monkeypatch, capsys):
     assert found["attempts"] == found["tasks"] > len(sources)
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize(("masters", "workers"), [(1, 4), (1, 1), (3, 1)])
 def test_who_cannot_be_spared_is_not_killed(monkeypatch, capsys, masters, workers):
     few(monkeypatch)
@@ -129,7 +123,6 @@ def test_who_cannot_be_spared_is_not_killed(monkeypatch, capsys, masters, worker
     assert found["equal_to_serial"] is True
 
 
-@pytest.mark.real_time
 def test_a_result_that_differs_from_the_serial_one_fails_the_command(monkeypatch, capsys):
     few(monkeypatch)
     serially = stdlib.serially
@@ -138,7 +131,6 @@ def test_a_result_that_differs_from_the_serial_one_fails_the_command(monkeypatch
     assert printed(capsys)["equal_to_serial"] is False
 
 
-@pytest.mark.real_time
 def test_what_failed_is_told_to_its_root(monkeypatch, capsys):
     few(monkeypatch, 3)
 
@@ -202,7 +194,6 @@ def test_what_cannot_work_ends_with_two_and_the_reason(capsys, settings, said):
     assert said in out.err
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize(
     "words", [["demo", "--masters", "x"], ["demo", "--nope"], ["nope"], ["demo", "extra"]]
 )
@@ -213,7 +204,6 @@ def test_words_that_mean_nothing_end_with_two(words):
     assert "Usage" in done.stderr
 
 
-@pytest.mark.real_time
 def test_the_demo_writes_a_report_that_needs_no_network(monkeypatch, tmp_path, capsys):
     few(monkeypatch)
     target = tmp_path / "demo.html"

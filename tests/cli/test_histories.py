@@ -63,7 +63,6 @@ def await_raft(cluster, name, holds):
     assert cluster.wait(None, lambda: cluster.read(is_reported), SOON)
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("fate", ["restored", "wiped"])
 def test_workers_and_clients_do_not_outlive_their_history(machines_with, fate):
     machines = machines_with("m1")
@@ -94,7 +93,6 @@ def test_workers_and_clients_do_not_outlive_their_history(machines_with, fate):
             assert [new.submit(str.upper, "new").result(timeout=SOON) for _ in lost] == ["NEW"] * 3
 
 
-@pytest.mark.real_time
 def test_a_worker_with_another_place_for_values_is_refused_by_name(machines_with):
     machines = machines_with("m1")
     start(machines, "m1", "w1")

@@ -20,7 +20,6 @@ from agentflow.remote import home_site, node_lock
 from agentflow.remote.home import Home, NodeFile
 
 
-@pytest.mark.real_time
 def test_commands_show_and_end_a_cluster_at_a_home_and_never_start_it(tmp_path, capsys):
     home = str(tmp_path / "etl")
     with af.Cluster(masters=1, workers=1, home=home) as cluster:
@@ -50,7 +49,6 @@ def test_commands_show_and_end_a_cluster_at_a_home_and_never_start_it(tmp_path, 
     assert run_stop(home, None) == 0
 
 
-@pytest.mark.real_time
 def test_commands_start_no_master_that_is_down(tmp_path, capsys, monkeypatch):
     monkeypatch.setattr(home_site, "OBSERVE_SECS", 0.1)
     home = str(tmp_path / "etl")
@@ -66,7 +64,6 @@ def test_commands_start_no_master_that_is_down(tmp_path, capsys, monkeypatch):
     assert "1 process ended" in capsys.readouterr().out
 
 
-@pytest.mark.real_time
 def test_stop_spares_a_stranger_that_has_the_pid_of_a_node_on_another_host(tmp_path, monkeypatch):
     """From a second host, the lock is held, and the pid in it is some other process's."""
     monkeypatch.setattr(node_lock, "EXIT_SECS", 0.0)

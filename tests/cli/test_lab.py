@@ -14,8 +14,6 @@ import pytest
 from agentflow.cli.lab import FIRST, OPTIONS_WITH_VALUE, copy_notebooks, run_lab, split_words
 from agentflow.errors import InvalidConfig
 
-pytestmark = pytest.mark.real_time
-
 
 def test_the_notebooks_are_laid_out_once_and_what_was_changed_is_kept(tmp_path):
     copied, kept = copy_notebooks(tmp_path / "course")

@@ -11,8 +11,6 @@ import pytest
 from agentflow.cli.lock import BUSY
 from agentflow.locks import BlockingLock, DistributedLock, LockTable
 
-pytestmark = pytest.mark.real_time
-
 AT_WORK = "echo $AGENTFLOW_LOCK_TOKEN; sleep 600 & echo $!; wait"
 """Says its token and the process that it started, and works until it is ended."""
 

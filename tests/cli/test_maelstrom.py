@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 import agentflow as af
 from agentflow.cli import app
 
-pytestmark = [pytest.mark.real_time, pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX")]
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX")
 
 
 @pytest.fixture(autouse=True)

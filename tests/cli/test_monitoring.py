@@ -106,12 +106,10 @@ def ask(files, tmp_path_factory):
             process.terminate()
 
 
-@pytest.mark.real_time
 def test_prometheus_accepts_what_is_written(files):
     subprocess.run(["promtool", "check", "config", str(files / "prometheus.yml")], check=True)
 
 
-@pytest.mark.real_time
 def test_the_format_is_as_prometheus_wants_it(node, cluster):
     with urllib.request.urlopen(f"http://{node}/metrics", timeout=30) as answer:
         texts = [answer.read(), cluster.metrics().encode()]
@@ -120,7 +118,6 @@ def test_the_format_is_as_prometheus_wants_it(node, cluster):
         assert (done.returncode, done.stdout + done.stderr) == (0, b"")
 
 
-@pytest.mark.real_time
 def test_every_metric_that_a_panel_or_an_alert_names_is_there(files, ask):
     panels = json.loads((files / "agentflow-board.json").read_text())["panels"]
     shown = [target["expr"] for panel in panels for target in panel.get("targets", ())]
@@ -136,7 +133,6 @@ def test_every_metric_that_a_panel_or_an_alert_names_is_there(files, ask):
             assert ask("query", query=query)["result"], query
 
 
-@pytest.mark.real_time
 def test_grafana_s_own_types_have_every_field_of_the_board(files):
     written = json.loads((files / "agentflow-board.json").read_text())
     register_default_plugins()  # the types of what Prometheus is asked

@@ -56,7 +56,6 @@ def pages_of(machines, name):
     return line.split()[-1].removesuffix("/metrics")
 
 
-@pytest.mark.real_time
 def test_a_master_is_live_without_a_majority_and_ready_with_a_leader(machines):
     machines.master("m1", "--metrics", "0")
     pages = pages_of(machines, "m1")
@@ -74,7 +73,6 @@ def test_a_master_is_live_without_a_majority_and_ready_with_a_leader(machines):
     assert get(f"{pages}/live") == (200, "m1 is live\n")
 
 
-@pytest.mark.real_time
 def test_a_worker_tells_of_the_locks_of_its_tasks(machines_at, tmp_path):
     machines = machines_at(tmp_path, "m1")
     machines.certify(nodes="m1,w1")

@@ -37,7 +37,6 @@ def admit_as_leader(machines, master):
         admin.transfer_leadership(master, timeout=SOON)
 
 
-@pytest.mark.real_time
 def test_clients_and_workers_that_know_one_master_follow_the_cluster_to_others(machines):
     start(machines, "m1")
     with machines.connect() as early:
@@ -62,7 +61,6 @@ def test_clients_and_workers_that_know_one_master_follow_the_cluster_to_others(m
     assert [machines.await_end(name) for name in ("m2", "m3", "w1")] == [0, 0, 0]
 
 
-@pytest.mark.real_time
 def test_a_master_joins_that_is_told_nothing_of_the_founder(machines):
     start(machines, "m1")
     admit_as_leader(machines, "m2")
@@ -81,7 +79,6 @@ def test_a_master_joins_that_is_told_nothing_of_the_founder(machines):
         assert (set(late.masters), late.client("c").get("key", timeout=SOON)) == ({"m2", "m3"}, 1)
 
 
-@pytest.mark.real_time
 def test_a_master_that_is_slow_to_report_its_state_is_admitted_and_told_to_end(machines, monkeypatch):
     ask, delay_secs = Mirrors._request_reports, 1.0
 
@@ -102,7 +99,6 @@ def test_a_master_that_is_slow_to_report_its_state_is_admitted_and_told_to_end(m
     assert [machines.await_end(name) for name in ("m1", "m2")] == [0, 0]
 
 
-@pytest.mark.real_time
 def test_a_client_keeps_its_workers_while_no_master_answers(machines):
     start(machines, "m1")
     machines.worker("w1")

@@ -53,7 +53,6 @@ def machines(nothing_left_behind, tmp_path_factory, machines_at):
             made.end(name, signal.SIGKILL)
 
 
-@pytest.mark.real_time
 def test_another_client_sees_inside_a_running_task(machines, tmp_path):
     def talk(folder):
         print("so far")
@@ -70,7 +69,6 @@ def test_another_client_sees_inside_a_running_task(machines, tmp_path):
         run.wait(SOON).release()
 
 
-@pytest.mark.real_time
 def test_another_client_finds_the_runs_and_their_results(machines):
     flow = af.Workflow("squares")
     flow.add(sum, flow.map(pow, range(20), id="each", kwargs={"exp": 2}), id="total")
@@ -83,7 +81,6 @@ def test_another_client_finds_the_runs_and_their_results(machines):
         assert run.result("total", timeout=SOON) == 2470
 
 
-@pytest.mark.real_time
 def test_a_connected_client_finds_results_in_its_cache(machines, tmp_path):
     flow = af.Workflow("cached")
     flow.add(sum, flow.map(abs, flow.add(list, range(-2, 2))))
@@ -95,7 +92,6 @@ def test_a_connected_client_finds_results_in_its_cache(machines, tmp_path):
             run.release()
 
 
-@pytest.mark.real_time
 def test_a_cell_that_connects_can_be_run_again_while_a_run_is_open(machines):
     """A name makes a cluster the same one, as a cell does."""
     with machines.connect(name="cell") as cluster:
@@ -106,7 +102,6 @@ def test_a_cell_that_connects_can_be_run_again_while_a_run_is_open(machines):
             assert other.attach(run.id).cancel() == 1
 
 
-@pytest.mark.real_time
 def test_a_worker_imports_from_the_folder_in_which_it_was_started(machines, tmp_path, monkeypatch):
     (tmp_path / "prices.py").write_text("RATE = 3\n")
     monkeypatch.chdir(tmp_path)
@@ -144,7 +139,6 @@ def test_a_dead_worker_is_replaced_by_one_that_joins(machines):
         assert machines.await_end("w2") == 0
 
 
-@pytest.mark.real_time
 def test_a_dead_leader_is_followed_by_another_and_comes_back(machines):
     with machines.connect() as cluster:
         before = cluster.leader
@@ -156,7 +150,6 @@ def test_a_dead_leader_is_followed_by_another_and_comes_back(machines):
         until(lambda: cluster.masters[before].state == "up", cluster.diagnose)
 
 
-@pytest.mark.real_time
 def test_the_authority_is_replaced_while_the_cluster_works(machines):
     """After the last step nobody trusts the first authority: whoever still connects has read the new files."""
     for _ in range(3):
@@ -187,7 +180,6 @@ with af.connect(sys.argv[1], tls=sys.argv[2], timeout=60) as cluster:
 """
 
 
-@pytest.mark.real_time
 def test_agents_of_two_machines_talk_through_the_masters(machines):
     machines.certify(clients="you")
     command = [sys.executable, "-c", ANSWERS, machines.addresses, str(machines.certs / "you")]
@@ -234,7 +226,6 @@ def fourth(machines, machines_at, tmp_path):
         more.end(name, signal.SIGKILL)
 
 
-@pytest.mark.real_time
 def test_a_master_is_admitted_and_leaves_again(machines, fourth):
     # Addresses that only this client uses are like ports that are forwarded to it.
     places = [place.replace("127.0.0.", "127.") for place in fourth.places.values()]
@@ -254,7 +245,6 @@ def test_a_master_is_admitted_and_leaves_again(machines, fourth):
         assert fourth.await_end("m4") == 0
 
 
-@pytest.mark.real_time
 def test_a_master_that_was_removed_after_its_end_is_not_missed(machines, fourth):
     with af.connect(fourth.places.values(), tls=machines.certs / "me", timeout=SOON) as cluster:
         cluster.add_master(timeout=SOON)
@@ -263,7 +253,6 @@ def test_a_master_that_was_removed_after_its_end_is_not_missed(machines, fourth)
         assert "m4" not in str(cluster.diagnose())
 
 
-@pytest.mark.real_time
 def test_what_belongs_to_other_machines_is_refused_with_what_to_do_there(machines):
     with machines.connect() as cluster:
         for fault in (cluster.kill, cluster.restart, cluster.pause):
@@ -278,7 +267,6 @@ def test_what_belongs_to_other_machines_is_refused_with_what_to_do_there(machine
             pass
 
 
-@pytest.mark.real_time
 def test_a_client_that_cannot_connect_is_told_why(machines, machines_at, tmp_path):
     place = machines.places["m1"]
     with pytest.raises(NoResponders, match=r"no master answers: 127\.0\.0\.9:1: Connection refused"):
@@ -293,7 +281,6 @@ def test_a_client_that_cannot_connect_is_told_why(machines, machines_at, tmp_pat
         af.connect(place, tls=stranger.certs / "me")
 
 
-@pytest.mark.real_time
 def test_a_node_that_cannot_take_part_ends_with_a_line_that_says_why(machines, tmp_path):
     peers = f"m1={machines.places['m1']}"
 
@@ -317,7 +304,6 @@ def test_a_node_that_cannot_take_part_ends_with_a_line_that_says_why(machines, t
         assert f"no master answers: {address}: Connection refused" in said(*worker, "--masters", address)
 
 
-@pytest.mark.real_time
 def test_commands_show_the_cluster(machines, capsys):
     address, tls = machines.places["m2"], machines.certs / "me"
     with machines.connect() as cluster:
@@ -333,7 +319,6 @@ def test_commands_show_the_cluster(machines, capsys):
     assert (row["run"], row["name"], row["tasks"], row["done"]) == (run.id, "pow", "1 completed", True)
 
 
-@pytest.mark.real_time
 def test_a_command_opens_the_cluster_to_browsers_until_it_is_interrupted(machines, interruptible):
     options = ["--tls", str(machines.certs / "me"), "--listen", "0", "--no-browser"]
     command = [sys.executable, "-m", "agentflow", "watch", machines.addresses, *options]
@@ -350,7 +335,6 @@ def test_a_command_opens_the_cluster_to_browsers_until_it_is_interrupted(machine
         assert cluster.leader is not None
 
 
-@pytest.mark.real_time
 def test_a_command_serves_the_metrics_until_it_is_interrupted(machines, interruptible):
     options = ["--tls", str(machines.certs / "me"), "--listen", "0"]
     command = [sys.executable, "-m", "agentflow", "metrics", machines.addresses, *options]
@@ -362,7 +346,6 @@ def test_a_command_serves_the_metrics_until_it_is_interrupted(machines, interrup
         assert serving.wait(SOON) == 130
 
 
-@pytest.mark.real_time
 def test_a_cluster_without_a_majority_is_shown_and_ended(machines_at, tmp_path, capsys, monkeypatch):
     monkeypatch.setattr(connected_site, "ELECTION_SECS", 0.1)
     alone, tls = machines_at(tmp_path, *MASTERS), tmp_path / "certs" / "me"
@@ -384,7 +367,6 @@ def test_a_cluster_without_a_majority_is_shown_and_ended(machines_at, tmp_path, 
             alone.end(name, signal.SIGKILL)
 
 
-@pytest.mark.real_time
 def test_a_command_ends_the_cluster(machines, capsys):
     """The last test: there is no cluster after it."""
     assert run_stop(machines.places["m2"], machines.certs / "me") == 0

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from agentflow.cli import app
 from agentflow.labs.workloads.catalog import WORKLOADS
 
-pytestmark = [pytest.mark.real_time, pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX")]
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX")
 
 PROGRAM = ["--", sys.executable, "-S", node_program.__file__]
 

@@ -10,8 +10,6 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import Progress
 from agentflow.execution.unchanged import ComputedAgain, unchanged
 
-pytestmark = pytest.mark.real_time
-
 
 class Flaky:
     """Fails until it is mended; a folder has its state, so that it is the same in every process."""

@@ -19,8 +19,6 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.observe.tables.tidy import tidy_table
 
-pytestmark = pytest.mark.real_time
-
 CHUNKS = pytest.mark.parametrize("chunksize", [None, 2])
 
 

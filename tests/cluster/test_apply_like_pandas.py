@@ -17,7 +17,6 @@ from polling import SOON
 import agentflow as af
 
 pytestmark = [
-    pytest.mark.real_time,
     pytest.mark.filterwarnings("ignore:DataFrameGroupBy.apply operated on the grouping columns"),  # pandas 2
 ]
 

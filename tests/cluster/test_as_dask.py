@@ -16,8 +16,6 @@ from polling import SOON
 import agentflow as af
 from agentflow.execution.caller_settings import CallerSettings
 
-pytestmark = pytest.mark.real_time
-
 SALES = pd.DataFrame({"shop": np.arange(60) % 7, "amount": np.arange(60.0)})
 
 

@@ -20,8 +20,6 @@ from polling import SOON, until
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 def boom(value):
     raise ValueError(value)

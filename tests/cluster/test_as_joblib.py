@@ -21,8 +21,6 @@ import agentflow as af
 from agentflow.cluster import joblib_runs
 from agentflow.executors import thread_pools
 
-pytestmark = pytest.mark.real_time
-
 RETURN_AS = ["list", "generator", "generator_unordered"]
 
 

@@ -21,8 +21,6 @@ from sklearn.utils.parallel import Parallel, delayed
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 X, Y = make_classification(60, 5, random_state=0)
 
 

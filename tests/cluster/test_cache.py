@@ -14,7 +14,7 @@ from polling import SOON, until
 
 import agentflow as af
 
-pytestmark = [pytest.mark.real_time, pytest.mark.filterwarnings("ignore:.* is not stored in the cache")]
+pytestmark = pytest.mark.filterwarnings("ignore:.* is not stored in the cache")
 
 
 @pytest.fixture(scope="module")

@@ -13,8 +13,6 @@ from agentflow.execution.cache import serving
 from agentflow.notebook.pictures.run import run_svg
 from agentflow.observe.status import run_status
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.mark.parametrize("is_dynamic", [False, True])
 def test_the_repr_and_the_picture_give_the_number_and_ages_of_cached_results(

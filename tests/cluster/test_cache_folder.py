@@ -16,7 +16,7 @@ from agentflow._util.own_group import is_own_group
 from agentflow.execution import code_origin
 from agentflow.execution.cache import folder
 
-pytestmark = [pytest.mark.real_time, pytest.mark.filterwarnings("ignore:.* is not stored in the cache")]
+pytestmark = pytest.mark.filterwarnings("ignore:.* is not stored in the cache")
 on_posix = pytest.mark.skipif(sys.platform == "win32", reason="Windows has access lists instead of modes")
 
 BLOCKS = """

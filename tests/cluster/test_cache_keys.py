@@ -14,8 +14,6 @@ import agentflow as af
 from agentflow.execution.code_origin import is_local
 from agentflow.execution.fingerprint import code_digest
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def book(tmp_path):

@@ -10,8 +10,6 @@ from cached import Notebook, cached_tasks, reasons
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 SOURCE = """
     from dataclasses import dataclass
 

@@ -22,8 +22,6 @@ import agentflow as af
 from agentflow.execution.fingerprint import code_digest
 from agentflow.execution.observing import randomness
 
-pytestmark = pytest.mark.real_time
-
 IMPORTS = """
 import asyncio, bz2, functools, glob, logging, os, random, secrets, shutil, sqlite3, subprocess, sys, tempfile, threading, time, uuid
 import duckdb, h5py, netCDF4, numpy as np, pandas as pd, polars as pl, pyarrow as pa, joblib, sqlalchemy, xarray as xr

@@ -8,8 +8,6 @@ import pytest
 from cached import Notebook
 from polling import SOON
 
-pytestmark = pytest.mark.real_time
-
 PRELUDE = """
 import asyncio, collections, dataclasses, decimal, functools, pickle, numpy as np, pandas as pd
 def show(*args, **kwargs): return repr((args, kwargs))

@@ -60,7 +60,6 @@ def test_when_a_change_has_returned_the_leader_may_die_with_its_last_words(chang
         assert sim.run_for(3).check()
 
 
-@pytest.mark.real_time
 def test_a_live_cluster_leads_again_when_its_leader_dies_right_after_a_master_was_removed():
     for _ in range(5):
         with af.Cluster(masters=4, workers=0) as cluster:
@@ -88,7 +87,6 @@ def test_leadership_is_handed_on_though_messages_get_lost():
         assert sim.leader == heir
 
 
-@pytest.mark.real_time
 def test_of_two_masters_that_are_to_go_at_once_one_stays():
     with af.Cluster(masters=2, workers=0) as cluster:
         refused = []
@@ -160,7 +158,6 @@ def test_a_time_limit_is_kept_in_virtual_time(timeout):
         assert sim.now - began <= timeout + 1e-6
 
 
-@pytest.mark.real_time
 def test_a_time_limit_is_kept_on_a_live_cluster():
     with af.Cluster(masters=3, workers=0, config=af.RaftConfig(heartbeat_interval_ms=100)) as cluster:
         cut_off_leader(cluster)
@@ -260,7 +257,6 @@ def test_a_master_that_is_to_leave_does_so_though_the_leader_that_was_asked_fall
     assert gone not in sim.masters
 
 
-@pytest.mark.real_time
 def test_several_may_change_the_masters_at_once():
     with af.Cluster(masters=3, workers=0) as cluster:
         threads = [threading.Thread(target=cluster.add_master, kwargs={"timeout": SOON}) for _ in range(3)]

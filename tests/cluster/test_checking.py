@@ -4,8 +4,6 @@ import pytest
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 EVERYTHING = {
     "no node fails",
     "raft",

@@ -12,8 +12,6 @@ from agentflow.core.nodes import messages
 from agentflow.core.raft.messages import Message, RaftMessageType
 from agentflow.transport.codec import TYPES, MessageCodec, Undecodable
 
-pytestmark = pytest.mark.real_time
-
 
 def boom():
     raise ValueError("boom — naïve \ud800")

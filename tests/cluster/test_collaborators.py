@@ -11,8 +11,6 @@ from agentflow.cluster.run import progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.submit import flow_of
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def backend():

@@ -11,8 +11,6 @@ from polling import SOON
 import agentflow as af
 from agentflow.cluster.run import progress_of
 
-pytestmark = pytest.mark.real_time
-
 
 def hundredfold(n):
     return n * 100

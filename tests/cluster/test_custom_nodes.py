@@ -9,8 +9,6 @@ from polling import SOON, until
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 class Counter:
     """Adds up what its user says, and tells the others."""

@@ -12,8 +12,6 @@ from polling import SOON, until
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 LENGTH = 1 << 18
 KINDS = ["threads", "processes", "home"]
 

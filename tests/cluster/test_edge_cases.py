@@ -18,8 +18,6 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.rules import RULES
 from agentflow.core.control.snapshot import load, save
 
-pytestmark = pytest.mark.real_time
-
 
 class Unpicklable(Exception):
     def __init__(self, a, b):

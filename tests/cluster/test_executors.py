@@ -11,8 +11,6 @@ from polling import SOON
 import agentflow as af
 from agentflow.executors import InlineRunner
 
-pytestmark = pytest.mark.real_time
-
 
 def square(x):
     return x * x

@@ -9,8 +9,6 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.core.nodes.messages import Greet
 
-pytestmark = pytest.mark.real_time
-
 MASTERS = ("master-1", "master-2", "master-3")
 
 

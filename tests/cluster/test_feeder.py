@@ -10,8 +10,6 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.cluster import feeder
 
-pytestmark = pytest.mark.real_time
-
 ITEMS = range(40)
 
 

@@ -72,7 +72,6 @@ async def awaited(run):
     await run
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("use", USES)
 def test_a_child_that_uses_its_parents_cluster_is_told_where_that_lives(cluster, use):
     run = cluster.submit(int, group="nobody")
@@ -83,7 +82,6 @@ def test_a_child_that_uses_its_parents_cluster_is_told_where_that_lives(cluster,
     assert "af.Cluster(" in said
 
 
-@pytest.mark.real_time
 def test_what_was_known_before_the_fork_can_be_read_in_the_child(cluster):
     run = cluster.submit(pow, 2, 10).wait(PATIENCE)
     assert in_child(lambda: (run.result(), run.ok, run.done)) == (1024, True, True)
@@ -92,7 +90,6 @@ def test_what_was_known_before_the_fork_can_be_read_in_the_child(cluster):
     assert f"of process {os.getpid()}" in said
 
 
-@pytest.mark.real_time
 def test_a_child_makes_a_cluster_of_its_own_by_the_same_name(cluster):
     def work():
         with af.Cluster(masters=1, workers=1, name="parent's") as mine:
@@ -102,7 +99,6 @@ def test_a_child_makes_a_cluster_of_its_own_by_the_same_name(cluster):
     assert cluster.submit(pow, 2, 6).result(timeout=PATIENCE) == 64
 
 
-@pytest.mark.real_time
 def test_agents_and_raft_nodes_of_the_parent_refuse_a_child_and_it_has_its_own():
     async def begin(node):
         await node.start()
@@ -125,7 +121,6 @@ def test_agents_and_raft_nodes_of_the_parent_refuse_a_child_and_it_has_its_own()
     af.run_sync(node.stop())
 
 
-@pytest.mark.real_time
 def test_a_fork_on_the_loop_itself_is_no_way_round(cluster):
     async def fork():
         return in_child(lambda: cluster.leader)
@@ -133,7 +128,6 @@ def test_a_fork_on_the_loop_itself_is_no_way_round(cluster):
     assert af.run_sync(fork())[0] is af.Refused
 
 
-@pytest.mark.real_time
 def test_a_task_may_fork_and_its_child_prints_where_it_is_seen(cluster, capfd):
     def fork():
         child = multiprocessing.get_context("fork").Process(target=print, args=("from the child",))
@@ -145,7 +139,6 @@ def test_a_task_may_fork_and_its_child_prints_where_it_is_seen(cluster, capfd):
     assert "from the child" in capfd.readouterr().out
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("works", [True, False])
 def test_a_child_that_comes_back_from_the_task_that_forked_it_ends_there(cluster, capfd, works):
     def fork():
@@ -159,7 +152,6 @@ def test_a_child_that_comes_back_from_the_task_that_forked_it_ends_there(cluster
     assert "the child's end" in capfd.readouterr().out
 
 
-@pytest.mark.real_time
 def test_the_end_of_a_child_is_an_end_and_leaves_everything_to_the_parent(tmp_path):
     """Out of every `with`, through garbage collection and what is registered for the interpreter's end."""
     program = f"""

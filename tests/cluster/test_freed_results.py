@@ -254,7 +254,6 @@ def test_the_freed_results_of_maps_that_expand_at_run_time_are_recomputed(sim):
         assert [each.number for each in run.result(doubled)] == [0, 2, 4, 6, 8, 10]
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("where", ["threads", "processes", "home"])
 def test_real_workers_recompute_results_that_are_read_during_and_after_the_run(where, tmp_path):
     flow, size = af.Workflow("bytes"), 8_000_000
@@ -282,7 +281,6 @@ def closed_run(flow, **options):
             cluster.shutdown()
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("where", ["threads", "processes", "home"])
 def test_after_closing_a_freed_result_is_recomputed_and_kept_without_its_ancestors(where, tmp_path):
     flow, size = af.Workflow("bytes"), 8_000_000
@@ -297,7 +295,6 @@ def test_after_closing_a_freed_result_is_recomputed_and_kept_without_its_ancesto
     assert sum(("value", restored_id(each)) in objects for each in progress_of(run).restored) == len(made)
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize(
     "read",
     [
@@ -312,7 +309,6 @@ def test_a_reader_that_names_a_freed_result_gets_it_after_closing(read):
         assert read(run).number == 4
 
 
-@pytest.mark.real_time
 def test_late_maps_returned_workflows_and_coroutines_are_recomputed_after_closing_on_a_running_loop():
     async def fetch(number):
         assert af.current_task() is not None
@@ -335,7 +331,6 @@ def test_late_maps_returned_workflows_and_coroutines_are_recomputed_after_closin
         assert asyncio.run(read()) == [[0, 2, 4, 6], [0, 1, 2, 3]]
 
 
-@pytest.mark.real_time
 def test_a_result_that_cannot_be_recomputed_after_closing_says_why_and_leaves_the_others(tmp_path):
     path, flow = tmp_path / "input", chains()
     path.write_text("7")
@@ -353,7 +348,6 @@ def test_a_result_that_cannot_be_recomputed_after_closing_says_why_and_leaves_th
         assert run.result("last").number == 14
 
 
-@pytest.mark.real_time
 def test_reading_after_closing_does_not_bring_back_a_deleted_folder_of_results(tmp_path):
     flow = af.Workflow("bytes")
     flow.map(len, flow.map(bytes, [8_000_000] * 10))

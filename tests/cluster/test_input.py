@@ -7,8 +7,6 @@ import pytest
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 def fetch(url, timeout=None, retries=0):
     return url, timeout, retries

@@ -8,8 +8,6 @@ from agentflow.cluster.commands import Pipeline
 from agentflow.core.control.commands import KeyGet
 from agentflow.observe.status.message_labels import message_label
 
-pytestmark = pytest.mark.real_time
-
 
 def test_many_keys_are_written_and_read_back(everywhere):
     client = everywhere.client("many")

@@ -15,8 +15,6 @@ from polling import SOON
 import agentflow as af
 from agentflow.cluster import local_backend
 
-pytestmark = pytest.mark.real_time
-
 EXECUTIONS = itertools.count(1)
 """A kernel counts on, from one test to the next."""
 
@@ -365,7 +363,6 @@ def test_a_shell_without_a_kernel_or_a_cell_id_is_no_notebook(cell):
     assert cell.run(small) is not cell.run(small)
 
 
-@pytest.mark.real_time
 def test_the_parts_of_a_cluster_refuse_to_be_pickled_like_the_cluster():
     with af.Cluster(masters=1, workers=1) as cluster:
         parts = [

@@ -11,8 +11,6 @@ from polling import SOON, until
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def cluster(eager, request):

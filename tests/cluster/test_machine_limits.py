@@ -18,8 +18,6 @@ import agentflow as af
 from agentflow.executors.spawning import THREAD_VARIABLES, core_count
 from agentflow.objects import shared_memory
 
-pytestmark = pytest.mark.real_time
-
 CENTER = """
 import resource
 import numpy as np

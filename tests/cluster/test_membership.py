@@ -9,8 +9,6 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.core.control.snapshot import save
 
-pytestmark = pytest.mark.real_time
-
 
 def voters(cluster):
     return set(cluster.read(cluster._backend.deployment.membership).voters)
@@ -123,7 +121,6 @@ def test_workers_come_when_work_waits_and_go_when_there_is_none(kind, tmp_path, 
         cluster.shutdown()
 
 
-@pytest.mark.real_time
 def test_adapt_calls_the_methods_that_a_subclass_overrides():
     calls = []
 

@@ -9,8 +9,6 @@ from polling import SOON, until
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 def square(x):
     return x * x

@@ -12,8 +12,6 @@ from polling import SOON
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 def chain():
     flow = af.Workflow("chain")

@@ -26,7 +26,6 @@ from agentflow.execution.observing.observation import Hints, Observation
 LIBRARIES = ("loky", "numpy.random", "pandas", "psutil", "sqlite3", "tqdm")
 """They are imported first, since what a library changes on import is not ours to undo."""
 
-pytestmark = pytest.mark.real_time
 
 small_cluster = functools.partial(af.Cluster, masters=1, workers=1)
 

@@ -27,7 +27,7 @@ from agentflow.execution.joblib_calls import _has_callbacks
 from agentflow.executors.own_modules import Reloads
 from agentflow.executors.pickling import dumps
 
-pytestmark = [pytest.mark.real_time, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 small_cluster = functools.partial(af.Cluster, masters=1, workers=1)
 

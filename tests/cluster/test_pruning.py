@@ -12,8 +12,6 @@ import agentflow as af
 from agentflow.cli.prune import run_prune
 from agentflow.server import log_rotation
 
-pytestmark = pytest.mark.real_time
-
 MB = 1_000_000
 
 

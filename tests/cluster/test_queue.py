@@ -56,7 +56,6 @@ def test_who_waits_first_is_served_first():
     assert asyncio.run(main()) == [(i, f"t{i}") for i in range(5)]
 
 
-@pytest.mark.real_time
 def test_a_task_comes_from_another_thread():
     queue = PriorityTaskQueue()
     thread = threading.Thread(target=lambda: queue.enqueue(TaskNode("a")))
@@ -71,7 +70,6 @@ def test_a_task_comes_from_another_thread():
     thread.join()
 
 
-@pytest.mark.real_time
 def test_loops_in_several_threads_share_a_queue():
     queue = PriorityTaskQueue()
     taken, lock = [], threading.Lock()
@@ -94,7 +92,6 @@ def test_loops_in_several_threads_share_a_queue():
     queue.check_invariants()
 
 
-@pytest.mark.real_time
 def test_the_time_is_limited():
     queue = PriorityTaskQueue()
     with pytest.raises(TimedOut):
@@ -157,7 +154,6 @@ def test_a_waiter_whose_loop_was_closed_holds_up_nobody():
     coroutine.close()
 
 
-@pytest.mark.real_time
 def test_a_waiter_wakes_when_a_backoff_is_over():
     queue = PriorityTaskQueue()
     task = TaskNode("a", retries=1, backoff=Backoff(base_secs=0.02))
@@ -176,7 +172,6 @@ def test_a_waiter_wakes_when_a_backoff_is_over():
     assert late < 25
 
 
-@pytest.mark.real_time
 def test_threads_do_not_break_the_queue():
     queue = PriorityTaskQueue()
     taken = []

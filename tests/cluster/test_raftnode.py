@@ -13,8 +13,6 @@ from agentflow.storage.faulty import DiskFault, FaultyDisk
 from agentflow.storage.memory import MemoryDisk
 from agentflow.storage.sqlite import SqliteDisk
 
-pytestmark = pytest.mark.real_time
-
 NAMES = ("a", "b", "c")
 
 

@@ -13,8 +13,6 @@ from agentflow._util import garbage
 from agentflow.cluster import retention
 from agentflow.runtime import trace
 
-pytestmark = pytest.mark.real_time
-
 MB = 1_000_000
 
 

@@ -17,8 +17,6 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.execution.unchanged import ComputedAgain
 
-pytestmark = pytest.mark.real_time
-
 
 def computed(run):
     return list(run.wait(SOON).frames.attempts()["task"])

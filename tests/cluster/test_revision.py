@@ -9,8 +9,6 @@ from polling import SOON
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 BROKEN = """
     import functools
     def helper(x): return 6 // x

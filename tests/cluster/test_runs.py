@@ -18,8 +18,6 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.runtime.wait import wait_until
 
-pytestmark = pytest.mark.real_time
-
 
 def boom(*_):
     raise ValueError("boom")

@@ -67,7 +67,6 @@ def test_programs_that_repeat_work_agree_on_the_times():
     assert [next_time(now, 600.0, None) for now in (0.0, 1.0, 599.9, 600.0)] == [600.0, 600.0, 600.0, 1200.0]
 
 
-@pytest.mark.real_time
 def test_work_is_submitted_whenever_it_is_due(fresh):
     schedule = fresh.schedule(lambda: 7, every=0.05, name="often")
     until(lambda: len(fresh.runs) >= 3)
@@ -82,7 +81,6 @@ def test_work_is_submitted_whenever_it_is_due(fresh):
     assert len(fresh.runs) == known
 
 
-@pytest.mark.real_time
 def test_a_time_has_one_run_however_many_programs_keep_the_schedule(anywhere, gate):
     flow = af.Workflow("nightly")
     flow.add(gate.passed)
@@ -99,7 +97,6 @@ def test_a_time_has_one_run_however_many_programs_keep_the_schedule(anywhere, ga
     anew.stop()
 
 
-@pytest.mark.real_time
 def test_a_clock_that_is_set_back_does_not_silence_a_schedule(live, monkeypatch):
     now, looks = dt.datetime(2031, 1, 1, tzinfo=dt.UTC).timestamp(), iter([False, True])
     monkeypatch.setattr(schedule, "time", SimpleNamespace(time=lambda: now))
@@ -111,7 +108,6 @@ def test_a_clock_that_is_set_back_does_not_silence_a_schedule(live, monkeypatch)
     assert made.last is None
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize(
     ("when", "why"),
     [
@@ -127,7 +123,6 @@ def test_a_schedule_without_a_time_is_refused(live, when, why):
         live.schedule(int, **when)
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("when", [{"every": 600.0, "cron": None}, {"every": None, "cron": "*/10 * * * *"}])
 def test_after_a_sleep_only_the_last_missed_time_has_a_run(fresh, monkeypatch, when):
     now, looks = at("2026-12-24T22:05"), iter([False, False, True])
@@ -140,7 +135,6 @@ def test_after_a_sleep_only_the_last_missed_time_has_a_run(fresh, monkeypatch, w
     assert made.next.timestamp() == at("2026-12-27T08:30")
 
 
-@pytest.mark.real_time
 def test_a_program_that_has_submitted_before_does_not_overtake_the_run_of_another(fresh, gate, caplog):
     mine = schedule.Schedule(fresh._runs, int, every=60, cron=None, name="shared", timezone=None)
     yours = schedule.Schedule(fresh._runs, gate.passed, every=60, cron=None, name="shared", timezone=None)
@@ -159,7 +153,6 @@ def test_a_program_that_has_submitted_before_does_not_overtake_the_run_of_anothe
     assert mine.submit(300.0) is not None
 
 
-@pytest.mark.real_time
 def test_other_work_of_another_program_under_a_default_name_is_reported(fresh, caplog):
     mine, yours = (
         schedule.Schedule(fresh._runs, job_for(table), every=60, cron=None, name=None, timezone=None)
@@ -186,7 +179,6 @@ def flow_for(table):
     return flow
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize(
     "make",
     [
@@ -203,7 +195,6 @@ def test_different_lambdas_and_partials_all_run_and_each_replaces_its_like(fresh
     assert first.name == again.name != second.name
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("make", [job_for, flow_for, lambda table: functools.partial(len, [table])])
 def test_a_default_name_replaces_the_same_work_silently_and_other_work_or_times_with_a_warning(fresh, make):
     first, again = (fresh.schedule(make("a"), **YEARLY) for _ in range(2))
@@ -216,7 +207,6 @@ def test_a_default_name_replaces_the_same_work_silently_and_other_work_or_times_
     assert again.is_stopped
 
 
-@pytest.mark.real_time
 def test_an_edited_cell_replaces_its_own_schedules_and_no_others(fresh, monkeypatch):
     def run_cell(cell, *works):
         monkeypatch.setattr(schedule, "current_cell", lambda: cell)
@@ -229,7 +219,6 @@ def test_an_edited_cell_replaces_its_own_schedules_and_no_others(fresh, monkeypa
     assert not any(each.is_stopped for each in others + new)
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("call", ["utils.report", "lambda: utils.report()", "lambda: report()"])
 def test_equal_calls_into_other_projects_are_other_work(tmp_path, monkeypatch, call):
     def work(project, rate):
@@ -243,7 +232,6 @@ def test_equal_calls_into_other_projects_are_other_work(tmp_path, monkeypatch, c
     assert work("sales", 1) == work("copy", 1) != work("stock", 2)
 
 
-@pytest.mark.real_time
 def test_a_schedule_whose_home_is_gone_stops_and_says_why(monkeypatch, caplog):
     def refuse(self, due):
         raise af.Closed("etl was deleted")

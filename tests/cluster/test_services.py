@@ -19,8 +19,6 @@ from agentflow.execution import shared_slots
 from agentflow.execution.live_output import OutputBoard
 from agentflow.executors import captured_output, common_loop
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(scope="module", autouse=True)
 def nothing_left_behind(watched):

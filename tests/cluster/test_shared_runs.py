@@ -13,8 +13,6 @@ import agentflow as af
 from agentflow.cluster.shared_runs import read_run
 from agentflow.execution.shared_values import shared_values
 
-pytestmark = pytest.mark.real_time
-
 OTHER = """
 import pickle, sys, types
 from agentflow.cluster.shared_runs import read_run

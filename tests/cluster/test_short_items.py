@@ -10,8 +10,6 @@ from polling import SOON
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 def eventful():
     """Return a function that is pickled by value, and whose calls end in every way."""

@@ -11,8 +11,6 @@ from polling import SOON
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 CELLS = """
 import sys
 from IPython.core.interactiveshell import InteractiveShell

@@ -17,8 +17,6 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.cluster.api import backend_of
 
-pytestmark = pytest.mark.real_time
-
 
 def take(results, count):
     return list(itertools.islice(results, count))

@@ -4,13 +4,11 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
 from polling import SOON
 
 import agentflow as af
 
 
-@pytest.mark.real_time
 def test_a_task_wakes_the_loop_twice_at_most_once_to_be_submitted_and_once_when_it_ends(live, monkeypatch):
     loop = live._backend.driver._loop
     callers = []
@@ -30,7 +28,6 @@ def test_a_task_wakes_the_loop_twice_at_most_once_to_be_submitted_and_once_when_
     )
 
 
-@pytest.mark.real_time
 def test_two_threads_that_submit_with_one_key_at_one_moment_hold_one_run(live, monkeypatch):
     send, both = live._commands.send, threading.Barrier(2)
 

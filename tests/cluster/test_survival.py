@@ -92,7 +92,6 @@ def simulate_many(seeds):
     return [(seed, simulate(seed)) for seed in seeds]
 
 
-@pytest.mark.real_time
 @pytest.mark.timeout(1800)
 def test_a_thousand_killed_leaders_lose_nothing(request):
     """In CI a spread of the seeds; all of them with --long."""
@@ -125,7 +124,6 @@ def test_a_thousand_killed_leaders_lose_nothing(request):
     assert simulate(50)["digest"] == digests[50]
 
 
-@pytest.mark.real_time
 def test_one_seed_is_one_history_whatever_the_hash_seed():
     code = (
         "import importlib.util\n"
@@ -148,7 +146,6 @@ def test_two_seeds_are_two_histories():
     assert simulate(0)["digest"] != simulate(50)["digest"]
 
 
-@pytest.mark.real_time
 def test_killed_leaders_and_workers_on_real_threads_lose_nothing(request):
     """A killed worker's thread may still act, so side effects may repeat; completions count once."""
     for seed in range(25 if request.config.getoption("--long") else 3):

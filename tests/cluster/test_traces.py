@@ -37,7 +37,6 @@ def test_every_trace_has_the_tasks_edges_and_critical_path_on_record(recorded):
         assert path == pytest.approx(seconds, abs=0.06), name
 
 
-@pytest.mark.real_time
 def test_every_trace_runs_to_its_end_on_a_cluster(recorded):
     folder, facts = recorded
     with af.Cluster(masters=3, workers=4) as cluster:

@@ -3,8 +3,6 @@
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
-
 import agentflow as af
 from agentflow.cluster.run import progress_of
 from agentflow.core.control.runs import StateCode
@@ -39,7 +37,6 @@ def test_a_batch_counts_as_one_running_task():
     assert found == dict.fromkeys(found, 2)
 
 
-@pytest.mark.real_time
 def test_a_task_that_waits_on_its_worker_is_not_running():
     began, may_end = threading.Event(), threading.Event()
     with (

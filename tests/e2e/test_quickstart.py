@@ -20,7 +20,6 @@ FOLDER = Path(__file__).resolve().parents[2] / "notebooks"
 refreshing = SimpleNamespace(**runpy.run_path(str(FOLDER / "refresh.py")))
 
 
-@pytest.mark.real_time
 def test_the_quickstart_runs_is_saved_opened_again_and_converted(lab, read, converted):
     sheet = read(NAME)
     assert sheet.run()
@@ -61,7 +60,6 @@ def test_the_quickstart_runs_is_saved_opened_again_and_converted(lab, read, conv
     page.close()
 
 
-@pytest.mark.real_time
 def test_a_still_picture_follows_the_theme_of_the_notebook(lab, read):
     cells = [
         "import agentflow as af\nsim = af.Simulation(masters=3, seed=1)\nsim.run_until(lambda s: s.leader)",

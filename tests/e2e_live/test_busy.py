@@ -34,7 +34,6 @@ WAITS = [
 ]
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("wait", WAITS)
 def test_clicks_act_and_updates_flow_while_a_cell_waits(sheet, wait):
     """The cell waits for what the clicks do: were they heard after it only, it would never end."""
@@ -51,7 +50,6 @@ def test_clicks_act_and_updates_flow_while_a_cell_waits(sheet, wait):
     expect(book.page.locator(".jp-OutputArea-output", has_text="over")).to_be_visible()
 
 
-@pytest.mark.real_time
 def test_an_interrupt_ends_the_waiting_and_not_the_run(sheet):
     book = sheet(MAKE, GATE)
     book.begin()
@@ -62,7 +60,6 @@ def test_an_interrupt_ends_the_waiting_and_not_the_run(sheet):
     assert "True" in book.execute("gate.set(); print(run.wait(60).ok)")
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("part", ["af-disc", pytest.param("af-name", marks=pytest.mark.long)])
 def test_a_press_on_a_node_counts_though_it_is_drawn_anew_meanwhile(sheet, part):
     book = sheet(MAKE)
@@ -78,7 +75,6 @@ def test_a_press_on_a_node_counts_though_it_is_drawn_anew_meanwhile(sheet, part)
     expect(node).to_have_attribute("aria-pressed", "true")
 
 
-@pytest.mark.real_time
 def test_controls_do_what_their_line_says(sheet):
     book = sheet("import agentflow as af\nmine = af.Cluster(masters=5, workers=1)\nmine")
     assert book.run()
@@ -108,7 +104,6 @@ def test_controls_do_what_their_line_says(sheet):
     assert "1.0 4" in book.execute("print(mine.speed, sum(m.alive for m in mine.masters.values()))")
 
 
-@pytest.mark.real_time
 def test_the_keyboard_reaches_every_node_and_what_can_be_done_to_it(sheet):
     book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster")
     assert book.run()

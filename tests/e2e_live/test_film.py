@@ -4,8 +4,6 @@ import pytest
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(scope="module")
 def film():

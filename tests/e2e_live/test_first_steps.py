@@ -3,7 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
-pytestmark = [pytest.mark.real_time, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 FAILING = """missing = {3}
 def price(row):

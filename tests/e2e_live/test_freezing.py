@@ -42,7 +42,6 @@ def pictured(book, count, seconds=SOON_MS / 1000):
         time.sleep(0.2)
 
 
-@pytest.mark.real_time
 def test_a_view_outlives_its_run_its_cluster_and_the_page(sheet):
     book = sheet(RUN, "run.wait()", "cluster.close()")
     assert book.run()
@@ -63,7 +62,6 @@ def test_a_view_outlives_its_run_its_cluster_and_the_page(sheet):
     assert book.page.locator(".af-live").count() == 0
 
 
-@pytest.mark.real_time
 def test_dashboards_and_layouts_keep_their_pictures_when_the_kernel_restarts(sheet):
     book = sheet(
         "import agentflow as af, ipywidgets\ncluster = af.Cluster(masters=3, workers=1)\n"
@@ -83,7 +81,6 @@ def test_dashboards_and_layouts_keep_their_pictures_when_the_kernel_restarts(she
     assert "model not found" not in book.page.content()
 
 
-@pytest.mark.real_time
 def test_an_orderly_shutdown_of_the_kernel_leaves_pictures(sheet):
     book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster")
     assert book.run()
@@ -93,7 +90,6 @@ def test_an_orderly_shutdown_of_the_kernel_leaves_pictures(sheet):
     pictured(book, 1)
 
 
-@pytest.mark.real_time
 def test_a_kernel_that_died_leaves_a_clear_last_state(sheet):
     book = sheet("import agentflow as af, os\ncluster = af.Cluster(masters=3, workers=1)\ncluster")
     assert book.run()
@@ -115,7 +111,6 @@ Scene.snapshot = broken
 """
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("dark", [False, pytest.param(True, marks=pytest.mark.long)], ids=["light", "dark"])
 def test_a_view_that_cannot_be_drawn_says_so_until_it_can(sheet, pictures, dark):
     book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster", dark=dark)
@@ -131,7 +126,6 @@ def test_a_view_that_cannot_be_drawn_says_so_until_it_can(sheet, pictures, dark)
     expect(panel.get_by_role("button", name="kill leader")).to_be_visible()
 
 
-@pytest.mark.real_time
 def test_a_view_that_can_never_be_drawn_is_not_empty(sheet, pictures):
     book = sheet(
         BREAK.format(module="player", scene="PlayerScene"),
@@ -142,7 +136,6 @@ def test_a_view_that_can_never_be_drawn_is_not_empty(sheet, pictures):
     book.at("af-player").screenshot(path=pictures / "player-failed.png")
 
 
-@pytest.mark.real_time
 def test_two_tabs_on_one_notebook_show_the_same(sheet, lab, chrome):
     book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster")
     assert book.run()
@@ -156,7 +149,6 @@ def test_two_tabs_on_one_notebook_show_the_same(sheet, lab, chrome):
         expect(panel).to_contain_text("quorum 2 of 3")
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("store", [True, False], ids=["with widget state", "without"])
 def test_a_notebook_executed_with_nobody_looking_has_pictures_as_html(tmp_path, store):
     cells = [RUN, "cluster", "run.wait()", "af.dashboard(cluster, run)", "cluster.close()"]

@@ -1,9 +1,6 @@
 """Views in which nothing happens are rarely drawn. `bench_live.py --idle` measures what that costs."""
 
-import pytest
 from playwright.sync_api import expect
-
-pytestmark = pytest.mark.real_time
 
 VIEWS = """
 import agentflow as af, threading

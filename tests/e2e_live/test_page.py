@@ -8,8 +8,6 @@ from playwright.sync_api import expect
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 HOSTILE = "<img src=x onerror=alert(1)>'&</script><script>alert(2)</script>"
 
 

@@ -2,10 +2,7 @@
 
 import re
 
-import pytest
 from playwright.sync_api import expect
-
-pytestmark = pytest.mark.real_time
 
 
 def test_a_story_is_told_and_an_election_fills_the_picture(sheet, pictures):

@@ -4,7 +4,7 @@ import node_program
 import pytest
 from playwright.sync_api import expect
 
-pytestmark = [pytest.mark.timeout(600), pytest.mark.real_time]
+pytestmark = pytest.mark.timeout(600)
 
 START = f"""
 import agentflow as af, psutil, sys

@@ -4,8 +4,6 @@ import pytest
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 LOOKS = """() => [...document.images].map(each => {
     const box = each.getBoundingClientRect();
     return {box: box.width, drawn: each.naturalWidth, scheme: getComputedStyle(each).colorScheme};

@@ -33,7 +33,6 @@ run
 """
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("dark", [False, pytest.param(True, marks=pytest.mark.long)], ids=["light", "dark"])
 def test_the_panel_in_both_themes(sheet, pictures, dark):
     book = sheet(
@@ -51,7 +50,6 @@ def test_the_panel_in_both_themes(sheet, pictures, dark):
     panel.screenshot(path=pictures / f"cluster-{'dark' if dark else 'light'}.png")
 
 
-@pytest.mark.real_time
 def test_a_click_has_the_judges_look_at_a_live_cluster(sheet, pictures):
     book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster")
     assert book.run()
@@ -67,7 +65,6 @@ def test_a_click_has_the_judges_look_at_a_live_cluster(sheet, pictures):
     panel.screenshot(path=pictures / "cluster-broken.png")
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("dark", [pytest.param(False, marks=pytest.mark.long), True], ids=["light", "dark"])
 def test_the_view_of_a_run_in_both_themes(sheet, pictures, dark):
     book = sheet(RUN, dark=dark)
@@ -123,7 +120,6 @@ def test_the_view_of_a_run_in_both_themes(sheet, pictures, dark):
     expect(book.at("af-detail")).to_be_visible()
 
 
-@pytest.mark.real_time
 def test_what_is_said_of_a_task_follows_it_to_its_end(sheet):
     """In a layout, where the view stays when the run has ended: elsewhere a still takes its place."""
     book = sheet(
@@ -146,7 +142,6 @@ ipywidgets.HBox([run.watch()])"""
     expect(said).to_contain_text("'last' completed on worker-1")
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("dark", [pytest.param(False, marks=pytest.mark.long), True], ids=["light", "dark"])
 def test_the_player_in_both_themes(sheet, pictures, dark):
     book = sheet(
@@ -181,7 +176,6 @@ def test_the_player_in_both_themes(sheet, pictures, dark):
     expect(view).to_contain_text("before the end")
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("dark", [False, pytest.param(True, marks=pytest.mark.long)], ids=["light", "dark"])
 def test_players_and_panels_in_a_row(sheet, pictures, dark):
     book = sheet(
@@ -217,7 +211,6 @@ ipywidgets.HBox([sim.watch(), cluster.watch()])""",
     book.page.screenshot(path=pictures / f"row-{'dark' if dark else 'light'}.png")
 
 
-@pytest.mark.real_time
 def test_names_with_markup_are_shown_and_not_run(sheet):
     book = sheet(
         f"""
@@ -255,7 +248,6 @@ print(min(at[1] - at[0], at[2] - at[1]))
 """
 
 
-@pytest.mark.real_time
 def test_ten_thousand_tasks_stay_usable(sheet, pictures):
     book = sheet(
         """
@@ -282,7 +274,6 @@ run"""
     assert float(book.execute(EXPLAINED)) > 1, "explaining takes a while, and is not done with every update"
 
 
-@pytest.mark.real_time
 def test_narrow_and_without_motion(sheet, pictures):
     book = sheet(
         "import agentflow as af\ncluster = af.Cluster(masters=3, workers=2)\ncluster",
@@ -299,7 +290,6 @@ def test_narrow_and_without_motion(sheet, pictures):
     panel.screenshot(path=pictures / "cluster-narrow.png")
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize(
     "width", [520, *(pytest.param(width, marks=pytest.mark.long) for width in (900, 1100))]
 )
@@ -323,7 +313,6 @@ def test_the_newest_entries_of_a_log_are_shown_however_narrow(sheet, width):
     assert panel.locator(".af-before").first.evaluate("e => e.scrollWidth <= e.clientWidth")
 
 
-@pytest.mark.real_time
 def test_tables_read_from_the_left_and_a_closed_cluster_invites_no_click(sheet):
     book = sheet(
         "import agentflow as af\nflow = af.Workflow('etl')\nflow.add(abs, -1, id='load')\nflow",
@@ -339,7 +328,6 @@ def test_tables_read_from_the_left_and_a_closed_cluster_invites_no_click(sheet):
     expect(panel).not_to_contain_text("click")
 
 
-@pytest.mark.real_time
 def test_small_views_and_dashboards_in_a_stock_layout(sheet, pictures):
     book = sheet(
         """
@@ -370,7 +358,6 @@ ipywidgets.VBox([ipywidgets.HBox(parts[:2]), *parts[2:]])""",
     book.page.screenshot(path=pictures / "dashboard.png")
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("width", [770, 900])
 def test_the_buttons_of_workers_are_whole_beside_two_other_parts(chrome, width):
     row = "<div class='af-worker'><span>worker-1</span><span class='af-meter'></span><small>2/4 busy</small><button>kill</button></div>"
@@ -385,7 +372,6 @@ def test_the_buttons_of_workers_are_whole_beside_two_other_parts(chrome, width):
     page.close()
 
 
-@pytest.mark.real_time
 def test_the_result_of_an_exploration_wraps_between_words(sheet):
     book = sheet(
         "import agentflow as af\nclass Decides:\n    def on_local(self, msg, ctx): ctx.decide(msg)\n"

@@ -5,11 +5,7 @@ import json
 import traceback
 import weakref
 
-import pytest
-
 from agentflow.errors import tracebacks
-
-pytestmark = pytest.mark.real_time
 
 
 def caught(function, *args):

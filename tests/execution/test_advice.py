@@ -43,7 +43,6 @@ def test_copies_are_reported_once_if_they_take_longer_than_the_calls(
     assert all("13 tasks of look_up have spent 0.26 s" in each for each in caplog.messages)
 
 
-@pytest.mark.real_time
 def test_advice_reaches_the_user_and_not_the_output_of_a_task(capsys, monkeypatch):
     monkeypatch.setattr(logging.getLogger("agentflow"), "propagate", False)
     monkeypatch.setattr(advice, "COPY_SECS", 0.0)

@@ -14,8 +14,6 @@ import agentflow as af
 from agentflow.execution.compile import compile_flow
 from agentflow.objects.shared_memory import MANY_READERS
 
-pytestmark = pytest.mark.real_time
-
 
 @dataclasses.dataclass
 class Job:

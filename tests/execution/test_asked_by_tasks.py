@@ -10,8 +10,6 @@ from agentflow.cluster.run import progress_of
 from agentflow.git.service import outcome_of
 from agentflow.observe.status.runs import run_status
 
-pytestmark = pytest.mark.real_time
-
 
 def early(calls):
     """A task that is too early until its `calls`-th call."""

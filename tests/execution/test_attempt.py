@@ -23,8 +23,6 @@ import agentflow as af
 from agentflow.cluster.api import backend_of
 from agentflow.executors import ProcessRunner
 
-pytestmark = pytest.mark.real_time
-
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 
 TIMEOUT = 0.3

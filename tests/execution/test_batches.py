@@ -19,7 +19,6 @@ def inverse(x, digits=2):
     return round(1 / x, digits)
 
 
-@pytest.mark.real_time
 def test_results_are_those_of_one_call_for_each_item(everywhere):
     run = everywhere.map(inverse, range(1, 8), chunksize=3, digits=1)
     assert run.result() == [inverse(x, 1) for x in range(1, 8)]
@@ -28,7 +27,6 @@ def test_results_are_those_of_one_call_for_each_item(everywhere):
     assert everywhere.map(inverse, [], chunksize=2).result() == []
 
 
-@pytest.mark.real_time
 def test_a_batch_that_fails_names_its_item(sim):
     with pytest.raises(af.UpstreamFailed) as told:
         sim.map(inverse, [4, 2, 0, 1], chunksize=2).result()
@@ -36,14 +34,12 @@ def test_a_batch_that_fails_names_its_item(sim):
     assert told.value.__cause__.__cause__.__notes__ == ["It was called with 0, item 0 of its batch."]
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("size", [0, -1, 1.5, "all"])
 def test_a_batch_without_a_size_is_refused(sim, size):
     with pytest.raises(af.InvalidConfig, match="chunksize must be a number of items"):
         sim.map(inverse, [1], chunksize=size)
 
 
-@pytest.mark.real_time
 def test_a_parameter_of_the_same_name_is_the_functions(sim):
     def read(path, chunksize):
         return path, chunksize
@@ -68,7 +64,6 @@ class Settings:
 Point = collections.namedtuple("Point", "x y")
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize(
     "make",
     [
@@ -88,7 +83,6 @@ def test_a_frozen_argument_is_copied_for_each_call_only_if_it_holds_something_mu
     assert len(set(map(id, seen))) == copies
 
 
-@pytest.mark.real_time
 def test_the_calls_of_a_chunk_share_a_read_only_array_that_none_can_make_writable(sim):
     def address(_, numbers):
         with pytest.raises(ValueError, match="WRITEABLE"):
@@ -100,7 +94,6 @@ def test_the_calls_of_a_chunk_share_a_read_only_array_that_none_can_make_writabl
     assert len(set(sim.map(address, range(3), numbers=numbers, chunksize=3).result())) == 1
 
 
-@pytest.mark.real_time
 def test_a_result_that_is_a_view_does_not_keep_its_call_s_copy_of_the_array(sim):
     table = np.ones((1000, 25))
     tracemalloc.start()
@@ -113,14 +106,12 @@ def test_a_result_that_is_a_view_does_not_keep_its_call_s_copy_of_the_array(sim)
     assert peak < 50 * table.nbytes
 
 
-@pytest.mark.real_time
 def test_a_generator_is_refused_as_an_argument_of_several_calls(sim):
     run = sim.map(lambda _, numbers: sum(numbers), [1, 2], numbers=(each for each in [1]), chunksize=2)
     with pytest.raises(af.UpstreamFailed, match="a generator can be read only once"):
         run.result()
 
 
-@pytest.mark.real_time
 def test_the_function_may_have_parameters_named_as_those_of_the_wrapper(sim):
     assert sim.map(lambda x, items: x + items, [1, 2], items=10, chunksize=2).result() == [11, 12]
 
@@ -130,7 +121,6 @@ def test_a_workflow_as_the_result_of_a_call_is_refused_rather_than_never_run(sim
         sim.map(af.Workflow, ["a", "b"], chunksize=2).result()
 
 
-@pytest.mark.real_time
 def test_the_calls_of_a_single_chunk_that_take_one_random_generator_are_warned_of(sim):
     def draw(_, rng):
         return rng.random()
@@ -181,7 +171,6 @@ def function_of(*lines):
     return made["use"]
 
 
-@pytest.mark.real_time
 def test_a_table_is_shared_exactly_if_the_function_leaves_it_as_it_is():
     for lines in [*zip(READS + ESCAPES), *itertools.product(READS, READS + ESCAPES)]:
         table, use = {"a": 1}, function_of(*lines)
@@ -206,7 +195,6 @@ def test_a_table_that_can_be_reached_in_another_way_is_not_shared(fn, others):
     assert lookup_tables(fn, {"table": table, **others(table)}) == []
 
 
-@pytest.mark.real_time
 def test_a_table_of_mutable_values_is_not_shared():
     assert lookup_tables(lambda key, table: table[key].append(1), {"table": {"a": []}}) == []
 

@@ -7,8 +7,6 @@ import pytest
 
 from agentflow.execution.caller_settings import CallerSettings, has_pandas_overrides, pandas_overrides
 
-pytestmark = pytest.mark.real_time
-
 KEY = "mode.string_storage"
 
 

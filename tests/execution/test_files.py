@@ -11,8 +11,6 @@ from polling import SOON
 import agentflow as af
 from agentflow.execution.files import files_are_unchanged
 
-pytestmark = pytest.mark.real_time
-
 
 def count(source, folder):
     target = Path(folder, f"{Path(source).stem}.count")

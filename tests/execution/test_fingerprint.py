@@ -209,7 +209,6 @@ def test_reading_the_properties_of_a_dtype_does_not_change_a_fingerprint():
     assert fingerprint(repr, fresh) == fingerprint(repr, used)
 
 
-@pytest.mark.real_time
 def test_fingerprints_are_the_same_in_another_process():
     program = "import runpy, sys; print(runpy.run_path(sys.argv[1])['digests']())"
     environment = {**os.environ, "PYTHONHASHSEED": "7"}

@@ -21,8 +21,6 @@ from agentflow.core.nodes.messages import Order
 from agentflow.execution.advice import TURN_SECS, TurnAdvisor
 from agentflow.execution.global_state.calls import TURN
 
-pytestmark = pytest.mark.real_time
-
 DRAWS = {
     "numpy": (np.random.seed, np.random.normal),
     "pandas": (np.random.seed, lambda: pd.Series(range(999)).sample(1).item()),

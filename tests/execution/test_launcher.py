@@ -17,8 +17,6 @@ from agentflow.execution.locks import ClusterLocks
 from agentflow.executors.threads import ThreadRunner
 from agentflow.objects import MemoryStore
 
-pytestmark = pytest.mark.real_time
-
 
 class Failing(ClusterLocks):
     """Locks whose database says nothing until it is told to, and then fails."""

@@ -113,7 +113,6 @@ def test_a_returned_closure_over_a_table_can_be_pickled():
     assert pickle.loads(cloudpickle.dumps(fn(*args)))(3) == {"id": 3, "tags": [3]}
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("options", [{}, {"chunksize": 3}])
 def test_tasks_that_change_a_row_of_a_common_table_do_not_see_each_other(options):
     def tag(at, table):

@@ -6,7 +6,6 @@ import pickle
 from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -32,8 +31,6 @@ from agentflow.remote.operations import (
 )
 from agentflow.remote.record_codec import pack_records
 from agentflow.remote.telemetry import RemoteTelemetry
-
-pytestmark = pytest.mark.real_time
 
 SIZES = st.lists(
     st.sampled_from([0, 1, 700, HALF_BYTES - 1, HALF_BYTES, 2 * HALF_BYTES + 1, 200_000]), max_size=6

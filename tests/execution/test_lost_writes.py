@@ -8,8 +8,6 @@ import pytest
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 def assign(out, at):
     out[at] = 1

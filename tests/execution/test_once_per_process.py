@@ -42,7 +42,6 @@ def loads():
     notebook(made).model.release()
 
 
-@pytest.mark.real_time
 def test_calls_at_the_same_time_load_once(loads):
     begun, may_end = threading.Barrier(4, timeout=60), threading.Event()
 

@@ -7,8 +7,6 @@ from polling import SOON
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.mark.parametrize("executor", ["threads", "processes"])
 @pytest.mark.parametrize("is_loop", [False, True], ids=["map", "single submissions"])

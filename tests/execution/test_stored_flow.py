@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import pytest
-
 import agentflow as af
 from agentflow.execution.compile import compile_flow
 from agentflow.execution.unchanged import marks_of
 from agentflow.executors.pickling import dumps, unpack
-
-pytestmark = pytest.mark.real_time
 
 ITEMS = range(1000)
 

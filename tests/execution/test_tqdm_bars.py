@@ -10,8 +10,6 @@ from agentflow.execution.current_task import current_task, enter, follow_librari
 from agentflow.execution.live_output import OutputBoard
 from agentflow.executors import captured_output
 
-pytestmark = pytest.mark.real_time
-
 tqdm = pytest.importorskip("tqdm").tqdm
 
 

@@ -19,8 +19,6 @@ import agentflow as af
 from agentflow.execution.fingerprint import code_digest
 from agentflow.execution.unchanged import marks_of, unchanged
 
-pytestmark = pytest.mark.real_time
-
 HELPERS = """
 import functools, threading
 import numpy as np

@@ -31,7 +31,7 @@ from agentflow.executors.timeouts import MarkFile, Stopwatch
 
 distributed = pytest.importorskip("distributed")
 
-pytestmark = [pytest.mark.real_time, pytest.mark.filterwarnings("default"), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.filterwarnings("default"), pytest.mark.timeout(600)]
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 

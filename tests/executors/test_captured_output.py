@@ -14,8 +14,6 @@ from hypothesis import strategies as st
 from agentflow.executors import ThreadRunner, captured_output
 from agentflow.executors.captured_output import Capture
 
-pytestmark = pytest.mark.real_time
-
 
 @given(st.lists(st.text(max_size=30), max_size=30), st.integers(2, 60))
 def test_a_capture_keeps_the_beginning_and_the_end(texts, limit):

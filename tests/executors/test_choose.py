@@ -7,8 +7,6 @@ import pytest
 from agentflow.errors import InvalidConfig
 from agentflow.executors import ExecutorRunner, InlineRunner, ThreadRunner, runner_for
 
-pytestmark = pytest.mark.real_time
-
 
 def make(spec, **keywords):
     return runner_for(spec, **{"name": "w1", "slots": 2} | keywords)

@@ -14,8 +14,6 @@ import pytest
 from agentflow.errors import Closed, InvalidConfig
 from agentflow.executors import ExecutorRunner, Runner, ThreadRunner
 
-pytestmark = pytest.mark.real_time
-
 KINDS = ["inline", "threads", "pool", "processes"]
 REAL = ["threads", "pool"]
 

@@ -240,7 +240,6 @@ def scene(tmp_path):
 # --- the cells --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.real_time
 @on(*KINDS)
 def test_what_waits_for_a_slot_is_taken_back_and_never_runs(make, kind, scene, ends):
     runner = make(slots=1)
@@ -256,7 +255,6 @@ def test_what_waits_for_a_slot_is_taken_back_and_never_runs(make, kind, scene, e
     assert ends.queue.empty()
 
 
-@pytest.mark.real_time
 @on("pool", "mpi", "dask", "ray", "ipyparallel")
 def test_what_waits_in_the_engine_is_withdrawn_where_the_engine_can(make, spec, kind, scene, ends):
     runner = make(slots=PLACES + 1)
@@ -291,7 +289,6 @@ def await_known(executor, number):
         time.sleep(0.01)
 
 
-@pytest.mark.real_time
 @on(*KINDS)
 def test_the_slot_of_what_runs_is_free_again_and_whether_it_goes_on_is_told(make, kind, scene, ends):
     runner = make(slots=1)
@@ -315,7 +312,6 @@ def test_the_slot_of_what_runs_is_free_again_and_whether_it_goes_on_is_told(make
         assert ends.next()[0] == 1, "its late end is reported; the plane refuses it"
 
 
-@pytest.mark.real_time
 @on(*KINDS)
 def test_what_a_task_prints_is_kept_with_it_and_shown_nowhere_else(make, kind, ends, capfd):
     runner = make()
@@ -334,7 +330,6 @@ def test_what_a_task_prints_is_kept_with_it_and_shown_nowhere_else(make, kind, e
     assert "trouble" not in said
 
 
-@pytest.mark.real_time
 @on(*KINDS)
 def test_the_processor_time_of_the_work_is_told(make, kind, ends):
     runner = make()
@@ -349,7 +344,6 @@ def test_the_processor_time_of_the_work_is_told(make, kind, ends):
     assert 0.05 <= outcome.cpu_s <= outcome.finished - outcome.started + 0.01
 
 
-@pytest.mark.real_time
 @on(*KINDS)
 def test_values_by_reference_are_for_threads_and_elsewhere_what_cannot_travel_is_named(make, kind, ends):
     runner = make()
@@ -368,7 +362,6 @@ def test_values_by_reference_are_for_threads_and_elsewhere_what_cannot_travel_is
     assert "item 1" in outcome.error.culprit
 
 
-@pytest.mark.real_time
 @on(*KINDS)
 def test_a_task_runs_as_often_as_it_is_asked_for_and_its_exception_comes_home(make, kind, ends):
     runner = make()
@@ -386,7 +379,6 @@ def test_a_task_runs_as_often_as_it_is_asked_for_and_its_exception_comes_home(ma
         assert "in fail" in "".join(traceback.format_exception(error))
 
 
-@pytest.mark.real_time
 @on(*KINDS)
 def test_what_a_task_logs_reaches_the_programs_handler_once(make, kind, ends):
     runner, seen = make(), []
@@ -407,7 +399,6 @@ def test_what_a_task_logs_reaches_the_programs_handler_once(make, kind, ends):
     assert seen == [("etl.load", "3 rows")]
 
 
-@pytest.mark.real_time
 @on("dask", "ray")
 def test_resources_of_the_engines_own_are_passed_on(spec, kind, scene, ends):
     """Of two calls that each want the engine's only `gpu`, one at a time runs."""
@@ -432,7 +423,6 @@ def test_resources_of_the_engines_own_are_passed_on(spec, kind, scene, ends):
     assert runner.close(SOON) == plain.close(SOON) == []
 
 
-@pytest.mark.real_time
 @on(*FOREIGN)
 def test_a_group_has_an_engine_of_its_own_under_the_control_plane(spec, kind, scene, tmp_path, capfd):
     workers, objects = {"default": 1, "far": spec}, str(tmp_path / "values")
@@ -461,7 +451,6 @@ def test_a_group_has_an_engine_of_its_own_under_the_control_plane(spec, kind, sc
     assert "far away" not in "".join(capfd.readouterr())
 
 
-@pytest.mark.real_time
 @on(*FOREIGN)
 def test_time_outs_and_cancellation_are_enforced_whatever_the_engine(spec, kind, scene):
     with af.Cluster(masters=1, workers={"far": spec}) as cluster:
@@ -484,7 +473,6 @@ def test_time_outs_and_cancellation_are_enforced_whatever_the_engine(spec, kind,
 # The last ones of each engine, for they take a process from it.
 
 
-@pytest.mark.real_time
 @on("processes", "processpool", "ray", "ipyparallel")
 def test_a_process_that_dies_is_told_as_a_death_and_not_as_a_failure(make, kind, ends):
     runner = make(slots=1)
@@ -525,7 +513,6 @@ print(ends.get().error, flush=True)
 """
 
 
-@pytest.mark.real_time
 def test_a_process_of_dask_that_dies_is_told_as_a_death(started, ends):
     started("dask")
     import dask
@@ -545,13 +532,11 @@ def test_a_process_of_dask_that_dies_is_told_as_a_death(started, ends):
 # --- without an engine ------------------------------------------------------------------------------------
 
 
-@pytest.mark.real_time
 def test_our_own_runners_are_in_the_table_too():
     assert isinstance(runner_for("threads", name="w1", slots=1), ThreadRunner)
     assert isinstance(runner_for("processes", name="w1", slots=1), ProcessRunner)
 
 
-@pytest.mark.real_time
 def test_ray_must_be_running_and_installed(monkeypatch):
     with suppress(ImportError):
         import ray
@@ -564,7 +549,6 @@ def test_ray_must_be_running_and_installed(monkeypatch):
         RayExecutor()
 
 
-@pytest.mark.real_time
 @on("dask")
 def test_a_call_that_is_lost_with_the_scheduler_is_handed_on_again(make, spec, kind, scene, ends):
     """Dask's client cancels whatever it knows of when the connection ends; nobody wanted that."""
@@ -586,7 +570,6 @@ def test_a_call_that_is_lost_with_the_scheduler_is_handed_on_again(make, spec, k
     assert ends.queue.empty()
 
 
-@pytest.mark.real_time
 def test_rays_words_for_a_dead_process_are_known():
     exceptions = pytest.importorskip("ray.exceptions")
     names = [
@@ -604,7 +587,6 @@ def test_rays_words_for_a_dead_process_are_known():
     assert not engines.names_of(exceptions.GetTimeoutError()) & deaths
 
 
-@pytest.mark.real_time
 def test_an_executor_that_takes_no_calls_is_named_with_the_way_out(ends):
     pool = ThreadPoolExecutor(1)
     runner = ExecutorRunner("w1", pool, 1)

@@ -21,8 +21,6 @@ from agentflow.errors import RemoteError
 from agentflow.executors import exceptions
 from agentflow.executors.exceptions import pack_exception, unpack_exception
 
-pytestmark = pytest.mark.real_time
-
 
 class Demanding(Exception):
     """Takes what `args` does not hold."""

@@ -11,8 +11,6 @@ import pytest
 from agentflow.errors import PeerDown, TaskCancelled, Unpicklable
 from agentflow.executors import ExecutorRunner
 
-pytestmark = pytest.mark.real_time
-
 
 class ByHand(Executor):
     """An executor whose calls run when the test says so."""

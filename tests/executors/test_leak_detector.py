@@ -35,7 +35,6 @@ def test_what_clearing_the_caches_frees_is_no_leak():
         cache.append(200_000_000)
 
 
-@pytest.mark.real_time
 def test_a_process_keeps_its_models_and_is_replaced_for_a_leak(runners, ends):
     def be_strict():
         from agentflow.executors import leaks

@@ -16,8 +16,6 @@ import agentflow as af
 from agentflow.executors import ExecutorRunner, ProcessRunner, log_records
 from agentflow.monitoring.logs import TaskRecords
 
-pytestmark = pytest.mark.real_time
-
 
 class Keep(logging.Handler):
     def __init__(self):

@@ -9,8 +9,6 @@ import pytest
 
 from agentflow.executors import ProcessRunner
 
-pytestmark = pytest.mark.real_time
-
 PROGRAM = """
 from concurrent.futures import ProcessPoolExecutor
 import multiprocessing

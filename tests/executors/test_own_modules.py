@@ -10,8 +10,6 @@ import pytest
 
 from agentflow.executors.own_modules import EditedModules, Reloads
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(autouse=True)
 def _modules():

@@ -13,8 +13,6 @@ from agentflow.errors import Unpicklable
 from agentflow.executors.packing import find_culprit, pack
 from agentflow.executors.pickling import unpack
 
-pytestmark = pytest.mark.real_time
-
 LOCK = threading.Lock()
 
 

@@ -18,8 +18,6 @@ from agentflow.errors import PeerDown, TaskCancelled, Unpicklable
 from agentflow.executors import ProcessRunner
 from agentflow.executors.worker_process import WorkerProcess
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def runner():

@@ -13,8 +13,6 @@ import pytest
 from agentflow.errors import InvalidConfig
 from agentflow.executors import ThreadRunner
 
-pytestmark = pytest.mark.real_time
-
 
 def test_threads_start_as_they_are_needed_and_bear_the_workers_name(runners, ends):
     runner = runners("threads", slots=8)

@@ -3,7 +3,7 @@
 import pytest
 from outside_suites import passed_cases
 
-pytestmark = [pytest.mark.real_time, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 MODULES = [
     "dask.tests.test_delayed",

@@ -9,8 +9,6 @@ from pathlib import Path
 import pytest
 from conformance import conformance_files
 
-pytestmark = pytest.mark.real_time
-
 HERE = Path(__file__).resolve().parent
 SCRIPT = HERE / "etcd_raft.py"
 

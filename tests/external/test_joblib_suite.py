@@ -3,8 +3,6 @@
 import pytest
 from outside_suites import passed_cases
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.mark.parametrize(
     "options",

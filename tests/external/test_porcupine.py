@@ -9,9 +9,6 @@ import porcupine
 import pytest
 from conformance import conformance_files
 
-pytestmark = pytest.mark.real_time
-
-
 REGISTER = "\n".join(
     [
         "INFO  jepsen.util - 0\t:invoke\t:write\t1",

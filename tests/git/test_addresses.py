@@ -7,8 +7,6 @@ import pytest
 from agentflow.errors import InvalidConfig
 from agentflow.git.addresses import checked_path, checked_ref, read_url
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.mark.parametrize(
     "url",

@@ -14,8 +14,6 @@ from agentflow.git import commits
 from agentflow.git.addresses import Repository, read_url
 from agentflow.git.commits import SMALL_FILE, read_commit, read_heads
 
-pytestmark = pytest.mark.real_time
-
 LIMITS = {"timeout_secs": 60.0, "max_bytes": 64 << 20}
 
 

@@ -13,8 +13,6 @@ from agentflow.errors import Refused
 from agentflow.git.forge import Push, is_push, is_signed, read_push, write_status
 from agentflow.git.ledger import Report
 
-pytestmark = pytest.mark.real_time
-
 COMMIT = "bffeb74224043ba2feb48d137756c8a9331c449a"
 
 

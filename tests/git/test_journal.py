@@ -9,8 +9,6 @@ from agentflow.errors import InvalidConfig, StorageFailed
 from agentflow.git.journal import Journal
 from agentflow.git.ledger import Ledger, Start
 
-pytestmark = pytest.mark.real_time
-
 
 def ledger(records=()):
     return Ledger(lambda *_: ["etl"], [], 60.0, 10, records)

@@ -2,13 +2,10 @@
 
 import random
 
-import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
 from agentflow.git.ledger import REPORT_SECS, Ledger, Poll, Release, Report, SendReport, Start, Watch
-
-pytestmark = pytest.mark.real_time
 
 REPOSITORY = "data/flows"
 KEPT = 5

@@ -6,8 +6,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.git.addresses import basic
 from agentflow.git.settings import read_settings
 
-pytestmark = pytest.mark.real_time
-
 GOOD = """
 url = "https://git.lab/"
 secret_env = "HOOK_SECRET"

@@ -13,8 +13,6 @@ from agentflow.git.commits import Commit
 from agentflow.git.submitting import ClusterAddress, Submission, SubmissionResult, Submitter
 from agentflow.git.workflows import pack
 
-pytestmark = pytest.mark.real_time
-
 COMMIT = "a" * 40
 
 

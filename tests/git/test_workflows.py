@@ -8,8 +8,6 @@ import pytest
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 ETL = '''
 """Loads and counts."""
 import agentflow as af

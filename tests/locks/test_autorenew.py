@@ -21,8 +21,6 @@ from agentflow.locks.lock import CALL_THREADS
 from agentflow.locks.renewal import TrustWindow
 from agentflow.locks.request import margin
 
-pytestmark = pytest.mark.real_time
-
 of_any_engine = pytest.mark.parametrize("engine", ["sqlite"])
 """For claims about our own threads, which no engine changes."""
 

@@ -16,8 +16,6 @@ from agentflow.locks import BlockingLock, DistributedLock, LockTable, hold_all
 from agentflow.locks.acquire import local_waiters
 from agentflow.locks.database import Database, DatabaseCall
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(autouse=True)
 def quiet(caplog):

@@ -18,8 +18,6 @@ from agentflow.locks.acquire import LockWaiter
 from agentflow.locks.request import Busy, LockRequest
 from agentflow.locks.tally import LockTally
 
-pytestmark = pytest.mark.real_time
-
 TICK = timedelta(milliseconds=10)
 """How far a database's clock may be rounded."""
 

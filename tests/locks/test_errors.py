@@ -22,8 +22,6 @@ from agentflow.errors import Closed, Disconnected, InvalidConfig, MissingExtra, 
 from agentflow.locks import DistributedLock, LockTable, database, file_systems
 from agentflow.locks.dialects import sqlite as sqlite_dialect
 
-pytestmark = pytest.mark.real_time
-
 AT_ONCE_S = 30.0
 """What takes less has not been tried until its time was over."""
 

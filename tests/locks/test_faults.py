@@ -46,7 +46,6 @@ def done(request):
     return done
 
 
-@pytest.mark.real_time
 @pytest.mark.timeout(900)  # a busy machine takes long to show what must be shown
 @pytest.mark.parametrize(
     "engine",
@@ -61,7 +60,6 @@ def test_the_lock_holds_under_faults(engine, done):
         assert re.search(r"[1-9]\d* restarts of the database", done.stdout)
 
 
-@pytest.mark.real_time
 @pytest.mark.timeout(900)  # a busy machine takes long to show what must be shown
 @pytest.mark.parametrize(
     "mutant",
@@ -84,7 +82,6 @@ def test_a_mutant_is_caught(mutant, done):
     assert re.search(r"^\d+ passed, [1-9]\d* failed\n\Z", done.stdout, re.MULTILINE)
 
 
-@pytest.mark.real_time
 def test_the_missing_server_is_an_error_under_ci(monkeypatch):
     for ci, status in (("", 77), ("true", 1)):
         done = subprocess.run(

@@ -11,8 +11,6 @@ from sqlalchemy.orm import Session
 from agentflow.errors import InvalidConfig, StaleToken
 from agentflow.locks import AutoRenewLock, FencedFile, FencedResource, FencedTable
 
-pytestmark = pytest.mark.real_time
-
 BAD_TOKENS = (0, -1, 1.5, "7", None, True)
 
 

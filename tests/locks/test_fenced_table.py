@@ -9,8 +9,6 @@ import sqlalchemy as sa
 from agentflow.errors import InvalidConfig, StaleToken
 from agentflow.locks import FencedTable
 
-pytestmark = pytest.mark.real_time
-
 LEVELS = {
     "sqlite": ("SERIALIZABLE",),
     "postgresql": ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"),

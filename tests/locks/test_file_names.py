@@ -7,8 +7,6 @@ import pytest
 from agentflow._util.paths import sqlite_url
 from agentflow.locks import DistributedLock, LockTable
 
-pytestmark = pytest.mark.real_time
-
 NAMES = ["my%20project", "100%", "a%2Fb", "a#b", "a b&c=d", "%25", "größe"]
 ONLY_POSIX = [] if sys.platform == "win32" else ["why?", "why?%20#", "a::b"]
 

@@ -7,8 +7,6 @@ import pytest
 
 from agentflow.locks import DistributedLock
 
-pytestmark = pytest.mark.real_time
-
 FOLDER = Path(__file__).with_name("testdata")
 TABLES = ("distributed_locks", "distributed_lock_waiters")
 

@@ -6,8 +6,6 @@ import nbclient
 import nbformat
 import pytest
 
-pytestmark = pytest.mark.real_time
-
 NOTEBOOK = Path(__file__).resolve().parents[2] / "notebooks" / "05_locks.ipynb"
 
 

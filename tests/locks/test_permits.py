@@ -43,7 +43,6 @@ def test_other_locks_with_similar_names_take_no_place():
     assert len(free_permits("k", 2, "me", [lease(name) for name in names])) == 2
 
 
-@pytest.mark.real_time
 def test_as_many_may_hold_it_as_it_has_holders(make, run, key):
     lock, other = make("w1"), make("w2")
     with BlockingLock(lock, key, holders=2) as one, BlockingLock(other, key, holders=2) as two:
@@ -63,7 +62,6 @@ def test_as_many_may_hold_it_as_it_has_holders(make, run, key):
     assert run(awaited()) in (one.key, two.key)
 
 
-@pytest.mark.real_time
 def test_who_stands_behind_others_hears_who_has_a_place_and_not_who_has_the_plain_lock(
     make, key, monkeypatch
 ):
@@ -78,7 +76,6 @@ def test_who_stands_behind_others_hears_who_has_a_place_and_not_who_has_the_plai
         first.finish(granted=False)
 
 
-@pytest.mark.real_time
 def test_there_are_never_more_holders_than_places_and_all_get_their_turn(make, key):
     lock, at_work, most, done = make(), set(), [], []
     guard = threading.Lock()
@@ -102,7 +99,6 @@ def test_there_are_never_more_holders_than_places_and_all_get_their_turn(make, k
     assert max(most) <= 3
 
 
-@pytest.mark.real_time
 def test_threads_may_share_one_object_as_they_share_a_semaphore(make, key):
     lock, tokens, together = make(), [], threading.Barrier(3)
     shared = BlockingLock(lock, key, holders=3, max_duration=60)
@@ -124,7 +120,6 @@ def test_threads_may_share_one_object_as_they_share_a_semaphore(make, key):
     assert [info for info in LockTable(lock).list_locks() if info.key.startswith(key)] == []
 
 
-@pytest.mark.real_time
 def test_a_lock_that_is_kept_stays_taken_after_its_holder_has_left(make, run, key, expire):
     lock, other = make("w1"), make("w2", ttl=60)
     with BlockingLock(lock, key, keep_secs=600) as held:
@@ -139,7 +134,6 @@ def test_a_lock_that_is_kept_stays_taken_after_its_holder_has_left(make, run, ke
         assert after.token == held.token + 1
 
 
-@pytest.mark.real_time
 def test_a_lock_is_free_at_once_if_its_time_was_over_before_it_was_released(make, run, key):
     lock = make()
     with BlockingLock(lock, key, keep_secs=0.01):
@@ -147,7 +141,6 @@ def test_a_lock_is_free_at_once_if_its_time_was_over_before_it_was_released(make
     assert run(lock.check_lock(key)) is None
 
 
-@pytest.mark.real_time
 def test_a_lock_that_was_taken_away_is_not_kept(make, run, key):
     lock, operator = make("w1"), make("ops")
     with pytest.raises(LockLost), BlockingLock(lock, key, keep_secs=600):
@@ -155,7 +148,6 @@ def test_a_lock_that_was_taken_away_is_not_kept(make, run, key):
     assert run(lock.check_lock(key)) is None
 
 
-@pytest.mark.real_time
 def test_places_and_time_together_limit_a_rate(make, key):
     lock, began = make(), []
     for _ in range(5):
@@ -165,7 +157,6 @@ def test_places_and_time_together_limit_a_rate(make, key):
     assert min(gaps) >= timedelta(seconds=0.3) - timedelta(milliseconds=1)
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("wrong", [{"holders": 0}, {"holders": 1.5}, {"holders": "5"}, {"keep_secs": -1}])
 def test_numbers_that_mean_nothing_are_refused(wrong, tmp_path):
     from agentflow.locks import DistributedLock

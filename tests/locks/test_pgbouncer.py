@@ -7,8 +7,6 @@ import pytest
 
 from agentflow.locks import AutoRenewLock, DistributedLock
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def pool(servers):

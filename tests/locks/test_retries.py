@@ -21,8 +21,6 @@ from agentflow.locks.dialects.mysql import MySql
 from agentflow.locks.dialects.postgres import Postgres
 from agentflow.locks.dialects.sqlite import Sqlite
 
-pytestmark = pytest.mark.real_time
-
 
 class DriverError(sqlite3.OperationalError):
     def __init__(self, *arguments, sqlstate=None, sqlite_errorcode=0):

@@ -15,8 +15,6 @@ from agentflow.locks import DistributedLock
 from agentflow.locks.dialects.mysql import MySql
 from agentflow.locks.dialects.postgres import names_user_or_database
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def root(servers, engine):

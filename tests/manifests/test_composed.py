@@ -22,7 +22,6 @@ def container(folder, name, service):
     return Container(name, [each.replace("$$", "$") for each in service["command"]], mounts)
 
 
-@pytest.mark.real_time
 def test_a_run_from_the_machine_itself_completes(tmp_path, monkeypatch):
     certify(
         tmp_path,

@@ -61,12 +61,10 @@ def cluster(machines, pods):
         yield connected
 
 
-@pytest.mark.real_time
 def test_a_run_completes_once_all_pods_are_ready(cluster):
     assert cluster.submit(pow, 2, 10).result(timeout=SOON) == 1024
 
 
-@pytest.mark.real_time
 def test_a_leader_that_is_stopped_hands_over_and_comes_back(cluster, machines, pods):
     before = cluster.leader
     begun = time.monotonic()
@@ -78,7 +76,6 @@ def test_a_leader_that_is_stopped_hands_over_and_comes_back(cluster, machines, p
     until(lambda: machines.probe(before, "readiness") == 200)
 
 
-@pytest.mark.real_time
 def test_more_workers_need_certificates_and_nothing_else(cluster, machines, folder, disks):
     agentflow("certs", "certs", "--workers", "worker-1", cwd=folder)
     machines.start(Pods(folder, disks).container("StatefulSet", "worker", 1))
@@ -86,7 +83,6 @@ def test_more_workers_need_certificates_and_nothing_else(cluster, machines, fold
     until(lambda: "worker-1" in cluster.workers)
 
 
-@pytest.mark.real_time
 def test_another_master_joins_with_the_command_line_of_all(cluster, machines, folder, disks, pods):
     more = ("--masters", "4", "--workers", "1", "--overwrite")
     certify(folder, agentflow("deploy", "kubernetes", "--out", ".", *more, cwd=folder))
@@ -99,7 +95,6 @@ def test_another_master_joins_with_the_command_line_of_all(cluster, machines, fo
     until(lambda: machines.probe("master-3", "readiness") == 200)
 
 
-@pytest.mark.real_time
 def test_without_a_majority_pods_are_live_and_not_ready(cluster, machines):
     """The last test: most masters are gone after it."""
     for name in ("master-0", "master-1", "master-3"):

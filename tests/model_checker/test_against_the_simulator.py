@@ -11,8 +11,6 @@ from agentflow.model_checker.problem import Problem
 from agentflow.model_checker.search import Limits, search
 from agentflow.model_checker.space import Space
 
-pytestmark = pytest.mark.real_time
-
 MEMORIES = {
     "list": ("self.m = []", "self.m.append(x)", "self.m"),
     "dict order": ("self.m = {}", "self.m[x] = 1", "list(self.m)"),

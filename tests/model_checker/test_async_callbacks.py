@@ -10,8 +10,6 @@ from agentflow.model_checker.cross_check import random_simulation
 from agentflow.model_checker.problem import Problem
 from agentflow.model_checker.space import Space
 
-pytestmark = pytest.mark.real_time
-
 
 class Store:
     def on_start(self, ctx):

@@ -61,7 +61,6 @@ def test_a_proof_of_one_state_says_so():
     assert af.explore({"a": Lock}).explanation == "holds in the only state"
 
 
-@pytest.mark.real_time
 def test_several_processes_find_the_same():
     alone, many = (
         af.explore(dict.fromkeys("abc", Forgetful), PROPOSALS, crash=1, seconds=120, processes=count)

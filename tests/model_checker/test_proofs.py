@@ -16,8 +16,6 @@ import pytest
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 TWICE = [("a", 1), ("a", 2)]
 BOTH = [("a", 1), ("b", 1)]
 
@@ -56,7 +54,6 @@ def test_a_source_of_choice_that_is_not_searched_is_named(function, named):
     assert named in str(found)
 
 
-@pytest.mark.real_time
 def test_a_global_draw_is_named_while_a_cluster_hooks_the_generator():
     with af.Cluster(masters=1, workers=1) as cluster:
         cluster.submit(int).wait()

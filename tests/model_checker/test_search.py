@@ -12,8 +12,6 @@ from agentflow.model_checker.problem import Problem
 from agentflow.model_checker.search import Limits, search
 from agentflow.model_checker.space import Event, Space
 
-pytestmark = pytest.mark.real_time
-
 
 class Reader:
     """Writes down what it hears, and passes some of it on."""

@@ -17,8 +17,6 @@ from agentflow.model_checker.search import Limits
 from agentflow.model_checker.set_search import search_sets
 from agentflow.model_checker.space import COPIES_LEFT, Space, with_one_less
 
-pytestmark = pytest.mark.real_time
-
 BUDGETS = [{}, {"crash": 1}, {"duplicate": 1}, {"timeouts": 1}, {"crash": 1, "downtime": False}, {"crash": 2}]
 
 

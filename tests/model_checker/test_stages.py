@@ -14,9 +14,6 @@ from agentflow.model_checker.random_walks import random_walk
 from agentflow.model_checker.search import Limits, search
 from agentflow.model_checker.space import Event, Space
 
-pytestmark = pytest.mark.real_time
-
-
 # --- primary-backup with a view server ------------------------------------------------------------------
 
 

@@ -1,10 +1,6 @@
 """The model checker keeps to a topology as the simulator does."""
 
-import pytest
-
 import agentflow as af
-
-pytestmark = pytest.mark.real_time
 
 
 class Rumour:

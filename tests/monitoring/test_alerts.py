@@ -6,12 +6,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import pytest
-
 import agentflow.monitoring
 from agentflow.monitoring.metrics_files import monitoring_files
-
-pytestmark = pytest.mark.real_time
 
 ALERTS = Path(agentflow.monitoring.__file__).with_name("alerts.yml")
 CASES = Path(__file__).parent / "testdata" / "alerts_test.yml"

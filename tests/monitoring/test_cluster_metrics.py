@@ -13,8 +13,6 @@ import agentflow as af
 from agentflow.errors import Closed, InvalidConfig
 from agentflow.monitoring.metrics_catalogue import METRICS, PREFIX
 
-pytestmark = pytest.mark.real_time
-
 
 def values(text):
     """Every value by its name and labels."""

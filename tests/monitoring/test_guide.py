@@ -8,8 +8,6 @@ import pytest
 import agentflow.monitoring
 from agentflow.monitoring.metrics_catalogue import METRICS, PREFIX
 
-pytestmark = pytest.mark.real_time
-
 PACKAGE = Path(agentflow.monitoring.__file__).parent
 PAGE = PACKAGE.parents[1] / "notebooks" / "guide" / "monitoring.md"
 

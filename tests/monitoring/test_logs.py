@@ -18,8 +18,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.execution.attempt import Attempt, BatchContext
 from agentflow.monitoring.log_lines import JsonFormatter
 
-pytestmark = pytest.mark.real_time
-
 ETL = logging.getLogger("etl")
 
 

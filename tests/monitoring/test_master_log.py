@@ -7,8 +7,6 @@ import pytest
 import agentflow as af
 from agentflow.monitoring.master_log import MasterLog
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def told():

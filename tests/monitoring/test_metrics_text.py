@@ -1,11 +1,7 @@
 """What is written of readings."""
 
-import pytest
-
 from agentflow.monitoring.metrics import text_of
 from agentflow.monitoring.metrics_samples import Reading, Sample
-
-pytestmark = pytest.mark.real_time
 
 
 def test_of_two_leaders_the_later_one_tells_of_the_cluster():

@@ -13,8 +13,6 @@ from agentflow.executors.pickling import dumps
 from agentflow.monitoring.traces import node_resource
 from agentflow.transport.codec import MessageCodec
 
-pytestmark = pytest.mark.real_time
-
 TRACER = trace.get_tracer("the user's")
 
 

@@ -151,7 +151,6 @@ def test_hostile_names_are_text_everywhere(sim):
         assert "\x00" not in "".join(bundle.values())
 
 
-@pytest.mark.real_time
 def test_a_hostile_name_of_a_cluster_is_text_too():
     with af.Cluster(masters=1, workers=1, name=HOSTILE) as cluster:
         shown(cluster)
@@ -170,7 +169,6 @@ def test_what_is_broken_shows_itself(sim):
     shown(run)
 
 
-@pytest.mark.real_time
 def test_what_is_closed_shows_its_last_state():
     with af.Cluster(masters=3, workers=2) as cluster:
         run = cluster.submit(int, 3)
@@ -191,7 +189,6 @@ def test_a_released_run_shows_what_it_knows(sim):
     shown(run)
 
 
-@pytest.mark.real_time
 def test_eight_threads_may_show_at_once(sim):
     flow = af.Workflow("both", tasks=[(f"t{i}", [f"t{i - 7}"] if i > 6 else []) for i in range(60)])
     run = sim.submit(flow).wait()
@@ -200,7 +197,6 @@ def test_eight_threads_may_show_at_once(sim):
     assert len({bundle["text/html"] for bundle in bundles[::2]}) == 1
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("engines", [["dot"], []])
 def test_without_the_first_engine_the_next_one_draws(sim, engines, monkeypatch, program):
     monkeypatch.setattr(graph_layout, "_wasm", lambda dot: None)
@@ -243,7 +239,6 @@ def test_a_live_view_that_cannot_be_shown_leaves_the_still_with_the_reason(monke
     assert "failed" not in sim._repr_mimebundle_()["text/plain"], "said once a display"
 
 
-@pytest.mark.real_time
 def test_importing_the_package_draws_nothing():
     code = "import agentflow, sys; agentflow.Workflow('x'); print('agentflow.notebook' in sys.modules)"
     assert (

@@ -5,8 +5,6 @@ import pytest
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.magics import workflow_of
 
-pytestmark = pytest.mark.real_time
-
 
 def test_a_parameter_without_a_name_of_its_own_is_given_by_its_place():
     flow = workflow_of(

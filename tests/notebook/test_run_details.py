@@ -243,7 +243,6 @@ def test_the_table_of_tasks_is_sorted_and_filtered_over_all_tasks(sim):
 # --- inside a running task -----------------------------------------------------------------------------------
 
 
-@pytest.mark.real_time
 def test_a_card_follows_the_output_and_progress_of_a_running_task():
     printed, go_on = threading.Event(), threading.Event()
 

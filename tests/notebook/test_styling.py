@@ -9,8 +9,6 @@ pytest.importorskip("jinja2")
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 THEMES = {"light": ((255, 255, 255), (33, 33, 33)), "dark": ((17, 17, 17), (255, 255, 255))}
 """What the page has behind a cell, and its ink."""
 

@@ -10,8 +10,6 @@ from agentflow.cluster.run import progress_of
 from agentflow.notebook.terminal import BAR, bar
 from agentflow.observe.status import published_run
 
-pytestmark = pytest.mark.real_time
-
 
 def printed(thing, width=100):
     out = io.StringIO()

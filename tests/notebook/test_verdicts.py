@@ -2,13 +2,9 @@
 
 import re
 
-import pytest
-
 import agentflow as af
 from agentflow.check import Outcome, Verdict
 from agentflow.check.glossary import MEANINGS
-
-pytestmark = pytest.mark.real_time
 
 
 class Voter:

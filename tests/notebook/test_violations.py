@@ -13,8 +13,6 @@ from agentflow.notebook.live.kinds import scene_of
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 
-pytestmark = pytest.mark.real_time
-
 
 class Register:
     colour = "never changes"

@@ -22,7 +22,6 @@ def test_the_line_shows_states_as_lengths_and_ends_as_a_sentence():
     assert over.endswith("<div class='agentflow-wait'>etl: 8 tasks, waited 1 min 4 s</div>")
 
 
-@pytest.mark.real_time
 def test_there_is_no_line_while_the_live_view_of_the_run_is_in_sight(monkeypatch):
     monkeypatch.setenv(session.MODE, "live")
     gate = threading.Event()

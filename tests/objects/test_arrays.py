@@ -14,8 +14,6 @@ from agentflow.objects import shared_memory as paging
 from agentflow.objects.copying import LARGE_ARRAY_BYTES
 from agentflow.objects.lending import LARGE_BUFFER_BYTES
 
-pytestmark = pytest.mark.real_time
-
 LARGE_ARRAY = np.arange(LARGE_BUFFER_BYTES // 8 + 5, dtype=float)
 
 

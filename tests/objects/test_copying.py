@@ -307,7 +307,6 @@ def test_parts_that_are_made_for_the_copy_only_are_not_taken_for_others():
     assert [each.more for each in made] == [[at] for at in range(200)]
 
 
-@pytest.mark.real_time
 def test_copying_does_not_import_numpy_or_pandas():
     code = "import sys; from agentflow.objects.lending import keep; keep([{}, [set()]]).lend();"
     code += "assert not {'pandas', 'numpy'} & set(sys.modules)"
@@ -329,7 +328,6 @@ def test_a_long_chain_is_copied_to_its_end():
     assert mine.parts is not last.parts
 
 
-@pytest.mark.real_time
 def test_a_chain_that_no_stack_has_room_for_is_shared():
     chain = last = Node()
     for _ in range(100_000):

@@ -14,8 +14,6 @@ from hypothesis import strategies as st
 from agentflow.errors import InvalidConfig, MissingExtra, ObjectLost
 from agentflow.objects import DividedStore, FileStore, MemoryStore, ObjectStore
 
-pytestmark = pytest.mark.real_time
-
 KEY = ("value", 7)
 
 

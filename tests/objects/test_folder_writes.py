@@ -21,8 +21,6 @@ from agentflow.objects import SharedFiles, url_files, value_files
 from agentflow.objects.base import StoreUnavailable
 from agentflow.objects.files import RemoteFiles
 
-pytestmark = pytest.mark.real_time
-
 CALLS, RESULT = ("payload", "me/1"), ("value", 7)
 PATIENCE = 60
 

@@ -130,7 +130,6 @@ def test_the_counts_are_those_of_a_dict(steps):
     assert len(store) == len(model)
 
 
-@pytest.mark.real_time
 def test_many_threads_leave_the_sums_right(store):
     old = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)

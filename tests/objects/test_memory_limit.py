@@ -37,7 +37,6 @@ def store():
     store.close()
 
 
-@pytest.mark.real_time
 def test_a_spilled_value_comes_back_whole_and_as_each_readers_own(store):
     class Local:
         pass
@@ -51,7 +50,6 @@ def test_a_spilled_value_comes_back_whole_and_as_each_readers_own(store):
     assert (found["array"].min(), found["lock"], type(found["local"])) == (1, lock, Local)
 
 
-@pytest.mark.real_time
 def test_a_spilled_value_whose_file_is_gone_counts_as_lost(store):
     store.put(KEY, Result(np.ones(1 << 20)))
     Path(store.stored(KEY).path).unlink()
@@ -60,7 +58,6 @@ def test_a_spilled_value_whose_file_is_gone_counts_as_lost(store):
     assert KEY not in store
 
 
-@pytest.mark.real_time
 def test_deleting_a_spilled_value_deletes_its_file(store):
     store.put(KEY, Result(np.ones(1 << 20)))
     path = Path(store.stored(KEY).path)
@@ -68,7 +65,6 @@ def test_deleting_a_spilled_value_deletes_its_file(store):
     assert not path.exists()
 
 
-@pytest.mark.real_time
 def test_a_result_with_memory_of_an_extension_is_spilled_however_small_it_seems(store):
     image = Image.new("L", (4, 4), 7)
     store.put(KEY, Result(image))
@@ -76,7 +72,6 @@ def test_a_result_with_memory_of_an_extension_is_spilled_however_small_it_seems(
     assert store.get(KEY) == image
 
 
-@pytest.mark.real_time
 def test_spilling_continues_after_a_cleaner_removed_the_folder(store):
     shutil.rmtree(Path(store.scratch.new_path()).parent)
     store.put(KEY, Result(np.ones(1 << 20)))

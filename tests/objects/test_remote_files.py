@@ -9,8 +9,6 @@ from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.objects import ObjectStore
 from agentflow.objects.files import RemoteFiles
 
-pytestmark = pytest.mark.real_time
-
 KEY = ("value", 7)
 
 

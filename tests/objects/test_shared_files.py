@@ -17,8 +17,6 @@ from own_program import running
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.objects import MemoryStore, ObjectStore, SharedFiles
 
-pytestmark = pytest.mark.real_time
-
 KEY = ("value", 7)
 
 READER = """

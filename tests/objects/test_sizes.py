@@ -122,7 +122,6 @@ def test_a_large_nest_is_measured_at_once():
     assert min(spent) < 0.01
 
 
-@pytest.mark.real_time
 def test_measuring_does_not_import_pandas():
     code = "import sys; from agentflow.objects import MemoryStore; s = MemoryStore(); s.put('k', [1]); s.get('k');"
     code += "assert not {'pandas', 'numpy'} & set(sys.modules)"

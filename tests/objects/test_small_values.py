@@ -13,8 +13,6 @@ from hypothesis import strategies as st
 from agentflow.objects import small_values
 from agentflow.objects.small_values import SmallValues
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def store(tmp_path):

@@ -29,8 +29,6 @@ from agentflow.objects import FileStore, url_files
 from agentflow.objects.files import RemoteFiles
 from agentflow.remote.values import AnnouncedValues, checked_url
 
-pytestmark = pytest.mark.real_time
-
 KEY = ("value", 7)
 PATIENCE = 60
 

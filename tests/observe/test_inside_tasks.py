@@ -25,8 +25,6 @@ from agentflow.cluster.api import backend_of
 from agentflow.cluster.run import progress_of
 from agentflow.observe.status import cluster_status, run_status
 
-pytestmark = pytest.mark.real_time
-
 MIB = 1 << 20
 IS_LINUX = sys.platform == "linux"
 

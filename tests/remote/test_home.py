@@ -16,8 +16,6 @@ from agentflow.remote.home_repair import certify
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp import Credentials
 
-pytestmark = pytest.mark.real_time
-
 
 def test_programs_that_open_a_new_home_at_once_get_certificates_of_one_authority(tmp_path):
     names = [f"master-{number}" for number in range(8)]

@@ -12,8 +12,6 @@ from polling import SOON
 import agentflow as af
 from agentflow.remote import home_site
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):

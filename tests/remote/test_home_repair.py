@@ -14,8 +14,6 @@ from agentflow.transport.certificate_folder import CertificateFolder, holder_of
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp import Credentials
 
-pytestmark = pytest.mark.real_time
-
 SOON = 90.0
 ROLES = {"user": Role.CLIENT, "master-1": Role.MASTER, "worker-1": Role.WORKER}
 DAMAGE = {

@@ -13,8 +13,6 @@ from agentflow.remote import node_lock
 from agentflow.remote.home import Home
 from agentflow.remote.home_settings import changed_settings, new_settings
 
-pytestmark = pytest.mark.real_time
-
 USUAL = {
     "masters": 3,
     "workers": 4,

@@ -7,8 +7,6 @@ import agentflow as af
 from agentflow.remote import submission_checks
 from agentflow.transport.tcp import Limits
 
-pytestmark = pytest.mark.real_time
-
 SOON = 100.0
 VALUE = b"x" * 1_000_000
 

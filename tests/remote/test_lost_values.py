@@ -14,8 +14,6 @@ from agentflow.cluster.cluster import observe_home
 from agentflow.execution.compile import compile_flow
 from agentflow.objects.base import file_name
 
-pytestmark = pytest.mark.real_time
-
 SOON = 120
 HARMS = ("removed", "emptied", "truncated", "zero-filled")
 

@@ -1,11 +1,7 @@
-import pytest
-
 from agentflow.core.record import Record
 from agentflow.remote import merged_trace
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.record_codec import pack_records
-
-pytestmark = pytest.mark.real_time
 
 
 def told(first, count, payload=None):

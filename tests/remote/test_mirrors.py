@@ -2,8 +2,6 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
-
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.masters import master_config
@@ -11,8 +9,6 @@ from agentflow.remote import mirrors
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.operations import NodeReport, pack
 from agentflow.remote.record_codec import pack_records
-
-pytestmark = pytest.mark.real_time
 
 
 class SlowNode:

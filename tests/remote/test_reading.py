@@ -9,8 +9,6 @@ from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.remote import mirrors
 
-pytestmark = pytest.mark.real_time
-
 
 def test_the_trace_goes_on_while_a_node_stands_still(at_home):
     at_home.pause("worker-1")

@@ -1,13 +1,9 @@
 """What happened in a node's process can be told to another."""
 
-import pytest
-
 import agentflow as af
 from agentflow.core.raft import EntriesApplied, Entry, Message, RaftMessageType, Snapshot, Write
 from agentflow.core.record import Record
 from agentflow.remote.record_codec import pack_records, unpack_records
-
-pytestmark = pytest.mark.real_time
 
 
 def test_every_record_of_a_busy_cluster_comes_back_equal(sim):

@@ -7,8 +7,6 @@ from polling import SOON, until
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(autouse=True, scope="module")
 def nothing_left_behind(watched):

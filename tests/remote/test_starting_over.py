@@ -12,8 +12,6 @@ import agentflow as af
 from agentflow.remote.home import FORMAT, Home, HomeSettings
 from agentflow.remote.values import home_values
 
-pytestmark = pytest.mark.real_time
-
 
 def cell(home, **settings):
     """A name makes a cluster the same one, as a cell does."""

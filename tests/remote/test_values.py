@@ -12,8 +12,6 @@ from agentflow.objects import url_files
 from agentflow.objects.base import StoreUnavailable
 from agentflow.remote.values import checked_url, open_place
 
-pytestmark = pytest.mark.real_time
-
 IDENTITY = ClusterIdentity("5f0c", folder="5f0c")
 
 

@@ -8,8 +8,6 @@ from polling import until
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 HOUR = 3600.0
 
 SHIFTED_CLOCK = """

@@ -6,8 +6,6 @@ import pytest
 
 from agentflow.runtime.busy_polling import GAP_SECS, IN_A_ROW, BusyPolling, is_requested
 
-pytestmark = pytest.mark.real_time
-
 ROUND_S = GAP_SECS / 10
 
 

@@ -25,8 +25,6 @@ from agentflow.runtime.trace import Trace
 from agentflow.runtime.virtual import VirtualDriver
 from agentflow.transport.network import Network
 
-pytestmark = pytest.mark.real_time
-
 
 class Stage:
     """A host under virtual time, with three nodes that only listen."""

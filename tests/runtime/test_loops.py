@@ -10,8 +10,6 @@ import pytest
 
 from agentflow.runtime.loops import LoopThread, LoopWaker
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def loops():

@@ -5,8 +5,6 @@ import pytest
 
 from agentflow.runtime.networked import QUICK_WRITES, SLOW_SECS, SLOW_WRITES, OrderedWrites
 
-pytestmark = pytest.mark.real_time
-
 
 class Places:
     """A loop and a thread that run when the test says so, and a disk that takes as long as it says."""

@@ -30,8 +30,6 @@ from agentflow.runtime.host import Host
 from agentflow.runtime.loops import LoopThread, run_sync
 from agentflow.runtime.realtime import RealtimeDriver
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(autouse=True)
 def nothing_left_behind():

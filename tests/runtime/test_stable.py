@@ -5,8 +5,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.runtime.stable import StableDisk, StableMemory
 from agentflow.storage import MemoryDisk, SqliteDisk
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(params=["memory", "in bytes", "in a file"])
 def reopened(request, tmp_path):

@@ -18,8 +18,6 @@ from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.runtime.trace import Trace, canonical, vector_clocks
 
-pytestmark = pytest.mark.real_time
-
 
 def test_records_are_numbered_and_keep_the_newest():
     trace = Trace(limit=10)

@@ -18,8 +18,6 @@ from agentflow.runtime.trace import Trace
 from agentflow.runtime.virtual import VirtualDriver
 from agentflow.transport.network import Network
 
-pytestmark = pytest.mark.real_time
-
 
 def busy(kit, seed, **network):
     """Return a driver over five chattering nodes that are broken now and then."""

@@ -8,8 +8,6 @@ from polling import SOON
 
 from agentflow.runtime.wait import OneTimeGate, wait_until
 
-pytestmark = pytest.mark.real_time
-
 
 def interrupt_when(begun):
     def interrupt():

@@ -4,12 +4,9 @@ import fcntl
 import os
 import time
 
-import pytest
 from polling import SOON
 
 import agentflow as af
-
-pytestmark = pytest.mark.real_time
 
 
 def enter(home, here, gate):

@@ -52,7 +52,6 @@ def home_with_a_copy(tmp_path, masters):
     return home
 
 
-@pytest.mark.real_time
 def test_a_client_of_a_wiped_history_cannot_shut_down_the_new_cluster(tmp_path):
     home = tmp_path / "home"
     with af.Cluster(masters=1, workers=0, home=home) as old:

@@ -5,12 +5,8 @@ import urllib.error
 import urllib.request
 from types import SimpleNamespace
 
-import pytest
-
 from agentflow.runtime.loops import LoopThread
 from agentflow.server import endpoints
-
-pytestmark = pytest.mark.real_time
 
 
 def status(url):

@@ -15,8 +15,6 @@ from agentflow.cli.stop import run_stop
 from agentflow.remote.node_lock import holder
 from agentflow.server.restarts import PAUSE_SECS_MAX, Backoff, await_restart, is_wanted
 
-pytestmark = pytest.mark.real_time
-
 
 def die_once(mark):
     """Take the worker's process down at the first call, as the system does for want of memory."""

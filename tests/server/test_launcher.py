@@ -18,8 +18,6 @@ import pytest
 import agentflow as af
 from agentflow.errors import ObjectLost, ResultTooLarge, TaskFailed, Unpicklable
 
-pytestmark = pytest.mark.real_time
-
 SOON = 60.0  # not imported from `polling`: workers import this module, and cannot find that one
 
 

@@ -3,10 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
-pytestmark = pytest.mark.real_time
-
 HANGS = """
 import threading
 from agentflow.server import lifecycle

@@ -5,10 +5,7 @@ import subprocess
 import sys
 
 import psutil
-import pytest
 from own_program import running
-
-pytestmark = pytest.mark.real_time
 
 SUBMITS = """
 import pathlib, sys, time

@@ -9,8 +9,6 @@ from agentflow.runtime.trace import Trace
 from agentflow.server import packed_trace
 from agentflow.server.packed_trace import PackedTrace
 
-pytestmark = pytest.mark.real_time
-
 
 def all_since(packed, seq):
     """The answers that somebody gets who asks until there is no more."""

@@ -17,8 +17,6 @@ from agentflow.execution import run_code
 from agentflow.execution.compile import CallTable
 from agentflow.execution.shared_values import shared_values
 
-pytestmark = pytest.mark.real_time
-
 UTILS = """
 import os, pathlib, time
 

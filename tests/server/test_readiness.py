@@ -6,8 +6,6 @@ from agentflow.core.nodes.master import Master, MasterConfig
 from agentflow.core.raft import RaftConfig, Stored
 from agentflow.server.endpoints import MAX_UNAPPLIED, why_unready
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def master():

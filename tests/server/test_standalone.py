@@ -4,8 +4,6 @@ import pytest
 
 from agentflow.server.standalone import warn_if_locks_are_local
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.mark.parametrize(
     ("locks", "lines"), [("sqlite:///locks.db", 1), ("postgresql+psycopg://db.lab/locks", 0), (None, 0)]

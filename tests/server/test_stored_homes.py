@@ -12,8 +12,6 @@ import pytest
 import agentflow as af
 from agentflow.execution.shared_values import shared_values
 
-pytestmark = pytest.mark.real_time
-
 TESTDATA = Path(__file__).with_name("testdata")
 
 

@@ -9,8 +9,6 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.real_time
-
 TESTS = Path(__file__).resolve().parents[1]
 PROGRAM = TESTS / "faults" / "processes.py"
 

@@ -6,8 +6,6 @@ from process_judge import JUDGES, Evidence, Recovery, Sample, judged
 
 from agentflow.check import Outcome, TaskFact, Verdict
 
-pytestmark = pytest.mark.real_time
-
 KEY, OTHER_KEY = "chapter-1/c1-runs-0/1", "chapter-1/c1-runs-1/1"
 
 

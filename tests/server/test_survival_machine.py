@@ -79,7 +79,6 @@ sync("folder")
 """
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize(("detail", "overwritten"), [(CONTENT, "old"), (LENGTH, "new")])
 def test_a_power_cut_leaves_what_was_synced(machine, run, detail, overwritten):
     machine.record(detail)
@@ -91,7 +90,6 @@ def test_a_power_cut_leaves_what_was_synced(machine, run, detail, overwritten):
     assert not machine.lose_power(random.Random(1), survival=0.0), "what is left is on the disk"
 
 
-@pytest.mark.real_time
 def test_a_torn_file_keeps_its_synced_part(machine, run):
     run("for n in range(30): write(str(n), 'one', synced=True); write(str(n), ' two', 'a')\nsync('.')")
     machine.lose_power(random.Random(1), survival=1.0)
@@ -100,7 +98,6 @@ def test_a_torn_file_keeps_its_synced_part(machine, run):
     assert left > {"one", "one two", "one\0\0\0\0"}
 
 
-@pytest.mark.real_time
 def test_a_planted_fault_makes_syncs_cover_nothing(machine, run):
     machine.ignore_syncs("/value")
     run("write('value', 'data', synced=True); write('log', 'data', synced=True); sync('.')")
@@ -108,7 +105,6 @@ def test_a_planted_fault_makes_syncs_cover_nothing(machine, run):
     assert files(machine) == {"value": "", "log": "data"}
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize(("synchronous", "rows"), [("FULL", [(1,)]), ("NORMAL", [])])
 def test_the_syncs_of_sqlite_are_seen(machine, run, synchronous, rows):
     run(
@@ -121,7 +117,6 @@ def test_the_syncs_of_sqlite_are_seen(machine, run, synchronous, rows):
         assert database.execute("SELECT n FROM t").fetchall() == rows
 
 
-@pytest.mark.real_time
 def test_the_wall_clock_is_stepped_for_the_machine_alone(machine, run):
     machine.set_clock(8 * 3600)
     code = "import datetime, threading, time; threading.Event().wait(0.001)\n"
@@ -137,7 +132,6 @@ af.Cluster(1, 1, home="clusters/etl").shutdown()
 """
 
 
-@pytest.mark.real_time
 def test_a_new_home_survives_a_power_cut_and_a_clock_that_is_set_back(machine, run):
     machine.set_clock(14 * 3600)
     run(FOUNDING)
@@ -154,7 +148,6 @@ def test_a_new_home_survives_a_power_cut_and_a_clock_that_is_set_back(machine, r
         assert x509.load_pem_x509_certificate(path.read_bytes()).not_valid_before_utc < datetime.now(UTC)
 
 
-@pytest.mark.real_time
 def test_a_disk_in_a_new_folder_survives_a_power_cut(machine, run):
     run(
         "from agentflow.storage.sqlite import HardState, SqliteDisk, Write\n"

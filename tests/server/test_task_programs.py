@@ -59,7 +59,6 @@ def die_at_first(notes, source=START):
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-@pytest.mark.real_time
 def test_at_a_home_they_end_before_the_retry_and_when_the_worker_is_killed_or_shut_down(tmp_path):
     with af.Cluster(home=tmp_path / "home", masters=1, workers=1) as cluster:
         try:
@@ -75,7 +74,6 @@ def test_at_a_home_they_end_before_the_retry_and_when_the_worker_is_killed_or_sh
     await_end(pids)
 
 
-@pytest.mark.real_time
 def test_in_a_pool_they_end_before_the_retry(tmp_path):
     with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as cluster:
         assert cluster.submit(die_at_first, tmp_path / "notes", retries=1).result(timeout=SOON) == []
@@ -97,7 +95,6 @@ input()
 }
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("what", KILLED)
 def test_they_end_with_a_killed_program_and_others_of_its_process_group_go_on(what):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
@@ -113,7 +110,6 @@ def test_they_end_with_a_killed_program_and_others_of_its_process_group_go_on(wh
         assert neighbour.poll() is None
 
 
-@pytest.mark.real_time
 def test_where_the_limit_cannot_hold_the_mark_the_environment_does():
     mark = janitor.new_mark()
     source = f"""

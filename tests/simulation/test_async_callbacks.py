@@ -390,7 +390,6 @@ def test_a_callback_cannot_start_a_task_on_the_event_loop_of_a_notebook():
     asyncio.run(cell())
 
 
-@pytest.mark.real_time
 @pytest.mark.filterwarnings("ignore:.*a callback may not wait")
 def test_a_live_cluster_runs_the_same_class_and_can_be_replayed():
     with af.Cluster(nodes={"a": Node, "b": Node, "c": with_local(sleeps_in_asyncio)}) as cluster:
@@ -403,7 +402,6 @@ def test_a_live_cluster_runs_the_same_class_and_can_be_replayed():
         assert answers(af.Simulation.replay(cluster).run_for(1))[:3] == [(), (1,), ("timeout",)]
 
 
-@pytest.mark.real_time
 def test_a_student_process_gives_the_same_run_and_can_be_explored():
     def run(make):
         sim = busy(make)

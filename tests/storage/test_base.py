@@ -6,8 +6,6 @@ from agentflow.core.raft.messages import Entry, HardState, Snapshot, Stored
 from agentflow.errors import StorageFailed
 from agentflow.storage import check_stored
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.mark.parametrize(
     ("stored", "why"),

@@ -10,8 +10,6 @@ from agentflow.core.raft.messages import ConfState, Entry, EntryKind, HardState,
 from agentflow.errors import InvalidConfig, InvariantViolated
 from agentflow.storage import Disk
 
-pytestmark = pytest.mark.real_time
-
 relaxed = settings(
     deadline=None,
     max_examples=40,

@@ -9,8 +9,6 @@ from agentflow.core.raft.messages import Entry, HardState, Write
 from agentflow.errors import InvalidConfig, StorageFailed
 from agentflow.storage import DiskFault, DiskFaults, FaultyDisk, MemoryDisk
 
-pytestmark = pytest.mark.real_time
-
 
 def entry(index: int, term: int = 1) -> Write:
     return Write(HardState(term, None, 0), (Entry(index, term),))

@@ -6,8 +6,6 @@ from agentflow.core.raft.messages import Entry, HardState, Snapshot, Write
 from agentflow.errors import StorageFailed
 from agentflow.storage import MemoryDisk
 
-pytestmark = pytest.mark.real_time
-
 
 def test_a_copy_and_its_original_go_their_own_ways():
     disk = MemoryDisk("m1")

@@ -19,8 +19,6 @@ from agentflow.core.raft.messages import Entry, HardState, Snapshot, Stored, Wri
 from agentflow.errors import Closed, InvalidConfig, StorageFailed
 from agentflow.storage import SqliteDisk
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def path(tmp_path):

@@ -1,25 +1,45 @@
-"""A pytest plugin that retries tests marked `real_time` once, and fails the run if many need it.
+"""A pytest plugin that retries a test once if it drives a browser or an outside server, and fails the run if many need it.
 
-On a busy machine a real timeout can expire in a correct test, whereas a bug fails twice. Other tests are never retried.
+Those programs have timeouts and races of their own. Any other test that fails now and then has found a race in agentflow or
+in itself, which a retry would hide.
 """
 
 import pytest
 
 MAX_RETRIED = 3
 
+OUTSIDE_FILES = (
+    "tests/agents/test_nats.py",
+    "tests/e2e/test_quickstart.py",
+    "tests/e2e_live/",
+    "tests/executors/test_adapters.py",
+    "tests/git/test_service.py",
+    "tests/locks/test_pgbouncer.py",
+    "tests/manifests/test_control_plane.py",
+)
+"""The files and folders whose tests do so."""
 
-def pytest_configure(config):
-    config.addinivalue_line(
-        "markers", "real_time: depends on real threads, processes or clocks; retried once"
-    )
+OUTSIDE_SERVERS = {"bucket", "dask", "ipyparallel", "mariadb", "mpi", "pgbouncer", "postgresql", "ray"}
+"""Elsewhere, a test does so if it has a fixture or a parameter with one of these names."""
+
+NEVER_RETRIED = "tests/generated/"
+"""These tests exist to find races, on Dask too."""
+
+
+def may_retry(item):
+    if item.nodeid.startswith(NEVER_RETRIED):
+        return False
+    parameters = item.callspec.id.split("-") if hasattr(item, "callspec") else []
+    names = {*getattr(item, "fixturenames", ()), *parameters}
+    return item.nodeid.startswith(OUTSIDE_FILES) or not OUTSIDE_SERVERS.isdisjoint(names)
 
 
 def pytest_collection_modifyitems(config, items):
     # Mutants are run without pytest-rerunfailures, because their tests must fail.
     if config.pluginmanager.has_plugin("rerunfailures"):
-        for item in items:
-            if item.get_closest_marker("real_time"):
-                item.add_marker(pytest.mark.flaky(reruns=1))
+        for item in filter(may_retry, items):
+            # An exception in our own threads is our fault, whatever the test drives.
+            item.add_marker(pytest.mark.flaky(reruns=1, rerun_except="unexpected exceptions in the log"))
 
 
 def retried(config):

@@ -12,8 +12,6 @@ from agentflow.transport.certificate_folder import CertificateFolder, began_at, 
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp import Credentials
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def folder(tmp_path):

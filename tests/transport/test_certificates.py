@@ -8,8 +8,6 @@ import pytest
 from agentflow.errors import InvalidConfig
 from agentflow.transport.certificates import Identity, Role, issue, make_authority, read_identity
 
-pytestmark = pytest.mark.real_time
-
 
 def test_a_node_gets_a_certificate_that_says_who_it_is(tmp_path):
     make_authority(tmp_path / "ca", "etl-1.x")

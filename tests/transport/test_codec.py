@@ -10,8 +10,6 @@ from hypothesis import strategies as st
 from agentflow.core.raft.messages import Entry, Message, RaftMessageType, Snapshot
 from agentflow.transport.codec import TYPES, VERSION, MessageCodec, Undecodable
 
-pytestmark = pytest.mark.real_time
-
 plain = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text() | st.binary(),
     lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),

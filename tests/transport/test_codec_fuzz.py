@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import tracemalloc
 
-import pytest
 from hypothesis import given, reject, settings
 from hypothesis import strategies as st
 
@@ -13,8 +12,6 @@ from agentflow.core.control.commands import MEASURES_BYTES, CompletedRange, KeyS
 from agentflow.core.nodes.messages import Ask, Asks, Tell, Tells
 from agentflow.core.raft.messages import Message
 from agentflow.transport.codec import TYPES, VERSION, MessageCodec, Undecodable
-
-pytestmark = pytest.mark.real_time
 
 CODEC = MessageCodec()
 

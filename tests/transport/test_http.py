@@ -16,8 +16,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.runtime.wait import wait_until
 from agentflow.transport.http import WebServer, read_listen
 
-pytestmark = pytest.mark.real_time
-
 
 class Where(RequestHandler):
     def get(self):

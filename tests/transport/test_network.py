@@ -11,8 +11,6 @@ from hypothesis import strategies as st
 from agentflow.errors import InvalidConfig
 from agentflow.transport.network import Network
 
-pytestmark = pytest.mark.real_time
-
 NODES = ("a", "b", "c", "d")
 chances = st.sampled_from([0.0, 0.3, 1.0])
 spans = st.tuples(st.floats(0, 50), st.floats(0, 50)).map(lambda ends: (min(ends), max(ends)))

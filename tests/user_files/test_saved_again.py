@@ -14,8 +14,6 @@ from agentflow.manifests.kubernetes import secrets_of
 from agentflow.transport.certificates import Role, issue, make_authority
 from agentflow.transport.tcp.credentials import Credentials
 
-pytestmark = pytest.mark.real_time
-
 
 def save_again(paths, encoding):
     for path in paths:

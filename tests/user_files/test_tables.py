@@ -16,8 +16,6 @@ from agentflow.core.scheduling import TaskNode, Workflow
 from agentflow.errors import AgentflowError, DuplicateTask, InvalidConfig
 from agentflow.observe.tables.export import read
 
-pytestmark = pytest.mark.real_time
-
 
 def frame(text, **options):
     return pd.read_csv(io.StringIO(text), **options)

@@ -12,8 +12,6 @@ from agentflow.labs.exercises.exercise import seeds_in
 from agentflow.labs.exercises.submissions import cells_of, submissions
 from agentflow.user_files.text import decode, read_text, syntax_advice
 
-pytestmark = pytest.mark.real_time
-
 ENCODINGS = ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"]
 LINES = st.lists(st.text(st.characters(codec="utf-8", exclude_characters="\0\r\n")), max_size=4)
 

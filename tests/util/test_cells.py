@@ -6,7 +6,7 @@ import pytest
 from jupyter_client.manager import run_kernel
 
 # jupyter_client warns that a kernel on loopback speaks TCP.
-pytestmark = [pytest.mark.real_time, pytest.mark.filterwarnings("ignore")]
+pytestmark = pytest.mark.filterwarnings("ignore")
 
 
 @pytest.fixture(autouse=True)

@@ -3,8 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
 from agentflow.core.scheduling import (
     HealthCheckConfig,
     TaskDependencyGraph,
@@ -12,8 +10,6 @@ from agentflow.core.scheduling import (
     WorkerInfo,
     WorkerRegistry,
 )
-
-pytestmark = pytest.mark.real_time
 
 
 def test_classes_without_a_clock_read_the_monotonic_one(monkeypatch):

@@ -13,8 +13,6 @@ import pytest
 import agentflow as af
 from agentflow.executors.pickling import dumps
 
-pytestmark = pytest.mark.real_time
-
 CELL = """
 import abc, dataclasses, functools, math, typing
 

@@ -12,8 +12,6 @@ import pytest
 import agentflow as af
 from agentflow._util.numeric import is_blank, number, seconds, whole
 
-pytestmark = pytest.mark.real_time
-
 TABLE = pd.DataFrame(
     {"count": [2, 4], "gaps": [3, None], "wide": pd.array([5, None], "Int64"), "flag": [True, False]}
 )

@@ -8,8 +8,6 @@ import pytest
 import agentflow as af
 from agentflow._util.portable_files import locked, try_lock
 
-pytestmark = pytest.mark.real_time
-
 
 def test_the_lock_is_the_flock_that_earlier_releases_take(tmp_path):
     with locked(tmp_path / "lock"), open(tmp_path / "lock") as earlier, pytest.raises(BlockingIOError):

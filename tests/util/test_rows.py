@@ -12,8 +12,6 @@ from agentflow._util.rows import ANY, COUNT, FLAG, INSTANT, NUMBER, SECONDS, TEX
 from agentflow.observe.tables import schemas
 from agentflow.observe.tables.rows import event_row
 
-pytestmark = pytest.mark.real_time
-
 TIMES = st.floats(0, 1e7)
 VALUES = {
     SECONDS: st.none() | TIMES | st.integers(0, 1000),

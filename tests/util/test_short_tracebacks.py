@@ -11,8 +11,6 @@ import pytest
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 def functions(call):
     """The functions that the traceback of an error leads through, from the caller on."""

@@ -18,8 +18,6 @@ from agentflow.cluster.suggestions import (
 from agentflow.core.scheduling.suggestions import OF_HANDLE, OF_OPTIONS, OF_WORKFLOW
 from agentflow.core.scheduling.task_options import OPTIONS
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(scope="module")
 def sim():

@@ -4,7 +4,6 @@ import io
 import logging
 import unicodedata
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -12,8 +11,6 @@ from agentflow._util.text import visible, visible_lines
 from agentflow.cli.output import TextConsole, table_of
 from agentflow.monitoring.logs import LineHandler
 from agentflow.observe.explaining import Explanation, Finding
-
-pytestmark = pytest.mark.real_time
 
 NAME = "a\x1b[2J\r\x9b\u202e:smile:"
 SHOWN = r"a\x1b[2J\r\x9b\u202e:smile:"

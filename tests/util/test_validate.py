@@ -9,8 +9,6 @@ import pytest
 from agentflow._util import validate
 from agentflow.errors import InvalidConfig
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.mark.parametrize("check", [validate.integer, validate.number, validate.seconds])
 @pytest.mark.parametrize("value", [None, True, "3", math.nan, math.inf, [3]])

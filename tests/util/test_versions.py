@@ -14,8 +14,6 @@ from agentflow.executors import pickling
 from agentflow.objects.value_files import unpickle
 from agentflow.remote.submission_checks import WorkerVersions
 
-pytestmark = pytest.mark.real_time
-
 OURS = {"Python": "3.12", "numpy": "2.1.0"}
 
 CALLS = {

@@ -10,8 +10,6 @@ import agentflow as af
 from agentflow.errors import InvalidConfig
 from agentflow.web.access import Access
 
-pytestmark = pytest.mark.real_time
-
 
 class Talker:
     """A node that greets the others."""

@@ -15,8 +15,6 @@ from polling import SOON
 
 import agentflow as af
 
-pytestmark = pytest.mark.real_time
-
 
 def test_each_call_changes_its_own_copy_of_an_argument(way):
     def add(name, names, settings, numbers, table):

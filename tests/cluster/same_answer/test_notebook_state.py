@@ -13,8 +13,6 @@ from polling import SOON
 import agentflow as af
 from agentflow.execution.copied_generators import CopiedGenerator
 
-pytestmark = pytest.mark.real_time
-
 ITEMS = range(5)
 FAILED = (af.TaskFailed, af.UpstreamFailed)
 """With chunks, the task that joins them is the one whose result is read."""

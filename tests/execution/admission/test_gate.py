@@ -8,8 +8,6 @@ import pytest
 import agentflow as af
 from agentflow.execution.admission import gate, line, meter
 
-pytestmark = pytest.mark.real_time
-
 DATA = bytes(1 << 20)
 
 

@@ -14,7 +14,7 @@ from agentflow.core.record import Record
 from agentflow.labs.programs import lines, node, run, supervisor
 from agentflow.labs.workloads.client import Client
 
-pytestmark = [pytest.mark.real_time, pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX")]
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX")
 
 QUICK = {"seconds": 0.5, "rate": 100, "recovery": 0}
 

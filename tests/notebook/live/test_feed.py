@@ -32,7 +32,6 @@ def shown(view):
     return json.loads(view.snapshot or b"{}")
 
 
-@pytest.mark.real_time
 def test_ten_views_of_one_cluster_cost_one_feed(cluster):
     views = [cluster.watch() for _ in range(10)]
     assert len(set(map(id, views))) == 1, "one model serves all displays"
@@ -40,7 +39,6 @@ def test_ten_views_of_one_cluster_cost_one_feed(cluster):
     assert len(threads("agentflow-views")) == 1
 
 
-@pytest.mark.real_time
 def test_what_nobody_sees_costs_no_thread_and_comes_back_when_it_is_seen(cluster):
     view, feed = cluster.watch(), feeds.feed_of(cluster)
     until(lambda: view.snapshot)
@@ -52,7 +50,6 @@ def test_what_nobody_sees_costs_no_thread_and_comes_back_when_it_is_seen(cluster
     until(lambda: feed.ticks > before)
 
 
-@pytest.mark.real_time
 def test_a_simulation_at_rest_answers_each_call_with_a_snapshot_though_nothing_moves():
     sim = af.Simulation(masters=3, seed=1)
     view = sim.watch()
@@ -67,7 +64,6 @@ def test_a_simulation_at_rest_answers_each_call_with_a_snapshot_though_nothing_m
     assert {each["now"] for each in sent} == {0}
 
 
-@pytest.mark.real_time
 def test_at_most_ten_updates_a_second(cluster):
     view, feed = cluster.watch(), feeds.feed_of(cluster)
     until(lambda: view.snapshot)
@@ -76,7 +72,6 @@ def test_at_most_ten_updates_a_second(cluster):
     assert feed.ticks - before <= 10 * (time.monotonic() - began) + 1
 
 
-@pytest.mark.real_time
 def test_a_snapshot_tells_what_the_cluster_is(cluster):
     view = cluster.watch()
     until(lambda: shown(view).get("leader"))
@@ -91,7 +86,6 @@ def said_by(view):
     return said
 
 
-@pytest.mark.real_time
 def test_a_control_does_what_its_line_of_python_says(cluster):
     view = cluster.watch()
     said = said_by(view)
@@ -102,7 +96,6 @@ def test_a_control_does_what_its_line_of_python_says(cluster):
     assert cluster.masters["master-2"].state == "down"
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize(
     "content",
     [
@@ -126,7 +119,6 @@ def test_what_makes_no_sense_is_refused_in_the_view(cluster, content):
     assert cluster.masters["master-1"].state == "up"
 
 
-@pytest.mark.real_time
 def test_a_run_that_has_ended_can_be_asked_about_until_it_is_gone():
     with af.Cluster(masters=1, workers=1) as cluster:
         run = cluster.submit(abs, -1)
@@ -147,13 +139,11 @@ def test_a_run_that_has_ended_can_be_asked_about_until_it_is_gone():
     assert said[1]["error"] == "Closed: the run that this view shows is gone: no variable refers to it"
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("content", [None, 7, [], "do", {}, {"what": None}])
 def test_noise_from_a_browser_is_no_error(cluster, content):
     cluster.watch()._heard(None, content, [])
 
 
-@pytest.mark.real_time
 def test_closing_ends_the_feed_and_shows_the_last_of_it():
     cluster = af.Cluster(masters=3, workers=1)
     view = cluster.watch()
@@ -235,7 +225,6 @@ def tried_again(view):
     until(lambda: feed.ticks >= before + 2)
 
 
-@pytest.mark.real_time
 @pytest.mark.logs_exception("cannot be drawn")
 def test_a_view_that_cannot_be_drawn_says_so_and_follows_again_when_it_can(cluster, caplog):
     view = widget_of(Fragile, cluster)
@@ -256,7 +245,6 @@ def test_a_view_that_cannot_be_drawn_says_so_and_follows_again_when_it_can(clust
     assert told[0].exc_info[1].args == ("no such state",)
 
 
-@pytest.mark.real_time
 @pytest.mark.logs_exception("cannot be drawn")
 def test_a_view_that_cannot_be_drawn_leaves_the_others_alone(cluster, caplog):
     broken, whole = widget_of(Fragile, cluster), cluster.watch()
@@ -268,7 +256,6 @@ def test_a_view_that_cannot_be_drawn_leaves_the_others_alone(cluster, caplog):
     assert broken.failed
 
 
-@pytest.mark.real_time
 @pytest.mark.logs_exception("cannot be drawn")
 def test_a_trace_that_cannot_be_read_is_told_in_every_view(cluster, caplog):
     feed = feeds.feed_of(cluster)
@@ -281,7 +268,6 @@ def test_a_trace_that_cannot_be_read_is_told_in_every_view(cluster, caplog):
     assert len([each for each in caplog.records if each.name == "agentflow"]) == 1
 
 
-@pytest.mark.real_time
 @pytest.mark.logs_exception("cannot be drawn")
 def test_a_view_that_cannot_be_drawn_does_not_keep_its_cluster_from_closing(caplog):
     cluster = af.Cluster(masters=1, workers=0)
@@ -292,7 +278,6 @@ def test_a_view_that_cannot_be_drawn_does_not_keep_its_cluster_from_closing(capl
     until(lambda: not threads("agentflow-views"))
 
 
-@pytest.mark.real_time
 def test_a_dashboard_can_be_shown_again_when_a_part_of_it_is_gone():
     kept, gone = (af.Simulation(masters=3, seed=seed) for seed in (1, 2))
     board = af.dashboard(kept, gone)
@@ -303,7 +288,6 @@ def test_a_dashboard_can_be_shown_again_when_a_part_of_it_is_gone():
     assert "text/html" in shown
 
 
-@pytest.mark.real_time
 def test_the_retry_button_brings_a_finished_view_back_and_it_stays_live(cluster):
     answers = ["1", "one"]
     run = cluster.submit(lambda: int(answers.pop())).wait(60)
@@ -315,7 +299,6 @@ def test_the_retry_button_brings_a_finished_view_back_and_it_stays_live(cluster)
     assert shown(view)["causes"] == []
 
 
-@pytest.mark.real_time
 @pytest.mark.logs_exception("cannot be drawn")
 def test_a_final_snapshot_that_failed_is_sent_at_the_next_heartbeat(cluster, monkeypatch, caplog):
     run = cluster.submit(abs, -1).wait(60)

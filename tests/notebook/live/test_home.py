@@ -11,8 +11,6 @@ from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tables import TABLES
 from agentflow.notebook.live.tail import Tail
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(scope="module")
 def home(tmp_path_factory):

@@ -2,16 +2,12 @@
 
 import json
 
-import pytest
-
 import agentflow as af
 from agentflow.cluster.api import backend_of
 from agentflow.notebook.live.line import LineScene, cluster_line, line_html, line_text
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.observe.status import published
-
-pytestmark = pytest.mark.real_time
 
 
 def test_a_line_says_who_leads_what_is_up_what_runs_and_what_is_wrong():

@@ -11,8 +11,6 @@ from agentflow.notebook.live.player import PlayerScene
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 
-pytestmark = pytest.mark.real_time
-
 
 class Counter:
     """Adds up what it is told, and decides at 3."""

@@ -12,8 +12,6 @@ from agentflow.notebook.live.player import PlayerScene
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def sim():

@@ -10,7 +10,7 @@ import agentflow as af
 from agentflow.labs.programs import run
 from agentflow.notebook.live import session
 
-pytestmark = [pytest.mark.real_time, pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX")]
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX")
 
 
 def test_a_cell_shows_the_programs_and_their_partitions_until_the_run_ends(monkeypatch):

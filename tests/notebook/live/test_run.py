@@ -18,8 +18,6 @@ from agentflow.notebook.live.scene import ClusterReading, Pace
 from agentflow.notebook.live.tail import Tail
 from agentflow.observe.status.runs import run_status
 
-pytestmark = pytest.mark.real_time
-
 HOSTILE = "<img src=x onerror=alert(1)>\"'&</script>\x00\u202e" + "w" * 300
 
 

@@ -15,8 +15,6 @@ from agentflow.notebook.live.tables import TABLES
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.magics import status_text, workflow_of
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.mark.parametrize("part", TABLES)
 def test_every_part_shows_itself_with_a_cell_a_column(part):

@@ -130,7 +130,6 @@ def test_wishes_that_cannot_be_fulfilled_are_refused(wish, said):
         by_hand().diagram(**wish)
 
 
-@pytest.mark.real_time
 def test_the_past_of_a_live_cluster_cannot_be_read_again():
     with af.Cluster(masters=1, workers=0) as cluster, pytest.raises(InvalidConfig, match="only a simulation"):
         cluster.diagram(state="phase")

@@ -22,8 +22,6 @@ from agentflow.observe.status.details import (
     waiting_in_queue,
 )
 
-pytestmark = pytest.mark.real_time
-
 
 def boxes(name="agent", count=4, **changes):
     return tuple(

@@ -98,7 +98,6 @@ def test_a_film_without_a_moment_says_so(read):
     assert "nothing has happened" in read(af.Simulation(masters=3, seed=7).film().svg()).words
 
 
-@pytest.mark.real_time
 def test_a_live_cluster_has_a_film_too():
     with af.Cluster(masters=3, workers=0) as cluster:
         cluster.client("c").set("x", 1)

@@ -149,7 +149,6 @@ def overlaps(placed, sizes):
     return found
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("engine", ["wasi", "dot", "none"])
 def test_every_engine_places_boxes_apart_and_from_left_to_right(engine, monkeypatch, program):
     if engine != "wasi":

@@ -13,8 +13,6 @@ from agentflow.notebook.pictures import panel, queue_depth, run, svg, theme
 from agentflow.observe.status import ClusterStatus, MasterStatus, QueuePoint, Reign, WorkerStatus
 from agentflow.observe.status.milestones import Milestone
 
-pytestmark = pytest.mark.real_time
-
 CLUSTER_PICTURES = {
     "panel": panel.cluster_svg,
     "narrow": lambda status: panel.cluster_svg(status, 480),

@@ -6,8 +6,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 ROOT = Path(__file__).resolve().parents[3]
 MAKE = ROOT / "notebooks" / "pictures" / "make.py"
 
@@ -16,7 +14,6 @@ def make(*options):
     return subprocess.run([sys.executable, str(MAKE), *options], capture_output=True, text=True, timeout=100)
 
 
-@pytest.mark.real_time
 def test_the_pictures_show_what_the_script_draws():
     done = make("--check")
     assert done.returncode == 0, done.stderr

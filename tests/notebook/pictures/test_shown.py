@@ -97,7 +97,6 @@ def check(bundle):
     return page
 
 
-@pytest.mark.real_time
 def test_a_cluster_shows_its_panel_and_the_same_facts_as_tables(cluster):
     page = check(cluster._repr_mimebundle_())
     assert len(page.images) == 1
@@ -106,7 +105,6 @@ def test_a_cluster_shows_its_panel_and_the_same_facts_as_tables(cluster):
     assert "master-1" in page.words
 
 
-@pytest.mark.real_time
 def test_a_closed_cluster_shows_its_last_state():
     cluster = af.Cluster(masters=3, workers=1)
     run = cluster.submit(sum, [1, 2])
@@ -164,7 +162,6 @@ def test_the_table_of_a_workflow_has_every_task():
     assert "<td>clean</td><td>high</td><td>load</td><td>–</td><td>2</td>" in shown
 
 
-@pytest.mark.real_time
 def test_a_display_does_not_wait_for_a_loop_that_stands_still(cluster):
     known = published(backend_of(cluster))
     run = cluster.submit(sum, [1, 2])
@@ -287,7 +284,6 @@ def test_without_a_converter_a_png_names_what_would_help(tmp_path, monkeypatch):
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.real_time
 def test_a_png_has_twice_the_pixels_of_its_picture(new_cluster, program):
     program("chromium")
     from agentflow.notebook.pictures.panel import worker_svg
@@ -316,7 +312,6 @@ def test_a_report_is_one_file_that_asks_the_network_for_nothing(sim, run, tmp_pa
     assert [path.name for path in tmp_path.iterdir()] == ["report.html"]
 
 
-@pytest.mark.real_time
 def test_a_report_of_a_closed_cluster_is_written_too(tmp_path):
     cluster = af.Cluster(masters=1, workers=1)
     run = cluster.submit(sum, [1, 2])
@@ -353,7 +348,6 @@ def test_plots_draw_on_an_axis_that_is_passed(sim, run):
     assert ax.texts
 
 
-@pytest.mark.real_time
 def test_drawing_without_an_axis_imports_no_plotting_library(sim, run):
     import subprocess
     import sys

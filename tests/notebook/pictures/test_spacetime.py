@@ -236,7 +236,6 @@ def test_a_diagram_is_saved_as_svg_and_html(half_a_minute, tmp_path):
     assert "data:image/svg+xml" in picture.save(tmp_path / "fig.html").read_text(encoding="utf-8")
 
 
-@pytest.mark.real_time
 def test_a_live_cluster_has_a_diagram_too():
     with af.Cluster(masters=3, workers=0) as cluster:
         cluster.client("c").set("x", 1)

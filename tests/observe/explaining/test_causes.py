@@ -24,8 +24,6 @@ from agentflow.observe.diagnosis import snapshot_of
 from agentflow.observe.explaining import CAUSES, Finding, Machines
 from agentflow.observe.explaining.cluster_health import diagnose
 
-pytestmark = pytest.mark.real_time
-
 SHOWN = set()
 
 

@@ -43,14 +43,12 @@ def well(cluster):
     return diagnosis(cluster, lambda said: said.cause == "well")
 
 
-@pytest.mark.real_time
 def test_all_is_well_says_what_was_checked_and_what_was_not(cluster):
     said = well(cluster)
     assert "write access to the home" in said.checked
     assert said.endswith("Not checked: the lock database.")
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize("node", ["master-1", "worker-1"])
 def test_a_process_that_does_not_answer_is_called_neither_well_nor_down(cluster, node):
     well(cluster)
@@ -65,7 +63,6 @@ def test_a_process_that_does_not_answer_is_called_neither_well_nor_down(cluster,
     assert set(said.causes) == {"no_answer"}
 
 
-@pytest.mark.real_time
 def test_a_client_that_comes_while_a_worker_is_silent_does_not_say_that_it_is_starting(cluster):
     well(cluster)
     process = process_of(cluster, "worker-1")
@@ -78,7 +75,6 @@ def test_a_client_that_comes_while_a_worker_is_silent_does_not_say_that_it_is_st
     assert "starting" not in said
 
 
-@pytest.mark.real_time
 def test_a_node_that_is_out_of_files_is_named_and_works_again_afterwards(cluster):
     well(cluster)
     process = process_of(cluster, "worker-1")
@@ -92,7 +88,6 @@ def test_a_node_that_is_out_of_files_is_named_and_works_again_afterwards(cluster
     assert cluster.submit(os.getpid).result(timeout=SOON) == process.pid
 
 
-@pytest.mark.real_time
 def test_a_client_that_is_out_of_files_does_not_take_the_nodes_for_dead(cluster):
     well(cluster)
     resource = pytest.importorskip("resource")
@@ -106,7 +101,6 @@ def test_a_client_that_is_out_of_files_does_not_take_the_nodes_for_dead(cluster)
     assert said.startswith("Too many open files in this program")
 
 
-@pytest.mark.real_time
 def test_a_running_node_repairs_the_files_by_which_it_is_found(cluster):
     well(cluster)
     home, pid = cluster.home, process_of(cluster, "worker-1").pid
@@ -117,7 +111,6 @@ def test_a_running_node_repairs_the_files_by_which_it_is_found(cluster):
     assert process_of(cluster, "worker-1").pid == pid
 
 
-@pytest.mark.real_time
 def test_a_master_that_cannot_write_is_named_with_its_file_and_needs_no_restart(cluster):
     well(cluster)
     process = process_of(cluster, "master-1")

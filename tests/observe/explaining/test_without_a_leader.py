@@ -7,8 +7,6 @@ import pytest
 import agentflow as af
 from agentflow.storage.faulty import FaultyDisk
 
-pytestmark = pytest.mark.real_time
-
 PATIENCE = 15.0
 """Seconds, fifty election time-outs, after which who could lead does."""
 

@@ -6,8 +6,6 @@ import agentflow as af
 from agentflow.cluster.api import backend_of
 from agentflow.observe.status import cluster_status
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def sim():

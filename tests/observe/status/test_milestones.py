@@ -6,8 +6,6 @@ import agentflow as af
 from agentflow.observe.status import Reign
 from agentflow.observe.status.milestones import leaderless, milestones
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.mark.parametrize(
     ("reigns", "now", "closed", "gaps"),

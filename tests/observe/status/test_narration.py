@@ -8,8 +8,6 @@ from agentflow.observe.status import published
 from agentflow.observe.status.narration import course
 from agentflow.observe.status.spacetime import spacetime
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(scope="module")
 def sim():

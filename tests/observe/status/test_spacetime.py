@@ -10,8 +10,6 @@ from agentflow.core.record import Record
 from agentflow.observe.status.message_labels import FAMILIES, message_label
 from agentflow.observe.status.spacetime import MAX_HOPS, spacetime
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(scope="module")
 def sim():

@@ -1,10 +1,6 @@
 """What a request costs: time, message delays and messages."""
 
-import pytest
-
 import agentflow as af
-
-pytestmark = pytest.mark.real_time
 
 
 class Leader:

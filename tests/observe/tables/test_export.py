@@ -27,8 +27,6 @@ from agentflow.observe.tables.export import (
     schemas_of,
 )
 
-pytestmark = pytest.mark.real_time
-
 
 def fail():
     raise ValueError("=cmd|' /C calc'!A0 \ud800 <b>bold</b> \x01")

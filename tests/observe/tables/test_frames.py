@@ -10,8 +10,6 @@ from agentflow.observe.status import cluster_status
 from agentflow.observe.tables import schemas
 from agentflow.storage.memory import MemoryDisk
 
-pytestmark = pytest.mark.real_time
-
 PROMISED = {
     "runs": "run name state submitted_at finished_at run_s tasks completed failed",
     "tasks": "run task name state priority group worker attempts submitted_s ready_s started_s finished_s wait_s run_s "

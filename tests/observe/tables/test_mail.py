@@ -7,8 +7,6 @@ import pytest
 import agentflow as af
 from agentflow.observe.tables.rows import mail_rows
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture(scope="module")
 def sim():

@@ -13,8 +13,6 @@ import agentflow as af
 from agentflow.observe.waiting import WaitStatus
 from agentflow.observe.waiting.terminal_line import line
 
-pytestmark = pytest.mark.real_time
-
 JOB = """
 import threading, agentflow as af
 gate = threading.Event()

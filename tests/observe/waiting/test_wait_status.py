@@ -1,10 +1,6 @@
 """The guess of the time to go: on good ground or not at all."""
 
-import pytest
-
 from agentflow.observe.waiting import TimeLeft
-
-pytestmark = pytest.mark.real_time
 
 
 def guesses(ends, step=0.25):

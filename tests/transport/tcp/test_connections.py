@@ -19,8 +19,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.transport.certificates import issue, make_authority
 from agentflow.transport.tcp import Credentials, Limits, Links, Reason
 
-pytestmark = pytest.mark.real_time
-
 
 def vote(source, to):
     return Message(RaftMessageType.VOTE, to, source, term=2)

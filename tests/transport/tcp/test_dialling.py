@@ -10,8 +10,6 @@ import pytest
 from agentflow.transport.tcp import dialling
 from agentflow.transport.tcp.dialling import Dialler
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.mark.parametrize(("is_there", "longest"), [(False, dialling.ABSENT_S), (True, 2.0)])
 def test_who_is_absent_is_called_again_sooner_than_who_turned_us_away(monkeypatch, is_there, longest):

@@ -13,8 +13,6 @@ from agentflow.transport.certificates import Role, issue, make_authority
 from agentflow.transport.tcp import Credentials
 from agentflow.transport.tcp.first_contact import credentials_for, find_masters, local_host_for, wait_for_peer
 
-pytestmark = pytest.mark.real_time
-
 
 @pytest.fixture
 def me(certs):

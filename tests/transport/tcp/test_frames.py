@@ -9,8 +9,6 @@ from hypothesis import strategies as st
 
 from agentflow.transport.tcp.frames import HEAD, BadFrame, FrameReader, Kind, frame
 
-pytestmark = pytest.mark.real_time
-
 LIMIT = 40
 frames = st.lists(st.tuples(st.integers(0, 255), st.binary(max_size=LIMIT - 1)), max_size=8)
 lengths = st.integers(0, LIMIT + 3) | st.integers(0, 2**32 - 1)

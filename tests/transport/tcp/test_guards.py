@@ -19,8 +19,6 @@ from agentflow.transport.codec import MessageCodec
 from agentflow.transport.tcp import Limits, Reason, Roster
 from agentflow.transport.tcp.frames import PROTOCOL, Envelope, Hello, Kind
 
-pytestmark = pytest.mark.real_time
-
 
 def envelope(payload, source="", destination=""):
     return msgspec.msgpack.encode(Envelope(source, destination, 1, 1, MessageCodec().encode(payload)))

@@ -2,16 +2,12 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
-
 from agentflow.core.agents.messages import AgentMessage, MessageType
 from agentflow.core.control.commands import KeySet
 from agentflow.core.nodes.messages import Ask, Tell
 from agentflow.core.raft.messages import Message, RaftMessageType
 from agentflow.core.record import Record
 from agentflow.transport.tcp import Limits, Reason, Roster
-
-pytestmark = pytest.mark.real_time
 
 
 def vote(source, to):

@@ -9,8 +9,6 @@ import pytest
 
 from agentflow.transport.tcp.listener import RETRY_S, Listener, ShortageLog
 
-pytestmark = pytest.mark.real_time
-
 resource = pytest.importorskip("resource")
 CALLERS = 20
 

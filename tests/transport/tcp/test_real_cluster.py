@@ -16,8 +16,6 @@ from agentflow.core.raft.messages import Message, RaftMessageType
 from agentflow.transport.certificates import issue, make_authority
 from agentflow.transport.tcp import Reason
 
-pytestmark = pytest.mark.real_time
-
 GROWTH_BYTES = 20e6
 """Two hundred silent connections hold a third of it, until their time is over."""
 

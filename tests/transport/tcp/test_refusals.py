@@ -1,10 +1,6 @@
 from __future__ import annotations
 
-import pytest
-
 from agentflow.transport.tcp import Reason, Refusals
-
-pytestmark = pytest.mark.real_time
 
 
 def test_a_flood_is_counted_and_the_log_has_a_line_a_minute(caplog):

@@ -15,8 +15,6 @@ from agentflow.errors import (
 )
 from agentflow.transport.tcp import Limits
 
-pytestmark = pytest.mark.real_time
-
 
 class Answering:
     """Answers in capitals, unless the words ask for something else."""

@@ -7,12 +7,8 @@ import sys
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
 from agentflow.core.raft.messages import Message, RaftMessageType
 from agentflow.transport.tcp import Limits
-
-pytestmark = pytest.mark.real_time
 
 MIB = 2**20
 
