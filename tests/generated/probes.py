@@ -1,0 +1,224 @@
+"""The checks that a generated program calls.
+
+A program runs twice. On the oracle, each probe appends what it sees to `trial.expected`. On the cluster, the same probe
+takes that entry and compares. Only the main thread calls probes.
+"""
+
+import collections
+import contextlib
+import copy
+import dataclasses
+import functools
+import gc
+import time
+
+import journal
+import thresholds
+from comparing import TASK_ERRORS, check_draws, compare, require
+from sequential import Failure
+from toolbox import describe, scribble
+
+import agentflow as af
+
+__all__ = [
+    "PATIENT",
+    "audit",
+    "audit_tables",
+    "dask_client",
+    "drain",
+    "outcome",
+    "rows_of",
+    "settle",
+    "show",
+    "show_some",
+    "unordered",
+    "warns",
+]
+
+PATIENT = {
+    "config": af.RaftConfig.fast(replication_timeout_ms=100_000),
+    "health": af.HealthCheckConfig(suspect_after_secs=300, offline_after_secs=600),
+}
+"""Settings with which a loaded machine causes no fault of its own, apart from elections."""
+
+
+@dataclasses.dataclass
+class Trial:
+    """The state of the program that is running."""
+
+    is_oracle: bool = True
+    expected: collections.deque = dataclasses.field(default_factory=collections.deque)
+    warned: list = dataclasses.field(default_factory=list)
+    started: float = 0.0
+    patience_secs: float = 30
+    """How long something that is no longer needed may take to disappear."""
+
+
+trial = Trial()
+
+
+def show(read):
+    """Require that `read()` returns or raises as in the loop. Then change the value, which is the reader's own copy."""
+    got = outcome(read)
+    if trial.is_oracle:
+        trial.expected.append(got)
+        return
+    compare(trial.expected.popleft(), got)
+    check_draws(got)
+    scribble(got)
+
+
+def show_some(results):
+    """Require that the results so far are among those of the loop."""
+    if trial.is_oracle:
+        trial.expected.append(results)
+        return
+    compare({task: each for task, each in trial.expected.popleft().items() if task in results}, results)
+    check_draws(results)
+
+
+def outcome(read, *args):
+    """Return a result, or the error of its task."""
+    try:
+        return read(*args)
+    except (Failure, *TASK_ERRORS) as error:
+        return error
+
+
+def drain(stream):
+    """Return all outcomes of an iterator that continues after an error."""
+    outcomes, end = [], object()
+    while (each := outcome(next, stream, end)) is not end:
+        outcomes.append(each)
+    return outcomes
+
+
+def unordered(outcomes):
+    return sorted("error" if isinstance(each, Exception) else describe(each) for each in outcomes)
+
+
+def rows_of(run):
+    """Return the outcomes in `run.table()`, for a map that returns integers."""
+    if trial.is_oracle:
+        return list(run.tasks.values())
+    rows = run.wait().table().to_dict("records")
+    return [ArithmeticError(row["error"]) if isinstance(row["error"], str) else row["result"] for row in rows]
+
+
+@contextlib.contextmanager
+def warns(text):
+    """Require that the block causes a warning with this text."""
+    yield
+    others = [each for each in trial.warned if text not in str(each.message)]
+    require(trial.is_oracle or others != trial.warned, "missing warning", f"no warning says {text!r}")
+    trial.warned[:] = others
+
+
+def settle(cluster):
+    """Wait for all runs, including those that the program has no reference to."""
+    if not trial.is_oracle:
+        for run in list(cluster.runs.values()):
+            run.wait()
+
+
+def may_omit(loop, function):
+    """Return whether a cluster may call a function less often than the oracle's cluster `loop` did."""
+    is_cached = "cache" in loop.settings or function in loop.may_omit
+    is_exempt = all(each.get("cache") is False for each in loop.options.get(function, [{}]))
+    # An attempt that is lost has a number too, so a task that fails its first attempt may need one call less.
+    return (is_cached and not is_exempt) or loop.lost_worker or function in loop.cancelled | loop.interrupted
+
+
+def may_repeat(loop, function):
+    """Return whether a cluster may call a function more often than the oracle's cluster `loop` did."""
+    has_read_freed = any(each.category.__name__ == "FreedResult" for each in trial.warned)
+    may_have_freed = thresholds.ALLOWANCE in thresholds.originals or function in loop.unkept
+    is_recomputed = has_read_freed or (may_have_freed and function in loop.retried)
+    return is_recomputed or loop.lost_worker or function in loop.cancelled
+
+
+def audit_tables(run):
+    """Require that a run's tables and views tell what happened."""
+    if trial.is_oracle:
+        trial.expected.append((run, run.results(errors="return"), copy.deepcopy(run.printed)))
+        return
+    twin, outcomes, printed = trial.expected.popleft()
+    run.wait()._repr_mimebundle_()
+    tasks, attempts = run.frames.tasks(), run.frames.attempts()
+    states = dict(zip(tasks.task, tasks.state, strict=True))
+    counts = collections.Counter(states.values())
+    require(
+        counts == collections.Counter(run.counts), "tables", f"the table has {counts}, the run {run.counts}"
+    )
+    for task in outcomes.required | (outcomes.keys() & states.keys()):
+        wanted = outcomes[task]
+        is_right = states.get(task) in (
+            ("FAILED", "SKIPPED") if isinstance(wanted, Failure) else ("COMPLETED",)
+        )
+        require(is_right, "tables", f"{task} is {states.get(task)}, and the loop has {wanted!r:.100}")
+    recorded = collections.defaultdict(list)
+    for row in attempts.dropna(subset="function").sort_values("number").fillna({"stdout": ""}).itertuples():
+        if not may_omit(twin.cluster, row.function) and not may_repeat(twin.cluster, row.function):
+            recorded[row.task].append(row.stdout)
+    for task, texts in recorded.items():
+        wanted = printed.get(task)
+        require(texts == wanted, "tables", f"the attempts of {task} printed {texts}, not {wanted}")
+
+
+def audit(cluster):
+    """Wait for a cluster's work, check its calls and its guarantees, and require that it holds nothing afterwards."""
+    if trial.is_oracle:
+        trial.expected.append((cluster, journal.take_calls()))
+        return
+    loop, wanted_calls = trial.expected.popleft()
+    settle(cluster)
+    calls = journal.take_calls()
+    journal.check_counts(
+        wanted_calls,
+        calls,
+        may_omit=functools.partial(may_omit, loop),
+        may_repeat=functools.partial(may_repeat, loop),
+    )
+    # The thread of a killed worker or of a cancelled call cannot be stopped.
+    if not loop.lost_worker:
+        options = {name: each for name, each in loop.options.items() if name not in loop.cancelled}
+        journal.check_limits(options, calls, trial.started)
+    verdict = cluster.check()
+    require(not verdict.is_violated, "check()", verdict.explanation)
+    require_gone(lambda: release_all(cluster))
+
+
+def require_gone(find):
+    """Require that `find()` soon finds nothing."""
+    deadline = time.monotonic() + trial.patience_secs
+    while left := find():
+        require(time.monotonic() < deadline, "leak", f"left behind: {left}")
+        gc.collect()
+        time.sleep(0.02)
+
+
+def release_all(cluster):
+    """Release every run, and count what the cluster still holds."""
+    for run in list(cluster.runs.values()):
+        run.wait().release()
+    held = {
+        "runs": cluster.read(lambda: len(cluster.plane().runs)),
+        "queued tasks": cluster.queue_stats().depth,
+        "values": int(cluster.memory()["values"].sum()),
+    }
+    return {name: count for name, count in held.items() if count}
+
+
+@functools.cache
+def dask_client():
+    """Return the Dask client that all programs of this interpreter share."""
+    from distributed import Client
+
+    return Client(
+        n_workers=2,
+        threads_per_worker=2,
+        host="127.0.0.1",
+        dashboard_address=None,
+        set_as_default=False,
+        scheduler_kwargs={"dashboard_address": "127.0.0.1:0"},
+    )

@@ -1,0 +1,97 @@
+"""Writes the program of a seed: Python source in cells, which runs on the oracle and on a cluster alike."""
+
+import random
+
+from scenes import SCENES
+from thresholds import ALLOWANCE, THRESHOLDS
+from writer import Writer, listed
+
+PLACES = ("threads", "processes", "home", "dask")
+SEPARATOR = "\n\n"
+"""An empty line ends a cell."""
+
+IMPORTS = """\
+import asyncio, gc, os, random, sys, time, uuid
+from pathlib import Path
+import numpy as np
+import agentflow as af
+from interrupts import interrupt
+from probes import *
+from thresholds import shrink
+from toolbox import *
+HERE = os.getcwd()"""
+
+HELPERS = (
+    "def roll(seed):\n    random.seed(seed)\n    time.sleep(0.001)\n    return random.randrange(1000)",
+    "async def awaited(run):\n    await run\n    return run",
+)
+
+INPUTS = (
+    "RATE = {}",
+    "SETTINGS = dict(rate={})",
+    "def adjust(n):\n    return n + {}",
+    "Path(HERE, 'rate.txt').write_text('{}')",
+    "os.environ['GENERATED_RATE'] = '{}'",
+)
+"""What any task may read. It changes only between two clusters."""
+
+CLOSE = "audit(cluster)\ncluster.shutdown()"
+
+
+def write_program(seed, on):
+    w = Writer(random.Random(f"{on} {seed}"), on)
+    steps = [IMPORTS, *tuning(seed), *HELPERS, *(each.format(1) for each in INPUTS)]
+    session = list(interleaved_scenes(w))
+    steps += [opening(w), *session]
+    if w.has_cache and w.chance(0.6):
+        # Restart, and run all cells again.
+        edits = [each.format(2) for each in INPUTS if w.chance(0.3)]
+        steps += ["\n".join([CLOSE, *edits, opening(w)]), *session]
+    return SEPARATOR.join([*steps, CLOSE]) + "\n"
+
+
+def tuning(seed):
+    rng = random.Random(seed)
+    yield f"sys.setswitchinterval({rng.choice([0.005, 0.005, 1e-4, 1e-5])})"
+    share = rng.choice([0, 0.2, 0.5, 0.9])
+    for name, values in THRESHOLDS.items():
+        # Each has its own generator, so that adding or deleting a threshold leaves the programs as they are.
+        own = random.Random(f"{name} {seed}")
+        if own.random() < (0.5 if name == ALLOWANCE else share):
+            yield f"shrink({name!r}, {own.choice(values)})"
+
+
+def opening(w):
+    settings = [f"masters={w.masters}", f"workers={w.workers}"]
+    if w.on == "dask":
+        settings.append("executor=dask_client()")
+    elif w.on == "processes" or (w.on == "home" and w.chance(0.2)):
+        settings.append(f"executor='processes', max_tasks={2 // w.workers}")
+    else:
+        settings.append(w.maybe(f"max_tasks={w.pick(1, 2)}"))
+    if w.on == "home":
+        settings.append(f"home={w.name('home')!r}")
+    else:
+        settings.append(w.maybe(w.pick("objects='values'", "memory_limit='100 MB'", "codec_check=True")))
+    settings += [w.maybe("keep_bytes=20_000", 0.2), "cache='cache'" * w.has_cache, "**PATIENT"]
+    step = f"cluster = af.Cluster({listed(*settings)})"
+    if w.has_special_worker:
+        step += "\ncluster.add_worker('special', max_tasks=2, resources={'licence': 1}, attributes={'disk': 'ssd'})"
+    return step
+
+
+def interleaved_scenes(w):
+    for _ in range(2):
+        name = w.name("data")
+        yield f"{name} = {w.data()}"
+        w.variables.append(name)
+    playing = [scene(w) for scene in w.rng.choices(list(SCENES), list(SCENES.values()), k=w.pick(2, 3, 3, 4))]
+    while playing:
+        scene = w.pick(*playing)
+        if (step := next(scene, None)) is None:
+            playing.remove(scene)
+            continue
+        yield step
+        if w.chance(0.03):
+            yield f"scribble({w.pick(*w.variables)})"
+    yield f"show(lambda: digest({listed(*w.variables)}))"

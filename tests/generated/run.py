@@ -1,0 +1,96 @@
+"""Runs generated programs on a real cluster, and compares them with sequential Python.
+
+    python tests/generated/run.py --on threads --seeds 0:1000 --jobs 2
+    python tests/generated/run.py --on home --seeds 7 --print > program.py
+    python tests/generated/run.py --as ipython program.py
+
+A seed fixes a program, but not its timing. A program that fails is shrunk and printed; pass it as a file to run it again.
+
+To cover a feature, add a scene to scenes.py, or a trait or an option to writer.py, and give it its meaning as a plain
+loop in sequential.py. List a new threshold in thresholds.py. The checks are in probes.py, journal.py and interpreter.py.
+"""
+
+import argparse
+import collections
+import contextlib
+import sys
+import textwrap
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from campaign import Interpreter
+from programs import PLACES, write_program
+from shrinking import shrink_program
+
+MODES = ("script", "ipython")
+
+
+def main():
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("files", nargs="*", type=Path, help="programs to run in place of generated ones")
+    parser.add_argument("--on", choices=PLACES, default="threads")
+    parser.add_argument("--seeds", type=parse_seeds, default="0:20", help="such as 0:100 or 3,17")
+    parser.add_argument("--as", dest="mode", choices=MODES, help="by default, odd seeds run in IPython")
+    parser.add_argument("--jobs", type=int, default=1, help="the number of programs that run at once")
+    parser.add_argument("--shrink", type=float, default=60, help="seconds to spend on shrinking each failure")
+    parser.add_argument("--timeout", type=float, default=120, help="seconds after which a program hangs")
+    parser.add_argument(
+        "--save", type=Path, help="write failing programs to this folder instead of printing them"
+    )
+    parser.add_argument("--print", action="store_true", help="print the programs instead of running them")
+    args = parser.parse_args()
+
+    programs = [(args.mode or "script", path.stem, path.read_text()) for path in args.files] or [
+        (args.mode or MODES[seed % 2], f"{args.on}-{seed}", write_program(seed, args.on))
+        for seed in args.seeds
+    ]
+    if args.print:
+        print(*(source for _, _, source in programs), sep="\n", end="")
+        return 0
+    with ThreadPoolExecutor(args.jobs) as pool:
+        shares = pool.map(lambda job: run_all(programs[job :: args.jobs], args), range(args.jobs))
+        kinds = sum(shares, collections.Counter())
+    failures = "".join(f"; {kind}: {count}" for kind, count in kinds.most_common())
+    print(f"{len(programs) - kinds.total()} of {len(programs)} programs passed{failures}")
+    return 1 if kinds else 0
+
+
+def parse_seeds(text):
+    if ":" in text:
+        return range(*map(int, text.split(":")))
+    return [int(each) for each in text.split(",")]
+
+
+def run_all(programs, args):
+    """Run programs, report those that fail, and count them by kind."""
+    kinds = collections.Counter()
+    for mode in MODES:
+        with contextlib.closing(Interpreter(mode, args.timeout)) as interpreter:
+            for own_mode, name, source in programs:
+                if own_mode == mode and (finding := interpreter.run(source)):
+                    kinds[finding.kind] += 1
+                    report(name, source, finding, interpreter, args)
+    return kinds
+
+
+def report(name, source, finding, interpreter, args):
+    findings = {source: finding}
+
+    def still_fails(candidate):
+        found = findings[candidate] = interpreter.run(candidate)
+        return found is not None and found.kind == finding.kind
+
+    source = shrink_program(source, still_fails, args.shrink)
+    summary = f"{name}: {finding.kind}: {findings[source].details.strip()}"
+    command = f"python tests/generated/run.py --as {interpreter.mode} {name}.py"
+    text = source + "".join(f"# {line}\n" for line in [*summary.splitlines(), command])
+    if args.save:
+        args.save.mkdir(parents=True, exist_ok=True)
+        (args.save / f"{name}.py").write_text(text)
+    print(textwrap.shorten(summary, 400) if args.save else text, flush=True)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,406 @@
+"""The things that a user does with a cluster. A program interleaves a few of them.
+
+A scene takes the `Writer` and yields steps. Other scenes run between its steps, and shrinking removes any of them, so
+statements that are only right together, such as waiting for a run and then editing its input, form one step.
+"""
+
+from writer import EXCLUDED, RAISING, listed
+
+SCENES = {}
+"""Each scene with its weight."""
+
+RULES = ("all_success", "all_done", "all_failed", "none_failed", "none_failed_min_one_success")
+EARLY_RULES = ("one_success", "one_failed", "always")
+
+
+def scene(weight):
+    def register(function):
+        SCENES[function] = weight
+        return function
+
+    return register
+
+
+def read(w, run, *handles, ways=()):
+    """Read a run in one to three ways."""
+    ways = [
+        *ways,
+        *(f"show(lambda: {run}.result({each}))" for each in handles),
+        f"show(lambda: {run}.results(errors={w.pick('raise', 'skip', 'return')!r}))",
+        f"show(lambda: {run}.wait().ok)",
+        f"show_some({run}.values_so_far())",
+        f"audit_tables({run})",
+    ]
+    yield from w.rng.sample(ways, w.pick(0, 1, 2))
+    end = repr(handles[-1]) if handles else ""
+    source = w.pick(run, run, run, f"cluster.attach({run}.id)", f"asyncio.run(awaited({run}))")
+    yield f"show(lambda: {source}.result({end}))"
+
+
+def map_readers(run):
+    return [
+        f"show(lambda: list({run}))",
+        f"show(lambda: {{task: outcome({run}.result, task) for task in {run}.as_completed()}})",
+        f"show(lambda: {{each.task: outcome(each.result) for each in af.as_completed({run})}})",
+    ]
+
+
+def any_flow(w, *, without=(), lines=(), leaf=None):
+    def define(wrap):
+        return w.task(
+            returns=wrap.format(w.value("n")), without=without, lines=lines if w.chance(0.5) else ()
+        )
+
+    return w.flow(define, leaf=leaf or w.argument, may_fail=bool(lines) or "fails" not in without)
+
+
+def any_work(w, *, without, lines=()):
+    """Define a call, a map or a workflow. Return its submission without the closing bracket, and its handles."""
+    if w.chance(0.5):
+        flow = yield from any_flow(w, without=without, lines=lines, leaf=w.data)
+        return f"cluster.submit({flow.name}", flow.handles
+    f = yield from w.task(without=without, lines=lines)
+    method, argument = w.pick(("submit", w.data()), ("map", w.items()), ("map", w.items()))
+    return f"cluster.{method}({listed(f.name, argument, f.options)}", []
+
+
+# --- ways to submit ---------------------------------------------------------------------------------------
+
+
+@scene(3)
+def single_calls(w):
+    for _ in range(w.pick(1, 2, 3)):
+        f, run = (yield from w.task()), w.name("run")
+        key = w.maybe(f"idempotency_key={run!r}", 0.15)
+        step = f"{run} = cluster.submit({listed(f.name, w.argument(), f.options, key)})"
+        yield f"{step}\n{step}" if key else step
+        w.outputs.append(run)
+    yield from read(w, run)
+
+
+@scene(1)
+def loop_of_calls(w):
+    f, runs = (yield from w.function()), w.name("runs")
+    if w.chance(0.5):
+        yield f"{runs} = [cluster.submit({listed(f.name, 'i', w.argument(), f.options)}) for i in range(8)]"
+        yield f"show(lambda: unordered(outcome(run.result) for run in af.as_completed({runs})))"
+    else:
+        yield f"{runs} = {w.data()}\nfor i in range(12):\n    {runs} = cluster.submit({listed(f.name, runs, f.options)})"
+        yield f"show({runs}.result)"
+
+
+@scene(4)
+def plain_map(w):
+    f, run = (yield from w.task()), w.name("run")
+    second = w.pick("", "range(100)", f"y={w.value(0)}", *(f"y={each}" for each in w.outputs[-1:]))
+    yield f"{run} = cluster.map({listed(f.name, w.items(), second, f.options)})"
+    w.outputs.append(run)
+    yield from read(w, run, ways=map_readers(run))
+
+
+@scene(1)
+def chunked_map(w):
+    f, run = (yield from w.function(without=RAISING)), w.name("run")
+    shared = w.maybe(f"y={w.value(0)}", 0.5)
+    yield f"{run} = cluster.map({listed(f.name, w.items(), shared, f.options)}, chunksize={w.pick(2, 3, 50)})"
+    w.outputs.append(run)
+    yield w.pick(f"show({run}.result)", f"show(lambda: list({run}))")
+
+
+@scene(5)
+def workflow(w):
+    flow, run = (yield from any_flow(w)), w.name("run")
+    kept, last = w.pick(*flow.handles), flow.handles[-1]
+    keep = w.pick("", "", "", "keep=True", "keep=False", f"keep=[{kept}]")
+    yield f"{run} = cluster.submit({listed(flow.name, keep)})"
+    w.outputs.append(f"{run}.output({last})")
+    if keep in ("", "keep=True"):
+        yield from read(w, run, *flow.handles)
+    else:
+        yield f"show(lambda: {run}.result({last if keep == 'keep=False' else kept}))"
+
+
+@scene(1)
+def trigger_rules(w):
+    f = yield from w.function(
+        lines=[
+            "if n % 3 == 1: raise af.TaskSkipped('nothing')",
+            "if n % 3 == 2: raise ArithmeticError(f'bad {n}.')",
+        ]
+    )
+    g, flow, run = (yield from w.function()), w.name("flow"), w.name("run")
+    yield f"{flow} = af.Workflow('rules')"
+    handles = [w.name("t") for _ in range(3)]
+    for each in handles:
+        yield f"{each} = {flow}.add({listed(f.name, w.data(), f'id={each!r}', f.options)})"
+    for rule in w.rng.sample(RULES + EARLY_RULES, 3):
+        inputs = f"[{listed(*w.rng.sample(handles, 2))}]"
+        if rule in EARLY_RULES:  # what such a task would receive depends on timing
+            inputs = f"{rule!r}, after={inputs}"
+        yield f"{flow}.add({listed(g.name, inputs, f'id={rule!r}, when={rule!r}', g.options)})"
+    yield f"{run} = cluster.submit({flow})"
+    yield f"show(lambda: {run}.results(errors='return'))"
+
+
+@scene(3)
+def apply_to_rows(w):
+    f = yield from w.function(returns="n")
+    run, frame = w.name("run"), f"make('frame', {w.pick(1, 4, 5, 11, 12, 25)}, 7)"
+    ways = [
+        listed(f.name, frame, f.options),
+        listed(f.name, f"{frame}.to_dict('records')", f.options),
+        listed(f.name, f"{frame}.x", f.options),
+    ]
+    if not f.source.startswith("async"):
+        ways += [
+            f"lambda row: {f.name}(row.copy()), {frame}, axis=1",
+            f"lambda row: {f.name}(int(row.x), int(row['y'])), {frame}, axis=1",
+            f"lambda group: {f.name}(group.x.tolist()), {frame}.groupby('y')",
+        ]
+    yield f"{run} = cluster.apply({w.pick(*ways)})"
+    readers = [f"show(lambda: rows_of({run}))", f"show({run}.result)", *map_readers(run)]
+    yield from w.rng.sample(readers, 2)
+    yield f"show(lambda: {run}.results(errors={w.pick('skip', 'return')!r}))"
+
+
+@scene(2)
+def stream(w):
+    f = yield from w.task()
+    items = f"[{w.value('i % 9')} for i in range({w.pick(0, 3, 20)})]"
+    items = w.pick(items, f"(each for each in {items})")
+    call = f"cluster.imap({listed(f.name, items, w.maybe(f'buffersize={w.pick(1, 2, 5)}', 0.5), f.options)}"
+    yield w.pick(f"show(lambda: drain({call})))", f"show(lambda: unordered(drain({call}, ordered=False))))")
+
+
+@scene(1)
+def executor(w):
+    f = yield from w.function()
+    g = yield from w.function(is_plain=True)
+    yield (
+        f"with cluster.as_executor({f.options}) as pool:\n"
+        f"    futures = [pool.submit({f.name}, each) for each in {w.items()}]\n"
+        "show(lambda: [outcome(future.result) for future in futures])"
+    )
+    yield f"with cluster.as_executor() as pool:\n    show(lambda: list(pool.map({g.name}, {w.items()}, chunksize={w.pick(1, 3)})))"
+
+
+@scene(1)
+def other_libraries(w):
+    # Their own sequential schedulers, which are the oracle here, do not copy arguments.
+    f = (yield from w.function(is_plain=True, without=["writes"])).name
+    yield w.pick(
+        "import joblib\nwith cluster.as_joblib():\n"
+        f"    show(lambda: joblib.Parallel()(joblib.delayed({f})(each) for each in {w.items()}))",
+        "import dask\nwith cluster.as_dask():\n"
+        f"    show(dask.delayed({f})([dask.delayed({f})(i) for i in range(5)]).compute)",
+    )
+
+
+@scene(1)
+def nested_submission(w):
+    # Only a thread can reach the cluster, and a function that does cannot be cached.
+    if w.on == "threads" and not w.has_cache:
+        inner = yield from w.function(is_plain=True)
+        outer = yield from w.function(is_plain=True, returns=f"cluster.map({inner.name}, [n, x]).result()")
+        yield f"show(cluster.map({outer.name}, range(5)).result)"
+
+
+# --- what tasks share -------------------------------------------------------------------------------------
+
+
+@scene(2)
+def many_writers(w):
+    line = w.pick("y += x", "y[x] = n", "y[::-1].sort()", "np.add(y, 1, out=y)")
+    f = yield from w.function(lines=[line, "n += int(y.sum() + y[0]) % 1000"], without=["fails"])
+    data, run = w.name("data"), w.name("run")
+    yield f"{data} = make('array', {w.pick(20, 5_000, 40_000)}, 1)"
+    source = w.pick(data, f"cluster.submit(lambda x: x + 1, {data})")
+    yield f"{run} = cluster.map({listed(f.name, f'range({w.pick(2, 4, 5, 9)})', f'y={source}', f.options)})"
+    yield f"scribble({data})"
+    yield f"show(lambda: [{run}.result(), {data}.copy()])"
+
+
+@scene(1)
+def lookup_table(w):
+    name, table = w.name("look_up"), w.name("table")
+    yield f"def {name}(x, y):\n    y[x % 3].append(x)\n    return y[x % 3], y.get(x), x in y, len(y)"
+    yield f"{table} = make('dict', {w.pick(4, 40, 1100)}, 0)"
+    for _ in range(2):
+        yield f"show(cluster.map({name}, range(7), y={table}).result)"
+        yield f"{table}[1].append(5)"
+
+
+@scene(0.5)
+def lost_write(w):
+    name = w.name("record")
+    call = w.pick(f"submit({name}, 1, {{}})", f"map({name}, range(3), y={{}})")
+    yield f"def {name}(x, y):\n    y[x] = x\nwith warns('{name} writes to its argument'):\n    cluster.{call}.wait()"
+
+
+@scene(0.5)
+def charts(w):
+    yield "import matplotlib.pyplot as plt"
+    lines = [
+        "plt.figure(figsize=(0.3, 0.3))\nplt.axis('off')\ntime.sleep(0.002)\nplt.plot([0, n % 7, 3, n % 5])",
+        "plt.savefig(f'{HERE}/{n}.raw')\nplt.close()",
+    ]
+    f = yield from w.function(lines=lines, returns="digest(Path(f'{HERE}/{n}.raw').read_bytes())")
+    yield f"show(cluster.map({listed(f.name, 'range(3)', f.options)}).result)"
+
+
+# --- doing it again ---------------------------------------------------------------------------------------
+
+
+@scene(3)
+def fix_and_retry(w):
+    helper, run = w.name("validate"), w.name("run")
+    typo = "if n % 2: raise ArithmeticError(f'typo {n}.')"
+    yield f"def {helper}(n):\n    {typo}"
+    steps = []
+    line = w.pick(typo, f"{helper}(n)")
+    submission, handles = yield from recorded(any_work(w, without=["fails"], lines=[line]), steps)
+    yield f"{run} = {submission})"
+    yield from read(w, run, *handles)
+    fixes = [step.replace(typo, "pass") for step in steps if typo in step] or [f"def {helper}(n):\n    pass"]
+    yield "\n".join([f"{run}.wait()", *fixes, f"{run}.retry()"])
+    yield from read(w, run, *handles)
+
+
+def recorded(generator, steps):
+    """Yield from a generator, and also append its steps to a list."""
+    while True:
+        try:
+            steps.append(next(generator))
+        except StopIteration as end:
+            return end.value
+        yield steps[-1]
+
+
+@scene(4)
+def random_values(w):
+    """Tasks draw other numbers at each call, and every result lists the draws that it was derived from."""
+    helper, run = w.name("validate"), w.name("run")
+    yield f"def {helper}(n):\n    if n % 4: raise ArithmeticError(f'typo {{n}}.')"
+    count = 0
+
+    def define(wrap):
+        nonlocal count
+        count += 1
+        lines = ["draws = draws_in(x, y)"]
+        if count == 1 or w.chance(0.2):
+            lines.append(f"draws.append((f'call {count}.{{n}}.{{digest(n, x, y)}}', uuid.uuid4().hex))")
+        elif w.chance(0.4):
+            lines.append(f"{helper}(n)")
+        value = w.pick(w.value("n"), "make('bytes', 700, n)")
+        return w.task(lines=lines, returns=wrap.format(f"Drawn([n, {value}], draws)"), without=["fails"])
+
+    flow = yield from w.flow(define, leaf=lambda: w.value(0))
+    keep = w.maybe("keep=False", 0.2)
+    yield f"{run} = cluster.submit({listed(flow.name, keep)})"
+    again = w.pick(f"{run}.retry()", f"{run} = cluster.submit({flow.name}, reuse={run})")
+    yield f"{run}.wait()\ndef {helper}(n):\n    pass\n{again}"
+    yield f"show(lambda: {run}.result({flow.handles[-1]}))"
+    yield f"show_some({run}.wait().values_so_far())"
+    if not keep:
+        yield from read(w, run, *flow.handles)
+
+
+@scene(4)
+def edit_and_repeat(w):
+    name, run = w.name("INPUT"), w.name("run")
+    write_file = f"{name} = f'{{HERE}}/{name}.txt'\nPath({name}).write_text('VALUE')"
+    inputs = [
+        (f"{name} = VALUE", f"n += {name}"),
+        (f"def {name}():\n    return VALUE", f"n += {name}()"),
+        (f"class {name}:\n    rate = VALUE", f"n += {name}().rate"),
+        (f"{name} = {{'rates': [VALUE]}}", f"n += sum(each for each in {name}['rates'])"),
+        (write_file, f"n += int(Path({name}).read_text())"),
+    ]
+    if not w.has_cache or "a function that calls open() is not cached in IPython" not in EXCLUDED:
+        inputs.append((write_file, f"with open({name}) as file: n += int(file.read())"))
+    if w.has_cache or "reuse without a cache misses a file whose name is computed" not in EXCLUDED:
+        inputs.append((write_file, f"n += int(Path(HERE, {name.lower()!r}.upper() + '.txt').read_text())"))
+    if w.sees_environment:
+        inputs.append((f"os.environ[{name!r}] = 'VALUE'", f"n += int(os.getenv({name!r}))"))
+    edit, line = w.pick(*inputs)
+    yield edit.replace("VALUE", "1")
+    submission, handles = yield from any_work(w, without=(), lines=[line])
+    yield f"{run} = {submission})"
+    for _ in range(w.pick(1, 2)):
+        again = f"{run} = {listed(submission, w.maybe(f'reuse={run}', 0.6))})"
+        yield "\n".join([f"{run}.wait()", edit.replace("VALUE", w.pick("1", "2", "3")), again])
+        yield from read(w, run, *handles)
+
+
+# --- disturbances -----------------------------------------------------------------------------------------
+
+
+def pause(w):
+    return f"time.sleep({w.pick(0, 0.002, 0.01, 0.03)})"
+
+
+@scene(2)
+def cancel(w):
+    (submission, handles), run = (yield from any_work(w, without=["fails"])), w.name("run")
+    steps = [
+        f"{run} = {submission})",
+        pause(w),
+        f"{run}.cancel()",
+        f"show_some({run}.wait().values_so_far())",
+    ]
+    yield "\n".join([*steps, w.pick(f"{run}.retry()", f"{run} = {submission}, reuse={run})")])
+    yield from read(w, run, *handles)
+
+
+@scene(2)
+def keyboard_interrupt(w):
+    (submission, handles), run = (yield from any_work(w, without=["fails"])), w.name("run")
+    moment = w.pick(f"calls={int(2 ** w.rng.uniform(2, 11))}", f"waits={w.pick(1, 1, 2, 3)}")
+    yield f"interrupt(cluster, lambda: {submission}).wait(), {moment})"
+    yield f"{run} = {submission})"
+    yield f"interrupt(cluster, {run}.results, calls={int(2 ** w.rng.uniform(0, 8))})"
+    yield from read(w, run, *handles)
+
+
+@scene(2)
+def dropped_references(w):
+    (submission, handles), run = (yield from any_work(w, without=())), w.name("run")
+    f = yield from w.function()
+    yield w.pick(f"{submission});", f"{submission}).wait().release()")
+    source = f"{submission}).output({listed(*handles[-1:])})"
+    yield f"{run} = cluster.submit({listed(f.name, source, f.options)})"
+    yield "gc.collect()"
+    yield f"show({run}.result)\ndel {run}"
+
+
+@scene(0.7)
+def abandoned_call(w):
+    gate = f"Path(HERE, {w.name('gate')!r})"
+    yield (
+        f"{gate}.unlink(missing_ok=True)\n"
+        f"show(cluster.submit(wait_for, {gate}, timeout=0.02, cache=False).result)\n"
+        f"{gate}.touch()\n"
+        "for i in range(2000):\n    print('row', i, flush=True)"
+    )
+
+
+@scene(4)
+def node_fault(w):
+    (submission, handles), run = (yield from any_work(w, without=())), w.name("run")
+    worker, master = "'worker-1'", w.pick("cluster.leader or 'master-1'", f"'master-{w.masters}'")
+    masters = [f"master-{number + 1}" for number in range(w.masters)]
+    crash = ("cluster.kill(node)", "cluster.restart(node)")
+    faults = [
+        (master, *crash),
+        (w.pick(worker, master), "cluster.pause(node)", "cluster.resume(node)"),
+        (w.pick(worker, master), "cluster.slow(node, 5)", "cluster.slow(node, 0)"),
+        (worker, f"cluster.partition([node], {masters})", "cluster.heal()"),
+        ("'master-1'", f"cluster.partition([node], {[*masters[1:], 'worker-1']})", "cluster.heal()"),
+    ]
+    if w.kills_left:
+        w.kills_left -= 1
+        faults += [(worker, *crash)] * 3
+    node, begin, end = w.pick(*faults)
+    outage = f"time.sleep({w.pick(0, 0.02, 0.4)})"
+    yield "\n".join([f"{run} = {submission})", pause(w), f"node = {node}", begin, outage, end])
+    yield from read(w, run, *handles)

@@ -1,0 +1,384 @@
+"""The oracle: agentflow's public interface as a plain loop. A program gets this module in place of `agentflow`.
+
+A submission makes its calls at once, in order, each with a deep copy of its arguments. Nothing is cached, reused or
+freed. A cluster also notes what the program has done that allows a real one to make other numbers of calls.
+"""
+
+import asyncio
+import concurrent.futures
+import contextlib
+import copy
+import dataclasses
+import inspect
+import io
+import pathlib
+import types
+
+File = pathlib.Path
+Backoff = dict
+
+_attempt = types.SimpleNamespace(number=0)
+
+
+class Failure(Exception):
+    """The outcome of a task without a result. A real error must quote one of the `causes`; a skip has none."""
+
+    def __init__(self, state, causes):
+        super().__init__(state, causes)
+        self.state, self.causes = state, causes
+
+
+class NotYet(Exception):
+    def __init__(self, wait_secs):
+        super().__init__()
+
+
+class TaskSkipped(Exception):
+    pass
+
+
+class Missing:
+    pass
+
+
+class Results(dict):
+    """Outcomes by task id. A real run has at least the `required` ones: it may reuse a task without those that it added."""
+
+    def __init__(self, outcomes, required):
+        super().__init__(copy.deepcopy(outcomes))
+        self.required = self.keys() & required
+
+
+def current_task():
+    return _attempt
+
+
+def as_completed(runs):
+    if isinstance(runs, Run):
+        return [
+            types.SimpleNamespace(task=task, result=lambda task=task: runs.result(task))
+            for task in runs.as_completed()
+        ]
+    return runs
+
+
+@dataclasses.dataclass(eq=False)
+class Handle:
+    """A task or a map of a workflow, or with `key` a part of its result."""
+
+    id: str
+    key: int | None = None
+
+    def __getitem__(self, key):
+        return Handle(self.id, key)
+
+
+@dataclasses.dataclass
+class Node:
+    function: object
+    args: tuple
+    options: dict
+    is_map: bool
+
+
+class Workflow:
+    def __init__(self, name):
+        self.nodes = {}
+
+    def add(self, function, *args, **options):
+        self.nodes[options["id"]] = Node(function, args, options, is_map=False)
+        return Handle(options["id"])
+
+    def map(self, function, *args, **options):
+        self.nodes[options["id"]] = Node(function, args, options, is_map=True)
+        return Handle(options["id"])
+
+
+@dataclasses.dataclass
+class Output:
+    """The outcome of a task of another run."""
+
+    outcome: object
+
+
+class Zipped(tuple):
+    """The arguments of one call of a map over several iterables."""
+
+
+def is_triggered(rule, outcomes):
+    succeeded = sum(not isinstance(each, Failure) for each in outcomes)
+    failed = sum(bool(each.causes) for each in outcomes if isinstance(each, Failure))
+    rules = {
+        "all_success": succeeded == len(outcomes),
+        "all_failed": failed == len(outcomes),
+        "one_success": succeeded > 0,
+        "one_failed": failed > 0,
+        "none_failed": not failed,
+        "none_failed_min_one_success": succeeded > 0 and not failed,
+        "all_done": True,
+        "always": True,
+    }
+    return rules[rule] or not outcomes
+
+
+def causes_of(outcomes):
+    return {cause for each in outcomes if isinstance(each, Failure) for cause in each.causes}
+
+
+def gathered(outcomes):
+    """Return a list of results, or one failure if any is missing."""
+    if any(isinstance(each, Failure) for each in outcomes):
+        return Failure("SKIPPED", causes_of(outcomes))
+    return outcomes
+
+
+def value_of(outcome):
+    if isinstance(outcome, Failure):
+        raise outcome
+    return copy.deepcopy(outcome)
+
+
+class Run:
+    def __init__(self, cluster, flow, reuse):
+        self.id = self
+        self.cluster, self.nodes = cluster, copy.deepcopy(flow.nodes)
+        self.returned = {}
+        """What the last call of each task returned or raised."""
+        self.printed = {}
+        """For each task, what each of its calls printed."""
+        self.tasks = {}
+        self.maps = {}
+        """The task ids of each map whose items are known at submission."""
+        self.functions = set()
+        self.evaluate(self.nodes, "")
+        if reuse is not None:
+            cluster.may_omit |= self.functions
+
+    def __deepcopy__(self, memo):
+        return copy.deepcopy(self.output())
+
+    def __iter__(self):
+        return iter(self.result())
+
+    def __await__(self):
+        return asyncio.sleep(0, self).__await__()
+
+    def evaluate(self, nodes, prefix):
+        """Compute the tasks that have no outcome, and return the outcome of the last node."""
+        for name, node in nodes.items():
+            task = prefix + name
+            self.functions.add(node.function.__name__)
+            self.cluster.options.setdefault(node.function.__name__, []).append(node.options)
+            if node.is_map:
+                self.evaluate_map(task, node, prefix)
+            else:
+                self.evaluate_task(task, node, node.args, prefix)
+        return self.outcome(task)
+
+    def evaluate_map(self, task, node, prefix):
+        items, *shared = node.args
+        if isinstance(items, Handle) and prefix + items.id in self.maps:
+            items = [Output(self.tasks[each]) for each in self.maps[prefix + items.id]]
+        expands_later = isinstance(items, Handle)
+        if expands_later:
+            inputs = []
+            items, *_ = self.resolve([items, shared, node.options], prefix, inputs)
+            self.tasks[task] = gathered(inputs)
+            if isinstance(self.tasks[task], Failure):
+                return
+        ids = [f"{task}[{index}]" for index in range(len(items))]
+        for each, item in zip(ids, items, strict=True):
+            own = item if isinstance(item, Zipped) else [item]
+            self.evaluate_task(each, node, (*own, *shared), prefix)
+        if expands_later:
+            self.tasks[task] = gathered([self.tasks[each] for each in ids])
+        else:
+            self.maps[task] = ids
+
+    def evaluate_task(self, task, node, args, prefix):
+        inputs = []
+        args, options = self.resolve([args, node.options], prefix, inputs)
+        if not is_triggered(options.get("when", "all_success"), inputs):
+            self.tasks[task] = Failure("SKIPPED", causes_of(inputs))
+            return
+        if task not in self.returned:
+            self.returned[task] = self.call(task, node.function, args, options)
+        outcome = self.returned[task]
+        if isinstance(outcome, Workflow):
+            outcome = self.evaluate(outcome.nodes, f"{task}/")
+        self.tasks[task] = outcome
+
+    def resolve(self, value, prefix, inputs):
+        """Replace the handles in a value with results, and add their outcomes to `inputs`."""
+        if type(value) in (list, tuple):
+            return type(value)(self.resolve(each, prefix, inputs) for each in value)
+        if type(value) is dict:
+            return {key: self.resolve(each, prefix, inputs) for key, each in value.items()}
+        if not isinstance(value, Handle | Output):
+            return value
+        outcome = value.outcome if isinstance(value, Output) else self.outcome(prefix + value.id)
+        if isinstance(value, Handle) and value.key is not None:
+            outcome = gathered([outcome]) if isinstance(outcome, Failure) else outcome[value.key]
+            self.tasks[f"{prefix}{value.id}[{value.key}]"] = outcome
+        inputs.append(outcome)
+        if isinstance(outcome, Failure):
+            return Missing()
+        return outcome
+
+    def call(self, task, function, args, options):
+        # A retry uses the latest definition.
+        function = function.__globals__.get(function.__name__, function)
+        keywords = options.get("kwargs", {}) | {name: options[name] for name in options.keys() & {"y"}}
+        retries, printed = options.get("retries", 0), self.printed.setdefault(task, [])
+        if function.__name__ == "wait_for":
+            return Failure("FAILED", {f"{options['timeout']} s"})
+        while True:
+            _attempt.number = len(printed) + 1
+            try:
+                with contextlib.redirect_stdout(io.StringIO()) as output:
+                    result = function(*copy.deepcopy(args), **copy.deepcopy(keywords))
+                    return asyncio.run(result) if inspect.iscoroutine(result) else result
+            except NotYet:
+                continue
+            except TaskSkipped:
+                return Failure("SKIPPED", set())
+            # Generated tasks raise only these on purpose. Any other error is the generator's.
+            except (ArithmeticError, ConnectionError) as error:
+                if not retries or not isinstance(error, options.get("retry_on", Exception)):
+                    return Failure("FAILED", {str(error)})
+                retries -= 1
+            finally:
+                printed.append(output.getvalue())
+
+    def outcome(self, task):
+        task = getattr(task, "id", task) or list(self.nodes)[-1]
+        if task in self.maps:
+            return gathered([self.tasks[each] for each in self.maps[task]])
+        return self.tasks[task]
+
+    def output(self, task=None):
+        outcome = self.outcome(task)
+        if isinstance(outcome, Failure):
+            # Of a task that never ran, another run knows only that.
+            outcome = Failure(outcome.state, outcome.causes | {"(it ended skipped)"})
+        return Output(outcome)
+
+    def result(self, task=None):
+        return value_of(self.outcome(task))
+
+    def results(self, errors="raise"):
+        if errors == "raise":
+            value_of(gathered(list(self.tasks.values())))
+        return Results(self.tasks, self.as_completed()) if errors == "return" else self.values_so_far()
+
+    def values_so_far(self):
+        values = {task: each for task, each in self.tasks.items() if not isinstance(each, Failure)}
+        return Results(values, self.as_completed())
+
+    def as_completed(self):
+        return [task for name in self.nodes for task in self.maps.get(name, [name])]
+
+    @property
+    def ok(self):
+        return not causes_of(self.tasks.values())
+
+    def wait(self):
+        return self
+
+    def release(self):
+        pass
+
+    def cancel(self):
+        self.cluster.cancelled |= self.functions
+
+    def retry(self, *, failed_only=True):
+        kept = {task: each for task, each in self.returned.items() if not isinstance(each, Failure)}
+        self.returned = kept if failed_only else {}
+        self.evaluate(self.nodes, "")
+        self.cluster.retried |= self.functions
+        return self
+
+
+class Cluster:
+    leader = "master-1"
+
+    def __init__(self, **settings):
+        self.settings = settings
+        self.by_key = {}
+        self.options = {}
+        """For each function's name, the task options of each of its uses."""
+        self.may_omit, self.cancelled, self.retried = set(), set(), set()
+        """The names of the functions whose calls may be saved, were cancelled, and were in a retried run."""
+        self.interrupted = set()
+        """The names of the functions whose submission may not have happened."""
+        self.unkept = set()
+        """The names of the functions in runs that were told to free results."""
+        self.lost_worker = False
+
+    def submit(self, work, *args, reuse=None, keep=True, idempotency_key=None, **options):
+        if not isinstance(work, Workflow):
+            function, work = work, Workflow("call")
+            work.add(function, *args, id=function.__name__, **options)
+        key = idempotency_key or object()
+        if key not in self.by_key:
+            self.by_key[key] = Run(self, work, reuse)
+        if keep is not True:
+            self.unkept |= self.by_key[key].functions
+        return self.by_key[key]
+
+    def map(self, function, *iterables, reuse=None, **options):
+        flow = Workflow("map")
+        items = [Zipped(copy.deepcopy(each)) for each in zip(*iterables, strict=False)]
+        flow.map(function, items, id=function.__name__.strip("<>"), **options)
+        return self.submit(flow, reuse=reuse)
+
+    def apply(self, function, rows, *, axis=None, **options):
+        if axis == 1:
+            return self.map(function, [row for _, row in rows.iterrows()], **options)
+        if isinstance(rows, list):
+            return self.map(function, [row["x"] for row in rows], [row["y"] for row in rows], **options)
+        if type(rows).__name__ == "DataFrame":
+            return self.map(function, rows.x, rows.y, **options)
+        if type(rows).__name__ == "DataFrameGroupBy":
+            return self.map(function, [group for _, group in rows], **options)
+        return self.map(function, rows, **options)
+
+    def imap(self, function, *iterables, **options):
+        run = self.map(function, *iterables, **options)
+        return map(run.result, run.as_completed())
+
+    def as_executor(self, **options):
+        return Executor(self, options)
+
+    def as_joblib(self):
+        import joblib
+
+        return joblib.parallel_config(backend="sequential")
+
+    def as_dask(self):
+        import dask
+
+        return dask.config.set(scheduler="synchronous")
+
+    def attach(self, run):
+        return run
+
+    def kill(self, node, *, drain=False):
+        self.lost_worker |= node.startswith("worker") and not drain
+
+    def ignore(self, *args, **kwargs):
+        """Stand in for a call that changes neither a result nor the number of calls."""
+
+    remove_worker = kill
+    add_worker = restart = pause = resume = partition = heal = slow = shutdown = ignore
+
+
+class Executor(concurrent.futures.Executor):
+    def __init__(self, cluster, options):
+        self.cluster, self.options = cluster, options
+
+    def submit(self, function, /, *args, **kwargs):
+        return self.cluster.submit(function, *args, **kwargs, **self.options)
+
+    def map(self, function, *iterables, chunksize=1):
+        return self.cluster.imap(function, *iterables, **self.options)

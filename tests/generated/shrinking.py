@@ -1,0 +1,68 @@
+"""Makes a failing program short, by removing cells, then options, then the traits of its functions.
+
+The oracle runs each candidate first, so one that lacks a definition is rejected in milliseconds.
+"""
+
+import ast
+import re
+import time
+
+from programs import SEPARATOR
+from writer import OPTIONS, TRAITS
+
+
+def shrink_program(source, still_fails, secs):
+    """Return the shortest program found in `secs` for which `still_fails` is true."""
+    deadline = time.monotonic() + secs
+
+    def is_accepted(candidate):
+        return time.monotonic() < deadline and still_fails(candidate)
+
+    while True:
+        shorter = remove_phrases(remove_cells(source, is_accepted), is_accepted)
+        if shorter == source:
+            return source
+        source = shorter
+
+
+def remove_cells(source, is_accepted):
+    first, *cells, last = source.split(SEPARATOR)
+    size = len(cells)
+    while size := size // 2:
+        for start in reversed(range(0, len(cells), size)):
+            kept = without(cells, start, start + size)
+            if kept != cells and is_accepted(SEPARATOR.join([first, *kept, last])):
+                cells = kept
+    return SEPARATOR.join([first, *cells, last])
+
+
+def without(cells, start, stop):
+    """Remove a range of cells, and the later ones that use a name which only removed cells define."""
+    kept, defined, missing = [], set(), set()
+    for index, cell in enumerate(cells):
+        nodes = list(ast.walk(ast.parse(cell)))
+        used = {node.id for node in nodes if isinstance(node, ast.Name)}
+        names = set(re.findall(r"^(?:def |async def |class )?(\w+)(?: = |\(.*:$|:$)", cell, re.MULTILINE))
+        if "cluster" in names:
+            # What belongs to a closed cluster must not be used with the next one.
+            missing |= {name for name in defined if name[-1].isdigit()}
+            defined = set()
+            kept.append(cell)
+        elif start <= index < stop or (used - names) & missing:
+            missing |= names - defined
+        else:
+            kept.append(cell)
+            defined |= names
+            missing -= names
+    return kept
+
+
+def remove_phrases(source, is_accepted):
+    options = [option for choices in OPTIONS for option in choices]
+    phrases = [f", {option}" for option in (*options, "cache='cache'")]
+    phrases += [f"\n{way}".replace("\n", "\n" + " " * 8) for ways in TRAITS.values() for way in ways]
+    phrases += re.findall(r", (?:objects|memory_limit|codec_check|keep_bytes|concurrency)=[^,)]+", source)
+    for phrase in phrases:
+        if phrase in source and is_accepted(candidate := source.replace(phrase, "")):
+            source = candidate
+    return source

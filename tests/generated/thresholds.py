@@ -1,0 +1,85 @@
+"""The internal thresholds that programs shrink, so that small data falls on both sides of each.
+
+Only this process is changed. The scheduler's rules also reach other processes, because a submission carries them.
+"""
+
+import functools
+import importlib
+import sys
+
+import msgspec
+
+ALLOWANCE = "execution.compile:ALLOWANCE_BYTES"
+
+BYTES = (64, 2_000, 30_000)
+COUNTS = (2, 5, 12)
+
+THRESHOLDS = {
+    ALLOWANCE: BYTES,
+    "cluster.commands:MAX_IN_FLIGHT": COUNTS,
+    "cluster.joblib_runs:LARGE_BYTES": BYTES,
+    "cluster.joblib_runs:RUN_TASKS": COUNTS,
+    "cluster.retention:FORGET_BATCH": COUNTS,
+    "cluster.retention:SMALL_CALLS_BYTES": BYTES,
+    "cluster.stream:COUNTED_ITEMS": COUNTS,
+    "core.control.ranges:MIN_RANGE": COUNTS,
+    "core.control.rules:RULES.large_bytes": BYTES,
+    "core.control.rules:RULES.max_open_bytes": BYTES,
+    "core.control.rules:RULES.max_stored_bytes": BYTES,
+    "core.control.rules:RULES.max_tasks": COUNTS,
+    "core.control.rules:RULES.trusted_count": (1, 2),
+    "core.nodes.compaction:COMPACT_AFTER": (10, 40),
+    "core.nodes.leadership:LARGE_REPORT": COUNTS,
+    "core.nodes.messages:MAX_BUNDLE": COUNTS,
+    "core.scheduling.adjacency:LARGE": COUNTS,
+    "core.scheduling.argument_search:LONG": COUNTS,
+    "execution.cache.folder:INLINE_BYTES": (64, 2_000),
+    "execution.cache.survey:REMEMBERED_BYTES": BYTES,
+    "execution.engine_calls:INLINE_CODE_BYTES": BYTES,
+    "execution.fingerprint:ARGUMENT_BYTES": (64, 2_000),
+    "execution.lazy_arguments:LAZY_FROM_ITEMS": COUNTS,
+    "execution.observing.facts:HASHED_BYTES": (1,),
+    "execution.shipping:SHARED_BYTES": BYTES,
+    "executors.adapters.on_dask:SCATTER_BYTES": BYTES,
+    "objects.bulk_copies:OWN_LAYOUT_FROM": COUNTS,
+    "objects.copying:BULK_BYTES": (64, 2_000),
+    "objects.copying:HINT_FROM_ITEMS": COUNTS,
+    "objects.copying:LARGE_ARRAY_BYTES": BYTES,
+    "objects.lending:LARGE_BUFFER_BYTES": BYTES,
+    "objects.lending:MAPPED_FROM": BYTES,
+    "objects.lending:MAP_RESULT_BYTES": BYTES,
+    "objects.lending:REUSED_FROM_ITEMS": COUNTS,
+    "objects.memory:CHECK_EVERY": BYTES,
+    "objects.memory:SPILLED_FROM": (64, 2_000),
+    "objects.read_cache:CACHE_BYTES": BYTES,
+    "objects.small_results:MAX_BYTES": (8, 200),
+}
+"""The small values to try, by "module:name" under `agentflow`."""
+
+originals = {}
+"""The real values of the thresholds that are shrunk at present."""
+
+
+def shrink(threshold, value):
+    """Set a threshold until `restore`. One that does not exist raises, since it would silently test nothing."""
+    originals.setdefault(threshold, _replace(threshold, value))
+
+
+def restore():
+    while originals:
+        _replace(*originals.popitem())
+
+
+def _replace(threshold, value):
+    module, _, path = threshold.partition(":")
+    *parents, name = path.split(".")
+    owner = functools.reduce(getattr, parents, importlib.import_module(f"agentflow.{module}"))
+    old = getattr(owner, name)
+    if isinstance(owner, msgspec.Struct):
+        msgspec.structs.force_setattr(owner, name, value)
+        return old
+    # A module that has imported the name has its own reference.
+    for key, each in list(sys.modules.items()):
+        if key.startswith("agentflow.") and vars(each).get(name) is old:
+            setattr(each, name, value)
+    return old

@@ -1,0 +1,225 @@
+"""Writes the parts that scenes are made of: data, task functions, options and workflows.
+
+A method that is a generator yields steps, each the source of one cell, and returns what it has defined.
+"""
+
+import dataclasses
+import itertools
+import textwrap
+
+from journal import RATE_PERIOD_SECS
+
+EXCLUDED = {
+    "reuse without a cache misses a file whose name is computed",
+    "a home keeps the environment variables of its start",
+    "a function that calls open() is not cached in IPython",
+}
+"""Known faults that programs avoid. Delete a name with the fix, and programs cover it."""
+
+TRAITS = {
+    "writes": ["scribble(x)", "scribble(y)", "scribble((x, y))"],
+    "prints": ["print('working on', n)", "print(n, end=' ')\nprint('done', flush=True)"],
+    "waits": ["time.sleep(0.002)", "time.sleep(n % 4 / 500)"],
+    "computes": ["n += sum(range(20_000)) % 7"],
+    "seeds": ["random.seed(n)\ntime.sleep(0.001)\nn += random.randrange(1000)", "n += roll(n)"],
+    "seeds numpy": ["np.random.seed(n)\ntime.sleep(0.001)\nn += int(np.random.randint(1000))"],
+    "reads a global": ["n += RATE", "n += SETTINGS['rate']", "n = adjust(n)"],
+    "reads a file": ["n += int(Path(HERE, 'rate.txt').read_text())"],
+    "reads the environment": ["n += int(os.environ['GENERATED_RATE'])"],
+    "fails": ["if n % 3 == 0: raise ArithmeticError(f'bad {n}.')"],
+    "fails once": ["if n % 2 and af.current_task().number == 1: raise ConnectionError(f'busy {n}.')"],
+    "is early": ["if n % 2 and af.current_task().number == 1: raise af.NotYet(wait_secs=0.002)"],
+}
+"""What a task may do, and the ways to write it. `x` and `y` are its arguments, and its result is made from `n`."""
+
+RAISING = ("fails", "fails once", "is early")
+RETRIES = "retries=2, backoff=af.Backoff(base_secs=0.002)"
+OPTIONS = [
+    ["priority='low'", "priority='high'", "priority='urgent'"],
+    ["timeout=600"],
+    ["duration=0.1", "duration=30"],
+    ["cache=False"],
+    ["max_running=1", "max_running=2", "max_running=3"],
+    [f"rate_limit='8/{RATE_PERIOD_SECS * 1000:.0f}ms'"],
+    ["locks=['db']"],
+]
+PLACEMENTS = ["group='special'", "resources={'licence': 1}", "requires={'disk': 'ssd'}"]
+
+
+def listed(*parts):
+    return ", ".join(part for part in parts if part)
+
+
+@dataclasses.dataclass
+class Function:
+    name: str
+    options: str
+    source: str
+
+
+@dataclasses.dataclass
+class Flow:
+    name: str
+    handles: list
+    """The variables of its tasks and maps, which are their ids too. The last one is a final task."""
+    functions: list
+
+
+class Writer:
+    """The choices that hold for a whole program, and the variables that its scenes share."""
+
+    def __init__(self, rng, on):
+        self.rng, self.on = rng, on
+        self.numbers = itertools.count(1)
+        self.has_cache = self.chance(0.35)
+        self.has_special_worker = self.chance(0.2)
+        self.masters = self.pick(1, 1, 3)
+        self.workers = self.pick(1, 2, 4) if on == "threads" else self.pick(1, 2)
+        self.kills_left = 2
+        """A task fails when a third worker dies under it."""
+        self.kinds = ["int", "text", "bytes", "list", "dict", "record"]
+        # A program that has only some of the traits has each of them often enough for them to meet.
+        self.traits = [trait for trait in TRAITS if self.chance(0.6)]
+        if self.chance(0.6):
+            self.kinds += ["array", "array", "array", "matrix", *["frame"] * self.pick(0, 2)]
+        self.variables = []
+        """Data that any scene may pass."""
+        self.outputs = []
+        """Expressions for results of other runs, which any scene may pass."""
+
+    def chance(self, probability):
+        return self.rng.random() < probability
+
+    def pick(self, *choices):
+        return self.rng.choice(choices)
+
+    def maybe(self, text, probability=0.3):
+        return text if self.chance(probability) else ""
+
+    def name(self, prefix):
+        return f"{prefix}{next(self.numbers)}"
+
+    @property
+    def sees_environment(self):
+        if self.on == "home":
+            return "a home keeps the environment variables of its start" not in EXCLUDED
+        return self.on != "dask"
+
+    def value(self, number):
+        kind = self.pick(*self.kinds)
+        sizes = (0, 3, 400, 400, 5_000, 40_000) if kind in ("array", "matrix") else (1, 3, 3, 40)
+        if kind in ("text", "bytes"):
+            sizes = (1, 40, 700)
+        return f"make({kind!r}, {self.pick(*sizes)}, {number})"
+
+    def data(self):
+        if self.variables and self.chance(0.5):
+            return self.pick(*self.variables)
+        return self.value(next(self.numbers))
+
+    def argument(self):
+        return self.pick(*self.outputs) if self.outputs and self.chance(0.5) else self.data()
+
+    def items(self):
+        count = self.pick(1, 2, 4, 5, 7, 20)
+        return self.pick(
+            f"range({count})",
+            f"range({self.pick(0, 17, 40)})",
+            f"[{self.value('i')} for i in range({count})]",
+            f"({self.value('i % 3')} for i in range({count}))",
+            f"[{self.data()}] * {count}",
+        )
+
+    def function(self, *, lines=(), returns=None, without=(), is_plain=False):
+        """Define a task function with random traits and these `lines`. A plain one is no coroutine and needs no option."""
+        without = {*without, *(RAISING if is_plain else ())}
+        if not self.sees_environment:
+            without.add("reads the environment")
+        if "array" not in self.kinds:
+            without.add("seeds numpy")
+        traits = [
+            trait
+            for trait in self.traits
+            if trait not in without and self.chance(0.6 if trait == "writes" else 0.2)
+        ]
+        body = [self.pick(*TRAITS[trait]) for trait in traits]
+        options = [self.pick(*choices) for choices in OPTIONS if self.chance(0.07)]
+        if "fails once" in traits or self.chance(0.1):
+            options += [RETRIES, self.maybe("retry_on=ConnectionError")]
+        if self.has_special_worker:
+            options.append(self.maybe(self.pick(*PLACEMENTS)))
+        name, keyword = self.name("f"), "def"
+        if not is_plain and self.chance(0.12):
+            keyword = "async def"
+            body.insert(0, "await asyncio.sleep(0.001)")
+            if self.on != "dask":
+                options.append(self.maybe("concurrency=3"))
+        text = textwrap.indent("\n".join([*body, *lines, f"return {returns or self.value('n')}"]), " " * 8)
+        source = f"{keyword} {name}(x, y=None):\n    with called(HERE, {name!r}, x, y) as n:\n{text}"
+        yield source
+        return Function(name, listed(*options), source)
+
+    def task(self, *, lines=(), returns=None, without=(), depth=0):
+        """Define a function that returns a value, or a workflow that computes one."""
+        if depth == 2 or not self.chance(0.2):
+            return (yield from self.function(lines=lines, returns=returns, without=without))
+        last = yield from self.task(lines=lines, returns=returns, without=without, depth=depth + 1)
+        body, inputs = ["inner = af.Workflow('inner')"], "n"
+        if depth == 0 and self.chance(0.6):
+            part = yield from self.function(without=without)
+            items = f"range(n, n + {self.pick(2, 3, 8)})"
+            inputs = f"inner.map({listed(part.name, items, 'id=' + repr('part'), part.options)})"
+        body.append(f"inner.add({listed(last.name, inputs, '[x, y]', 'id=' + repr('last'), last.options)})")
+        return (yield from self.function(lines=body, returns="inner", without=without))
+
+    def flow(self, define, *, leaf, may_fail=True):
+        """Build a random graph. `define(wrap)` defines each function, and `leaf()` writes an input from outside.
+
+        `wrap` is a format for the expression that the function returns.
+        """
+        flow = Flow(self.name("flow"), [], [])
+        yield f"{flow.name} = af.Workflow({flow.name!r})"
+        iterables, parts = [], []
+        for _ in range(self.rng.randint(1, 5)):
+            handle, shape = self.name("t"), self.pick("value", "value", "list", "map", "map")
+            function = yield from define("[{} for n in range(n, n + 3)]" if shape == "list" else "{}")
+            # One result is passed once: the interface does not say whether two copies of it are one object.
+            inputs = self.rng.sample(flow.handles, min(len(flow.handles), self.pick(1, 1, 2, 3)))
+            method, first = "add", leaf()
+            if shape == "map":
+                method, first = "map", self.pick(f"range({self.pick(2, 6, 18)})", *iterables, *iterables)
+                # Whether a map over a failed map starts its other items depends on their size.
+                if first.startswith("range") or not may_fail:
+                    iterables.append(handle)
+            elif inputs and self.chance(0.7):
+                first = inputs.pop()
+            inputs = [each + self.maybe("[1]") * (each in parts) for each in inputs if each != first]
+            if shape == "list":
+                iterables.append(handle)
+                parts.append(handle)
+            after = self.maybe(f"after=[{self.pick(*flow.handles)}]", 0.1) if flow.handles else ""
+            arguments = listed(
+                function.name, first, self.second(inputs, method), f"id={handle!r}", after, function.options
+            )
+            yield f"{handle} = {flow.name}.{method}({arguments})"
+            flow.handles.append(handle)
+            flow.functions.append(function)
+        function, last = (yield from define("{}")), self.name("t")
+        inputs = [each for each in flow.handles[:-1] if self.chance(0.6)]
+        arguments = listed(
+            function.name, flow.handles[-1], self.second(inputs), f"id={last!r}", function.options
+        )
+        yield f"{last} = {flow.name}.add({arguments})"
+        flow.handles.append(last)
+        flow.functions.append(function)
+        return flow
+
+    def second(self, inputs, method="add"):
+        """Write the argument `y` so that it holds these inputs."""
+        if not inputs:
+            return ""
+        by_key = listed(*(f"{key}: {each}" for key, each in enumerate(inputs)))
+        value = self.pick(inputs[0], f"[{listed(*inputs)}]", f"({listed(*inputs)},)", f"{{{by_key}}}")
+        keyword = self.pick(f"y={value}", f"kwargs={{'y': {value}}}")
+        # A map warns of a second sequence, which its user may expect to be zipped.
+        return self.pick(value, keyword) if method == "add" else keyword
