@@ -18,6 +18,7 @@ SHARED_BROWSER = "e2e_live"
 SLOWEST = (
     SHARED_BROWSER,
     "test_notebooks.py",
+    "generated/test_campaigns.py",
     "e2e/test_quickstart.py",
     "locks/test_faults.py",
     "cluster/test_survival.py",
@@ -96,6 +97,7 @@ EXTENDED = {
     "executors/test_processes.py",
     "external/test_dask_suite.py",
     "external/test_joblib_suite.py",
+    "generated/test_planted_faults.py",
     "git/test_commits.py",
     "git/test_service.py",
     "git/test_workflows.py",
