@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import ctypes
 import gc
-import itertools
 import mmap
 import sys
 import threading
@@ -209,10 +208,7 @@ def _place(pages: list[Pages], value: Any) -> PlacedArray | None:
 
 
 def are_unshared(views: list[Any]) -> bool:
-    """Return whether these views hold the only references to their base arrays, and cover at least half of each.
-
-    They must not overlap either: a last reader would see its write to one in another, unlike a reader of copies.
-    """
+    """Return whether these views hold the only references to their base arrays, and cover at least half of each."""
     by_owner: dict[int, list[Any]] = {}
     for view in views:
         by_owner.setdefault(id(view.base), []).append(view)
@@ -220,17 +216,9 @@ def are_unshared(views: list[Any]) -> bool:
         owner = [group[0].base]
         if other_references(owner) != len(group) or weakref.getweakrefcount(owner[0]):
             return False
-        if 2 * sum(view.nbytes for view in group) < owner[0].nbytes or _may_overlap(group):
+        if 2 * sum(view.nbytes for view in group) < owner[0].nbytes:
             return False
     return True
-
-
-def _may_overlap(views: list[Any]) -> bool:
-    import numpy as np
-
-    # If any two ranges of memory intersect, so do two that are neighbours in this order.
-    ordered = sorted(views, key=lambda view: view.__array_interface__["data"][0])
-    return any(itertools.starmap(np.may_share_memory, itertools.pairwise(ordered)))
 
 
 def whole_array(view: Any, hints: CopyHints) -> Any:

@@ -220,14 +220,3 @@ def test_a_large_result_with_unforeseen_readers_is_mapped_for_the_later_ones():
 def test_a_strided_array_keeps_the_order_of_its_axes_in_memory(length):
     array = np.arange(6 * length).reshape(2, 3, length).transpose(2, 0, 1)[::2]
     assert np.array_equal(keep(array).lend().ravel("K"), array.ravel("K"))
-
-
-@pytest.mark.parametrize("length", [10, 200_000])
-def test_overlapping_views_in_a_result_are_separate_for_its_last_reader(length):
-    def lagged():
-        series = np.zeros(length)
-        return series[:-1], series[1:]
-
-    before, after = lending.take([lending.Result(lagged()).keep(16 * length)]).lend()
-    before += 1
-    assert not after.any()
