@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from agentflow.cluster.run_progress import RunProgress
-from agentflow.core.control.runs import StateCode
+from agentflow.core.control.added_tasks import origin_of
+from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.scheduling import Call, TriggerRule, Workflow
 from agentflow.core.scheduling.handles import find_handles
 from agentflow.core.scheduling.task_options import ids_of
@@ -84,6 +85,8 @@ def reusable(
     items = {task: results.of_items(maps[task], given(task)) for task in maps if hits is None}
 
     def is_valid(task: TaskId) -> bool:
+        if same[task] in results.with_effects:
+            return False
         if task in flow.expansions:
             return task in items and maps[task] == same[task] and items[task][1]
         if hits is not None:
@@ -169,7 +172,7 @@ class _Results:
 
     def __init__(self, run: RunProgress, made: Mapping[TaskId, AttemptId]) -> None:
         self._run, self._made = run, made
-        self._sizes = _sizes_of(run.backend, run.id)
+        self._sizes, self.with_effects = _facts_of(run.backend, run.id)
         self._files = NamedFiles(run.first_ended or math.inf)
 
     def value(self, task: TaskId, max_bytes: int = NAMES_BYTES) -> Any:
@@ -202,6 +205,7 @@ class _Results:
             if (
                 key
                 and attempt > listed
+                and name not in self.with_effects
                 and files_are_unchanged(item)
                 and self.has_its_files(name, [*given, item])
             ):
@@ -218,14 +222,29 @@ def _other_settings(was: CallerSettings, now: CallerSettings) -> str:
     return ""
 
 
-def _sizes_of(backend: Backend, run_id: RunId) -> dict[AttemptId, int]:
-    """Return the size of the value of each attempt of a run."""
+def _facts_of(backend: Backend, run_id: RunId) -> tuple[dict[AttemptId, int], set[TaskId]]:
+    """Return the size of the value of each attempt of a run, and the result of `_with_effects`."""
 
-    def read() -> dict[AttemptId, int]:
+    def read() -> tuple[dict[AttemptId, int], set[TaskId]]:
         run = backend.plane().runs.get(run_id)
-        return {} if run is None else {row.attempt: row.bytes for row in run.history}
+        if run is None:
+            return {}, set()
+        return {row.attempt: row.bytes for row in run.history}, _with_effects(run)
 
     return backend.read(read)
+
+
+def _with_effects(run: RunState) -> set[TaskId]:
+    """Return the tasks that returned a workflow in which, at any depth, a task has `cache=False`."""
+    caller_of = {graft.attempt: task for task, graft in run.grafts.items()}
+    callers: set[TaskId] = set()
+    stack = list(run.uncached)
+    while stack:
+        caller = caller_of.pop(origin_of(run, stack.pop())[1], None)
+        if caller is not None:
+            callers.add(run.ids[caller])
+            stack.append(caller)
+    return callers
 
 
 def _up_to_date(

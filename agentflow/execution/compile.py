@@ -34,6 +34,7 @@ from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
 from agentflow.core.scheduling.workflow import calls_in, waits_for_whole_source
 from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
 from agentflow.execution.arguments import snapshot_calls, store_unpickled_calls
+from agentflow.execution.batches import JOINED_SUFFIX
 from agentflow.execution.cache.keys import RunKeys
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.locks import checked_locks
@@ -555,7 +556,12 @@ def _uncached(flow: Workflow) -> list[TaskId]:
 def _kept(position: Mapping[TaskId, int], parts: Parts, keep: Keep) -> tuple[tuple[int, ...], int]:
     """Return the positions of the results that are always retained, and the budget in bytes for the others."""
     if keep is None:
-        return parts.ends, min(ALLOWANCE_BYTES, _share_of_memory())
+        # The chunks of a final map are results to the user, although one more task joins them.
+        joins = [
+            end for end in parts.ends if parts.dependencies[end] and parts.ids[end].endswith(JOINED_SUFFIX)
+        ]
+        chunks = tuple(each for end in joins for each in parts.dependencies[end])
+        return parts.ends + chunks, min(ALLOWANCE_BYTES, _share_of_memory())
     if isinstance(keep, bool):
         return parts.ends, (-1 if keep else 0)
     kept = dict.fromkeys(parts.ends)
@@ -581,8 +587,10 @@ def kept_tasks(keep: Keep) -> list[TaskId]:
         raise InvalidConfig(f"keep must be True, False or a list of tasks, not {keep!r}", field="keep")
     names: list[TaskId] = []
     for task in keep:
-        is_static_map = isinstance(task, MapHandle) and task.static
-        names += [item.id for item in task] if is_static_map else [task_id_of(task)]
+        if isinstance(task, MapHandle) and task.static:
+            names += [item.id for item in task]
+        else:
+            names.append(task_id_of(task))
     return names
 
 

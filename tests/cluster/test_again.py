@@ -351,6 +351,24 @@ def test_reuse_does_not_compute_a_freed_value_that_no_task_needs(sim):
         assert run.frames.attempts().empty
 
 
+def test_reuse_runs_the_uncached_tasks_of_returned_workflows_again(sim):
+    def sending(number):
+        inner = af.Workflow("inner")
+        inner.add(abs, number, cache=False, id="send")
+        return inner
+
+    flow = af.Workflow("outer")
+    flow.add(sending, 1, id="one")
+    flow.map(sending, flow.add(list, [2]), id="many")
+    again = sim.submit(flow, reuse=sim.submit(flow).wait()).wait()
+    assert {"one/send", "many[0]/send"} <= set(again.frames.attempts().task)
+
+
+def test_an_error_is_named_after_passing_through_several_runs(sim):
+    with pytest.raises(af.UpstreamFailed, match="ValueError"):
+        sim.submit(abs, sim.submit(abs, sim.submit(int, "x"))).result()
+
+
 def test_a_task_after_one_that_its_rule_skips_is_taken_over(sim):
     flow = af.Workflow("nightly")
     load = flow.add(list, (1, 2), id="load")

@@ -67,6 +67,11 @@ def test_above_the_allowance_a_run_frees_only_its_largest_results(sim):
     assert len(freed(sim.submit(chains(nbytes=200_000)).wait())) == 8
 
 
+def test_the_chunks_and_late_items_of_a_final_map_are_kept(sim):
+    assert len(sim.map(make, range(4), chunksize=2).results()) == 2
+    assert len(sim.map(make, sim.submit(list, range(4))).results()) == 4
+
+
 def draw():
     return make(uuid.uuid4().int)
 

@@ -76,6 +76,15 @@ def test_a_cached_workflow_that_passes_a_map_inside_a_list_is_retried_with_new_c
         assert run.retry().result(timeout=SOON) == [[3, -1]]
 
 
+def test_retrying_a_returned_workflow_with_new_code_does_not_warn_of_the_cache(book, recwarn):
+    names = book.restart(BROKEN)
+    with book.cluster() as cluster:
+        run = cluster.submit(names["flow_over"], [2, 0]).wait(SOON)
+        exec(FIXES["share"], names)
+        assert run.retry().result(timeout=SOON) == [3, -1]
+    assert not [each for each in recwarn if "cache" in str(each.message)]
+
+
 def test_a_retry_finds_a_forgotten_import_and_has_the_submitted_arguments(anywhere, book):
     names, numbers = book.restart("def total(numbers): return math.fsum(numbers)"), [1, 2]
     run = anywhere.submit(names["total"], numbers).wait(SOON)

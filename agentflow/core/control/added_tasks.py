@@ -150,6 +150,9 @@ def _append_items(
     if run.ranks:
         # The expander's rank already includes the duration of one item, and the same tasks follow both.
         run.ranks = extended(run.ranks, [run.ranks[expander]] * count)
+    if run.rules.reruns_readers and run.budget > 0 and run.is_kept(gather):
+        for task in (expander, *added):  # they are the rows of a final map's table
+            keep_value(run, task)
     priority = run.priority(expander)
     for i, task in enumerate(added):
         for before in needs[i]:

@@ -536,7 +536,7 @@ def forward_outcome(tables: Tables, source: RunState, task: int) -> None:
         why = f"it ended {StateCode(source.state[task]).name.lower()}"
         if task in source.released:
             why = f"its value was released; call retry(tasks=[{name!r}]) on that run to recompute it"
-        reason = source.errors.get(task)
+        reason = source.errors.get(source.root.get(task, task))
         detail = f": {reason.type}: {reason.message}" if reason is not None else ""
         run.errors[place] = ErrorReport(
             "UpstreamFailed", f"{name!r} of {source.id} has no result ({why}){detail}"

@@ -24,8 +24,11 @@ _INTENDED: Final = (
     "it appends to ",
     "it waits for ",
     "it ran without ",
+    "its run was retried ",
 )
-"""The beginnings of the reasons that need no warning: such a task is meant to run, or follows one that is."""
+"""The beginnings of the reasons that need no warning: such a task is meant to run, follows one that is, or is stored
+by its next submission.
+"""
 
 
 def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> tuple[TaskWarning, ...]:
