@@ -53,7 +53,7 @@ from agentflow.objects import small_results
 from agentflow.objects.base import Key, ObjectStore, Reference, StoreUnavailable
 from agentflow.objects.bulk_copies import Layout
 from agentflow.objects.copying import IMMUTABLE, CopyContext
-from agentflow.objects.engine_values import ON_ENGINE, EngineValue, Part, joined
+from agentflow.objects.engine_values import ON_ENGINE, Part, joined
 from agentflow.objects.lending import Loan, Result, StoredValue, combine
 from agentflow.objects.shared_memory import MANY_READERS
 from agentflow.objects.sizes import size_bytes
@@ -492,8 +492,6 @@ class CallRunner:
         held = self.objects.on_engine(("value", attempt))
         if held is None or held.is_lost:
             return self._value(order, task, attempt)
-        if isinstance(held, EngineValue):
-            held.is_part = True
         return held
 
     def _value(self, order: Order, task: int, attempt: AttemptId) -> StoredValue:

@@ -43,7 +43,7 @@ from agentflow.ids import AttemptId
 from agentflow.objects.base import Reference
 from agentflow.objects.engine_values import EngineParts, EngineValue, Part
 from agentflow.objects.lending import StoredValue
-from agentflow.objects.parcels import Access, Parcel
+from agentflow.objects.parcels import Parcel
 from agentflow.objects.sizes import size_bytes
 
 __all__ = ["SentAttempt"]
@@ -102,7 +102,7 @@ class SentAttempt(EngineCall):
 
     def prepare(self, capture: int) -> Job:  # noqa: D102
         order, calls, table = self._order, self._calls, self._calls.table(self._order)
-        packer = _Packer(self._adapter, calls, table, order.last)
+        packer = _Packer(self._adapter, calls, table)
         attempt = calls.attempt_of(order, self._context, refer=packer.refer)
         given = table.calls[order.call]
         assert given is not None, "only the user's functions are sent to executors"
@@ -182,16 +182,13 @@ class SentAttempt(EngineCall):
 class _Packer:
     """Pickles one attempt, and collects the values on the engine that it refers to in `inputs`, with their positions."""
 
-    def __init__(
-        self, adapter: Adapter, calls: CallRunner, table: CallTable, last: tuple[AttemptId, ...]
-    ) -> None:
+    def __init__(self, adapter: Adapter, calls: CallRunner, table: CallTable) -> None:
         self.inputs: dict[EngineValue, int] = {}
         self.references: list[Any] = []
         self._adapter = adapter
         self._objects = calls.objects
         self._calls = calls
         self._table = table
-        self._last = last
         self._run: _RunParts = table.shipped.get(adapter.engine) or _RunParts()
         table.shipped[adapter.engine] = self._run
         self._replacements: dict[int, Reference] = {}
@@ -213,18 +210,16 @@ class _Packer:
             return reference
         if held is None and (held := self._send_result(attempt)) is None:
             return None
-        return self._part(held, "take" if attempt in self._last else "copy")
+        return self._part(held)
 
-    def _part(self, part: Part, access: Access = "copy") -> Reference:
+    def _part(self, part: Part) -> Reference:
         if isinstance(part, EngineParts):
-            return Reference(part.join, [self._part(each, access) for each in part.parts])
+            return Reference(part.join, [self._part(each) for each in part.parts])
         if isinstance(part, StoredValue):
             return Reference(loaded, part.value, 0)
         if part.engine != self._adapter.engine:
             return Reference(loaded, part.kept().value, 0)
-        return Reference(
-            read_input, self._position(part), "copy" if access == "take" and part.is_part else access
-        )
+        return Reference(read_input, self._position(part))
 
     def _position(self, value: EngineValue) -> int:
         if value not in self.inputs:
@@ -253,7 +248,6 @@ class _Packer:
         if sent is None or sent.is_lost:
             reference = adapter.put(parcel, parcel.size)
             sent = _sent[key] = EngineValue(adapter, reference, parcel.size)
-            sent.is_part = True
         return sent
 
     # --- The function and its arguments -----------------------------------------------------------------------

@@ -33,7 +33,7 @@ from agentflow.executors.remote import pack_outcome, run_captured, unpack_outcom
 from agentflow.executors.timeouts import Alarms
 from agentflow.objects.base import Reference
 from agentflow.objects.lending import LARGE_BUFFER_BYTES, Result
-from agentflow.objects.parcels import Access, Parcel
+from agentflow.objects.parcels import Parcel
 from agentflow.objects.sizes import size_bytes
 
 LARGE_BYTES: Final = LARGE_BUFFER_BYTES
@@ -169,11 +169,11 @@ def read_argument(at: int) -> Any:
     return _inputs.get()[at].open()
 
 
-def read_input(at: int, access: Access) -> Any:
+def read_input(at: int) -> Any:
     """Return the result of another task, for the call that is being unpickled."""
     if at not in (opened := _opened.get()):
         with reading_inputs(classes_in_use()):
-            opened[at] = _inputs.get()[at].open(access)
+            opened[at] = _inputs.get()[at].open()
     return opened[at]
 
 

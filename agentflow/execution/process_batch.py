@@ -365,16 +365,10 @@ class _ShippedValues:
         """Return None: a value on Dask or Ray was fetched before it was shipped."""
 
     def get(self, key: Key) -> CallTable:
-        assert key[0] == "payload", "values are read by `kept` and `take`"
+        assert key[0] == "payload", "values are read by `kept`"
         return self._table
 
     def kept(self, key: Key) -> StoredValue:
-        return self._read(key, may_cache=True)
-
-    def take(self, key: Key) -> StoredValue:
-        return self._read(key, may_cache=False)
-
-    def _read(self, key: Key, *, may_cache: bool) -> StoredValue:
         if key[1] not in self._values:
             raise lost(key)
         shipped = self._values[key[1]]
@@ -390,9 +384,8 @@ class _ShippedValues:
             del self._values[key[1]]
             raise lost(key, f"is gone from {shipped.path}") from None
         # Most values have only one reader in this process, so a value is cached only on its second read.
-        if known is None or not may_cache:
-            if may_cache:
-                cache.add(shipped.path, _SEEN, _SEEN_BYTES)
+        if known is None:
+            cache.add(shipped.path, _SEEN, _SEEN_BYTES)
             return StoredValue(value)
         kept = keep(value, shipped.size)
         del pages  # kept alive until here, so that `keep` can reuse the mapped arrays

@@ -9,8 +9,7 @@ How a result reaches the tasks that depend on it:
    code have no effect, and records how to copy each part for a reader. Large arrays and plain data with no other
    references are not copied.
 2. For each dependent task, `MemoryStore.kept` looks the value up, and `Loan.borrow` places it among the
-   arguments. The last reader of a large result that the run does not retain gets the original, through
-   `MemoryStore.take`.
+   arguments.
 3. `CopyContext.copy_all` copies all arguments in one pass, so objects that they share are also shared by the
    copies.
 

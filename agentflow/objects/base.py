@@ -85,10 +85,6 @@ class ObjectStore(Protocol):
         """Return the stored value without copying it, or raise `ObjectLost`. The caller must not modify it."""
         ...
 
-    def take(self, key: Key) -> StoredValue:
-        """Return the stored value to its last reader. The store may remove the value to avoid a copy."""
-        ...
-
     def delete(self, key: Key) -> bool:
         """Remove a value, and return whether it existed."""
         ...

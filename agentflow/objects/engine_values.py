@@ -65,8 +65,6 @@ class EngineValue:
         self.length = length
         self.token = token
         self.is_final = is_final
-        self.is_part = False
-        """Whether the store also holds it under another key, so that no reader is known to be the last."""
         self._holder = holder
         self._local: Parcel | None = None
         self._readers = 0

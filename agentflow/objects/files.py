@@ -249,10 +249,6 @@ class DividedStore(ObjectStore):
         """Return the stored value without copying it, or raise `ObjectLost`."""
         return self._of(key).kept(key)
 
-    def take(self, key: Key) -> StoredValue:
-        """Return the stored value to its last reader."""
-        return self._of(key).take(key)
-
     def delete(self, key: Key) -> bool:
         """Remove a value, and return whether it existed."""
         return self._of(key).delete(key)
@@ -364,12 +360,6 @@ class RemoteFiles(ObjectStore):
             self._cache.add(key, known, size)
         self._count("gets")
         return known[0]
-
-    def take(self, key: Key) -> StoredValue:
-        """Return a value to its last reader, and remove it from the cache."""
-        known = self.kept(key)
-        self._cache.forget(key)
-        return known
 
     def reference(self, key: Key) -> Reference | None:
         """Return a reference that another process can resolve, or None if there is no file that it could read."""

@@ -4,7 +4,7 @@ Invariant: a reader gets a value as it was when it was stored, and may modify it
 
 Storing costs one copy, except for large arrays and plain data with no other references. Lending is free for an
 immutable value, cheap for a DataFrame, and one copy for a list or an array; a large array with many readers is mapped
-instead. The last reader of a result that the run does not retain gets the stored value itself.
+instead.
 """
 
 from __future__ import annotations
@@ -21,7 +21,6 @@ from typing import Any, Final
 from agentflow.core.plain_data import are_immutable, is_private_tree, is_same_tree
 from agentflow.core.references import other_references
 from agentflow.objects.arrays import (
-    PlacedArray,
     are_unshared,
     view_to_lend,
     whole_array,
@@ -60,7 +59,7 @@ class StoredValue:
     pinned : dict
         The mutable objects in it that all readers share, by `id`.
     parts : sequence of StoredValue
-        The stored values that it shares memory with. These references stop `take` from giving them away.
+        The stored values that it shares memory with.
 
     Examples
     --------
@@ -89,29 +88,6 @@ class StoredValue:
     def lend(self) -> Any:
         """Return a copy that the caller may modify."""
         return self.value if self.hints is None else CopyContext((self.hints,)).copy_all(self.value)
-
-    @property
-    def is_separate(self) -> bool:
-        """Whether it shares no memory with another stored value or a file."""
-        copiers = (copier for _, copier in (self.hints or {}).values())
-        return not (self.parts or any(type(copier) is PlacedArray for copier in copiers))
-
-
-def take(box: list[StoredValue]) -> StoredValue | None:
-    """Give a stored value to its last reader without a copy. Return None if anything but `box` still refers to it.
-
-    Examples
-    --------
-    >>> box = [keep([1, 2])]
-    >>> take(box).lend() is box[0].value
-    True
-    >>> reading = box[0]
-    >>> take(box) is None
-    True
-    """
-    if other_references(box) or not box[0].is_separate:
-        return None
-    return StoredValue(box[0].value)
 
 
 class Result:
@@ -223,7 +199,7 @@ class Loan(CopyContext):
 
     def borrow(self, kept: StoredValue) -> Any:
         """Return a stored value to place among the arguments, which `copy_all` then copies."""
-        value = self.keep_alive(kept).value  # the reference stops `take` while the copy is in progress
+        value = self.keep_alive(kept).value
         self.has_loose_items |= bool(kept.parts)
         if kept.hints is not None:
             self.known.append(kept.hints)

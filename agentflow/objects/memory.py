@@ -22,7 +22,7 @@ from agentflow.errors import StorageFailed
 from agentflow.objects.base import UNREAD, Key, ObjectStore, StoreStats, lost
 from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.engine_values import ON_ENGINE, EngineParts, EngineValue, detach_some
-from agentflow.objects.lending import LARGE_BUFFER_BYTES, Result, StoredValue, keep, take
+from agentflow.objects.lending import LARGE_BUFFER_BYTES, Result, StoredValue, keep
 from agentflow.objects.memory_limit import Headroom, MemoryLimit
 from agentflow.objects.scratch import Scratch, temporary_root
 from agentflow.objects.sizes import measure, size_bytes
@@ -104,9 +104,7 @@ class MemoryStore(ObjectStore):
         """Return an independent store with the same values."""
         twin = MemoryStore()
         with self._lock:
-            # New entries add a reference to each value, which stops `take` in either store from giving it
-            # away.
-            twin._values = {key: (value, size) for key, (value, size) in self._values.items()}
+            twin._values = dict(self._values)
             twin._bytes, twin._small = self._bytes, self._small.copy()
         return twin
 
@@ -192,25 +190,6 @@ class MemoryStore(ObjectStore):
         if type(value) is StoredValue:
             return value
         return self._read(key, value, is_kept=True) if type(value) in _ELSEWHERE else StoredValue(value)
-
-    def take(self, key: Key) -> StoredValue:
-        """Return a value to its last reader, and remove it from the store if that avoids a copy."""
-        box = [self.stored(key)]
-        if type(box[0]) in _ELSEWHERE:
-            return StoredValue(self._read(key, box[0]))
-        if type(box[0]) is not StoredValue or box[0].hints is None:
-            return self.kept(key)
-        with self._lock:
-            size = self._values[key][1] if self._values.get(key, (None,))[0] is box[0] else None
-            if size is not None:
-                self._pop(key)
-                if (taken := take(box)) is not None:
-                    self._deletes += 1
-                    return taken
-                self._values[key] = (box[0], size)
-                self._bytes += size
-        found: StoredValue = box[0]
-        return found
 
     def stored(self, key: Key) -> Any:
         """Return a value in its internal form: a `StoredValue`, one of `_ELSEWHERE`, or the value itself if it is immutable."""

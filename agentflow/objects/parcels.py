@@ -14,29 +14,25 @@ import pickle
 import threading
 import weakref
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Literal, SupportsIndex, TypeAlias
+from typing import Any, Final, SupportsIndex
 
-from agentflow.errors import ObjectLost
 from agentflow.objects.copying import LARGE_ARRAY_BYTES
 from agentflow.objects.shared_memory import ALIGNED, MANY_READERS, Pages
 from agentflow.objects.value_files import Dumps, pickle_value, unpickle
 
-__all__ = ["Access", "Parcel"]
-
-Access: TypeAlias = Literal["copy", "take"]
-"""What a reader gets of the large arrays: private copies or maps, or the originals if no one else has had them."""
+__all__ = ["Parcel"]
 
 _MAX_REREADS: Final = 16
 """A list is read an item at a time only if that unpickles at most this many times its size."""
 
 
 class Parcel:
-    """A pickled value. Any thread may read it; `_lock` guards its frames, its count of copies and its pages.
+    """A pickled value. Any thread may read it; `_lock` guards its count of copies and its pages.
 
     Parameters
     ----------
     frames : sequence of buffers
-        The pickle, followed by its buffers. Empty if the last reader has taken them.
+        The pickle, followed by its buffers.
     token : bytes
         Identifies the execution that produced it.
     length : int or None
@@ -56,7 +52,6 @@ class Parcel:
         self.size = sum(each.nbytes for each in self._frames)
         self.token = token
         self.length = length
-        self._was_read = False
         self._copies = 0
         self._pages: Pages | None = None
         self._offsets: list[int] = []
@@ -76,11 +71,11 @@ class Parcel:
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
         wrap: Any = pickle.PickleBuffer if int(protocol) >= 5 else bytes
-        return Parcel, (list(map(wrap, self._claim()[0])), self.token, self.length)
+        return Parcel, (list(map(wrap, self._frames)), self.token, self.length)
 
     def is_of(self, token: bytes) -> bool:
-        """Return whether it still has its value, and this token unless that is empty."""
-        return bool(self._frames) and token in (b"", self.token)
+        """Return whether it has this token, or that is empty."""
+        return token in (b"", self.token)
 
     def digest(self) -> bytes:
         """Return a digest of the value's bytes."""
@@ -88,17 +83,16 @@ class Parcel:
 
     def copy(self) -> Parcel:
         """Return a parcel with memory of its own."""
-        return Parcel(list(map(bytes, self._claim()[0])), self.token, self.length)
+        return Parcel(list(map(bytes, self._frames)), self.token, self.length)
 
-    def open(self, access: Access = "copy", loads: Callable[..., Any] = unpickle) -> Any:
-        """Return the value, or raise `ObjectLost` if it was taken."""
-        frames, is_taken = self._claim(takes=access == "take")
-        pickled, buffers = _split(frames)
-        return loads(pickled, buffers=buffers if is_taken else self._private(buffers))
+    def open(self, loads: Callable[..., Any] = unpickle) -> Any:
+        """Return a private copy of the value."""
+        pickled, *buffers = self._frames
+        return loads(pickled, buffers=self._private(buffers))
 
     def item(self, at: int) -> Any:
         """Return a private copy of one item of a list."""
-        pickled, buffers = _split(self._claim()[0])
+        pickled, *buffers = self._frames
         used = _used_by_item(pickled, buffers, at)
         own = [_copied(each) if number in used else each.toreadonly() for number, each in enumerate(buffers)]
         return unpickle(pickled, own)[at]
@@ -123,24 +117,6 @@ class Parcel:
                 self._offsets = [pages.add(each.cast("B")) for each in buffers]
                 self._pages = pages
             return self._pages
-
-    def _claim(self, *, takes: bool = False) -> tuple[list[memoryview], bool]:
-        """Return the frames, and whether the caller owns them from here on."""
-        with self._lock:
-            frames, buffers = self._frames, self._frames[1:]
-            # An earlier reader may still be copying them, and the engine may still be sending them.
-            takes = takes and bool(buffers) and not (self._was_read or any(each.readonly for each in buffers))
-            self._was_read = True
-            if takes:
-                self._frames = []
-            return frames, takes
-
-
-def _split(frames: list[memoryview]) -> tuple[memoryview, list[memoryview]]:
-    """Return the pickle and its buffers."""
-    if not frames:
-        raise ObjectLost("the value was given to its last reader", key="value")
-    return frames[0], frames[1:]
 
 
 def _used_by_item(pickled: memoryview, buffers: list[memoryview], at: int) -> set[int]:

@@ -222,22 +222,13 @@ class SharedFiles(ObjectStore):
         Unpicklable
             If this process cannot unpickle it, for example because a module is missing.
         """
-        return self._kept(key, remember=True)
-
-    def take(self, key: Key) -> StoredValue:
-        """Return a value to its last reader, and remove it from the cache. Raises the same errors as `kept`."""
-        return self._kept(key, remember=False)
-
-    def _kept(self, key: Key, *, remember: bool) -> StoredValue:
         self._check_owner()
         small = self._small_value(key)
         if small is not None:
             value = self._read_small(small)
-            return keep(value, len(small)) if remember else StoredValue(value)
+            return keep(value, len(small))
         path = self._path(key)
         cached = self._cache.get(key)
-        if not remember:
-            self._cache.forget(key)
         with self._lock:
             self._gets += 1
         try:
@@ -249,8 +240,6 @@ class SharedFiles(ObjectStore):
             check_folder(str(self.folder))
             self.forget(key)
             raise unreadable(key, error) from None
-        if not remember:
-            return StoredValue(value)
         # `pages` must stay alive until `keep` returns, so that it can reuse the mapped arrays.
         made = keep(value, file.st_size)
         del pages

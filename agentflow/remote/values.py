@@ -225,10 +225,6 @@ class AnnouncedValues(ObjectStore):
         """Return the value in a form that can be lent to readers; raise `ObjectLost` if it is not there."""
         return self._opened().kept(key)
 
-    def take(self, key: Key) -> StoredValue:
-        """Return the value for its last reader."""
-        return self._opened().take(key)
-
     def delete(self, key: Key) -> bool:
         """Remove a value; return whether there was one."""
         return self._opened().delete(key)

@@ -5,9 +5,7 @@ import pickle
 
 import numpy as np
 import pandas as pd
-import pytest
 
-from agentflow.errors import ObjectLost
 from agentflow.objects.copying import LARGE_ARRAY_BYTES
 from agentflow.objects.parcels import Parcel
 from agentflow.objects.shared_memory import MANY_READERS
@@ -23,11 +21,10 @@ def sent(parcel):
 def test_no_reader_sees_the_writes_of_another_whatever_their_order():
     readers = {
         "copy": lambda parcel: parcel.open()[0],
-        "take": lambda parcel: parcel.open("take")[0],
         "item": lambda parcel: parcel.item(0),
         "send": lambda parcel: sent(parcel).open()[0],
     }
-    for order in itertools.product(readers.keys() - {"take"}, readers, readers):
+    for order in itertools.product(readers, repeat=3):
         parcel, arrays = Parcel.of([np.zeros(10_000)], plain_dumps), []
         for name in order:
             arrays.append(array := readers[name](parcel))
@@ -44,14 +41,10 @@ def test_each_of_many_readers_may_write_to_its_large_arrays():
         ones += 1
 
 
-def test_the_only_reader_takes_the_arrays_and_a_later_one_finds_them_lost():
-    parcel = Parcel.of(array := np.zeros(10_000), plain_dumps)
+def test_a_parcel_knows_the_call_that_made_it():
+    parcel = Parcel.of(np.zeros(10_000), plain_dumps)
     assert parcel.is_of(parcel.token)
     assert not parcel.is_of(b"another call")
-    assert np.shares_memory(parcel.open("take"), array)
-    assert not sent(parcel).is_of(b"")
-    with pytest.raises(ObjectLost):
-        parcel.open()
 
 
 def test_the_reader_of_an_item_may_write_to_an_array_in_a_cell():
