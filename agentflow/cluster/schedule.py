@@ -25,6 +25,7 @@ from typing import Any, Final, TypeAlias
 from zoneinfo import ZoneInfo
 
 from agentflow._util.cells import current_cell
+from agentflow._util.code_reading import reading_of
 from agentflow._util.numeric import seconds
 from agentflow.cluster.run import Run
 from agentflow.cluster.run_manager import RunManager
@@ -38,7 +39,6 @@ from agentflow.errors import Closed, InvalidConfig, NoQuorum, NotLeader, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_user_source
 from agentflow.execution.caller_settings import CallerSettings
-from agentflow.execution.code_reading import reading_of
 from agentflow.executors.own_modules import module_attribute
 
 __all__ = ["Schedule", "next_time", "replace_schedules"]

@@ -2,20 +2,31 @@
 
 from __future__ import annotations
 
-import gc
-import itertools
+import asyncio
+import io
+import logging
 import sys
-from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+import threading
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from types import FunctionType, ModuleType
+from types import FrameType
 from typing import Any, Final
+
+from agentflow._util.reach import CALLED, VARIABLES, Links, reach
 
 __all__ = ["is_bound_to_thread"]
 
-MAX_OBJECTS: Final = 1000
-MAX_PARTS: Final = 50
-"""The search visits this many objects, the nearest first, and this many parts of each."""
+_HELD: Final[Links] = CALLED | VARIABLES | {"item", "referent"}
+
+_UNRELATED: Final = (
+    type,
+    FrameType,
+    logging.Logger,
+    io.TextIOBase,
+    threading.Thread,
+    asyncio.AbstractEventLoop,
+)
+"""Through these the whole program can be reached, with connections that the iterable does not use."""
 
 
 def is_bound_to_thread(iterables: Sequence[Any]) -> bool:
@@ -28,7 +39,7 @@ def is_bound_to_thread(iterables: Sequence[Any]) -> bool:
     sqlite3 = sys.modules.get("sqlite3")
     if sqlite3 is None:
         return False
-    for each in itertools.islice(_reachable(iterables), MAX_OBJECTS):
+    for each in reach(iterables, _links_used):
         if issubclass(type(each), sqlite3.Connection):
             # A connection does not show its `check_same_thread`. This call checks the thread and changes nothing.
             with ThreadPoolExecutor(1) as other:
@@ -37,28 +48,12 @@ def is_bound_to_thread(iterables: Sequence[Any]) -> bool:
     return False
 
 
-def _reachable(roots: Sequence[Any]) -> Iterator[Any]:
-    queue, seen = deque(roots), {id(each): each for each in roots}
-    while queue:
-        yield queue[0]
-        for part in itertools.islice(_parts(queue.popleft()), MAX_PARTS):
-            if gc.is_tracked(part) and id(part) not in seen:
-                seen[id(part)] = part
-                queue.append(part)
-
-
-def _parts(value: Any) -> Iterable[Any]:
-    """Return what using an object may reach, without running any code of its own."""
+def _links_used(value: Any) -> Links:
     kind = type(value)
-    if issubclass(kind, type | ModuleType) or str(kind.__module__).startswith("agentflow."):
-        return ()
-    if kind is FunctionType:  # a generator refers to its function
-        named = map(value.__globals__.get, value.__code__.co_names)
-        return [
-            *(value.__closure__ or ()),
-            *(value.__defaults__ or ()),
-            *(each for each in named if each is not None),
-        ]
-    if kind in (list, tuple, dict, set, deque) and len(value) > MAX_OBJECTS:  # data
-        return ()
-    return gc.get_referents(value)
+    is_namespace = (
+        kind is dict and "__builtins__" in value
+    )  # a function reaches only the globals that it names
+    is_unrelated = (
+        is_namespace or issubclass(kind, _UNRELATED) or str(kind.__module__).startswith("agentflow.")
+    )
+    return Links() if is_unrelated else _HELD

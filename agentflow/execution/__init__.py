@@ -48,6 +48,8 @@ Reusing results. The package `cache` keeps them on disk, and has its own guide. 
   read or wrote; `named_files` does so for plain paths. `reused_items` finds the items of a dynamic map.
 - `definitions` finds redefined functions, for a retry.
 - `fingerprint` computes the digest of a call. It uses `value_hash` and `value_parts` for data, and
-  `code_hash`, `code_reading` and `code_origin` for code. `configuration` says what counts of a library's
+  `code_hash` and `code_origin` for code. `configuration` says what counts of a library's
   client, and `cache_key` lets the user leave things out.
+
+Whatever needs to know what a function reaches asks `_util.reach`.
 """

@@ -6,18 +6,28 @@ The search follows only the names that the user's code mentions, and runs none o
 
 from __future__ import annotations
 
-import contextlib
 import functools
+import gc
 import inspect
-import itertools
-from collections import deque
+from collections import defaultdict
 from collections.abc import Iterator
-from types import CodeType, FunctionType, MemberDescriptorType, MethodType
-from typing import Any, Final
+from types import CodeType, FunctionType, MethodType, ModuleType
+from typing import Any, Final, NamedTuple
 
 from agentflow._util.bytecode import instructions, nested_code
-from agentflow._util.global_names import global_names
 from agentflow._util.memoized import MEMOIZED
+from agentflow._util.reach import (
+    CALLED,
+    CONTAINERS,
+    SCALARS,
+    VARIABLES,
+    Links,
+    items_of,
+    members_along,
+    parts_of,
+    walk,
+    wrapped_by,
+)
 from agentflow.core.scheduling.signatures import PassesKeywords
 from agentflow.errors.user_code import is_library, is_library_module, is_ours
 from agentflow.execution.once_per_process import OncePerProcess
@@ -25,16 +35,21 @@ from agentflow.execution.once_per_process import OncePerProcess
 __all__ = ["uses_async_objects"]
 
 MAX_OBJECTS: Final = 500
-MAX_ITEMS: Final = 16
-"""The limits of the search, in all and for one container. It runs for every call, since globals change."""
+MAX_ITEMS: Final = 10_000
+"""The search runs for every call, since globals change. A call that reaches more objects, or a longer container, is taken to
+use an asynchronous object. That costs time only if it blocks the loop."""
 
-_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 _LASTING_STORES: Final = frozenset({"STORE_GLOBAL", "STORE_ATTR", "STORE_SUBSCR"})
 
 Names = frozenset[str]
 
-Reached = tuple[Any, Names, bool]
-"""An object, the attributes of it that may be read, and whether the result of calling it is kept for later tasks."""
+
+class _Reached(NamedTuple):
+    """An object, the attributes of it that may be read, and whether the result of calling it is kept for later tasks."""
+
+    value: Any
+    names: Names
+    is_kept: bool
 
 
 def uses_async_objects(call: Any) -> bool:
@@ -47,89 +62,70 @@ def uses_async_objects(call: Any) -> bool:
     >>> uses_async_objects(lambda: gate.acquire()), uses_async_objects(lambda: asyncio.Semaphore(3).acquire())
     (True, False)
     """
-    queue: deque[Reached] = deque([(call, Names(), False)])
-    seen: dict[tuple[int, Names, bool], Any] = {}
-    while queue and len(seen) < MAX_OBJECTS:
-        value, names, is_kept = queue.popleft()
+    found = walk([_Reached(call, Names(), False)], _following, _identity)
+    for count, (value, _, is_kept) in enumerate(found):
         kind = type(value)
-        if kind in _SCALARS or (key := (id(value), names, is_kept)) in seen:
-            continue
-        seen[key] = value
-        if _is_async_class(value if is_kept and issubclass(kind, type) else kind):
+        is_too_large = count > MAX_OBJECTS or any(
+            issubclass(kind, base) and base.__len__(value) > MAX_ITEMS for base in CONTAINERS
+        )
+        if is_too_large or _is_async_class(value if is_kept and issubclass(kind, type) else kind):
             return True
-        queue.extend(_parts(value, names, is_kept))
     return False
 
 
-def _parts(value: Any, names: Names, is_kept: bool) -> Iterator[Reached]:
-    kind, parts = type(value), list[Any]()
+def _identity(reached: _Reached) -> tuple[Any, ...]:
+    value = reached.value
+    # A method is bound anew at each visit.
+    objects = (value.__func__, value.__self__) if type(value) is MethodType else (value,)
+    return *map(id, objects), reached.names, reached.is_kept
+
+
+def _following(reached: _Reached) -> Iterator[_Reached]:
+    value, names, is_kept = reached
+    kind = type(value)
     if kind is FunctionType:
         yield from _variables(value, names, is_kept)
+        parts = [wrapped_by(value)]
     elif kind is functools.partial or kind is MethodType:
-        fn = value.__func__ if kind is MethodType else value.func
-        parts = [fn, value.__self__] if kind is MethodType else [fn, *value.args, *value.keywords.values()]
-        names |= _mentioned(fn)
-    elif kind is OncePerProcess or kind is MEMOIZED:
-        yield value.__wrapped__, names, True
+        parts = [part.value for part in parts_of(value, CALLED)]
+        names |= _mentioned(value if kind is MethodType else value.func)
+    elif kind in (OncePerProcess, MEMOIZED, functools.cached_property):
+        parts, is_kept = [part.value for part in parts_of(value, CALLED)], True
     elif issubclass(kind, PassesKeywords):
         parts = [value.fn]
-    elif kind is functools.cached_property:
-        yield value.func, names, True
-    elif issubclass(kind, dict | list | tuple):
-        with contextlib.suppress(RuntimeError):  # another task is changing it
-            parts = list(itertools.islice(dict.values(value) if issubclass(kind, dict) else value, MAX_ITEMS))
-        if factory := inspect.getattr_static(value, "default_factory", None):
-            yield _bound(factory, value), names, True
+    elif issubclass(kind, CONTAINERS):
+        # The collector does not track plain data, which holds no client.
+        parts = list(filter(gc.is_tracked, items_of(value)))
+        if issubclass(kind, defaultdict):
+            yield _Reached(value.default_factory, names, True)
     else:
-        implicit = (
-            {"__init__"} if is_kept and issubclass(kind, type) else {"__call__", "__aenter__", "__wrapped__"}
-        )
+        is_constructed = is_kept and issubclass(kind, type)
+        implicit = {"__init__"} if is_constructed else {"__call__", "__aenter__", "__wrapped__"}
         parts = list(_attributes(value, names | implicit))
-    yield from ((part, names, is_kept) for part in parts)
+    yield from (_Reached(part, names, is_kept) for part in parts if type(part) not in SCALARS)
 
 
-def _variables(fn: FunctionType, read: Names, is_kept: bool) -> Iterator[Reached]:
-    """Yield the variables of the user's function. Of a library's, which may be a decorator, yield only the function inside."""
-    yield vars(fn).get("__wrapped__"), read, is_kept
-    code = fn.__code__
-    if not _is_users(code):
-        return
-    names, kept = _names(code)
-    found = {name: fn.__globals__.get(name) for name in global_names(code)}
-    for name, cell in zip(code.co_freevars, fn.__closure__ or (), strict=True):
-        with contextlib.suppress(ValueError):  # the variable has no value yet
-            found[name] = cell.cell_contents
-    yield [*(fn.__defaults__ or ()), *(fn.__kwdefaults__ or {}).values()], names, False
-    for name, value in found.items():
-        yield value, names | read, is_kept  # the function may return it to its caller
-        if name in kept:
-            yield value, kept, True
+def _variables(fn: FunctionType, read: Names, is_kept: bool) -> Iterator[_Reached]:
+    """Yield the variables of the user's function. A library's manages its own."""
+    if _is_users(fn.__code__):
+        names, kept = _names(fn.__code__)
+        for part in parts_of(fn, VARIABLES):
+            yield _Reached(part.value, names | read, is_kept)  # the function may return it to its caller
+            if part.name in kept:
+                yield _Reached(part.value, kept, True)
 
 
 def _attributes(value: Any, names: Names) -> Iterator[Any]:
+    """Yield the attributes with these names. Methods and properties are bound, since they may read others."""
     kind = type(value)
-    spaces = [vars(each) for each in (value if issubclass(kind, type) else kind).__mro__[:-1]]
-    with contextlib.suppress(AttributeError, TypeError):  # it has only slots
-        own = object.__getattribute__(value, "__dict__")
-        yield from (own.get(name) for name in names if name in own)
-    for space in spaces:
-        yield from (_bound(space[name], value) for name in names if name in space)
-
-
-def _bound(attribute: Any, owner: Any) -> Any:
-    """Return what an attribute of a class gives access to, without calling the user's code."""
-    kind = type(attribute)
-    if kind is MemberDescriptorType:
-        with contextlib.suppress(AttributeError, TypeError):  # the slot is empty, or `owner` is the class
-            return attribute.__get__(owner)
-    fn = (
-        attribute.fget
-        if kind is property
-        else attribute.__func__
-        if kind in (classmethod, staticmethod)
-        else attribute
-    )
-    return MethodType(fn, owner) if type(fn) is FunctionType else fn
+    if issubclass(kind, ModuleType):
+        yield from (member for name in names for _, member in members_along(value, [name]))
+    yield from (part.value for part in parts_of(value, Links({"attribute"})) if part.name in names)
+    for space in map(vars, (value if issubclass(kind, type) else kind).__mro__[:-1]):
+        for found in map(space.get, space.keys() & names):
+            is_wrapper = type(found) in (property, classmethod, staticmethod)
+            fn = next(parts_of(found, CALLED)).value if is_wrapper else found
+            yield MethodType(fn, value) if type(fn) is FunctionType else fn
 
 
 def _mentioned(fn: Any) -> Names:

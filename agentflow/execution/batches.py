@@ -13,6 +13,7 @@ import types
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
+from agentflow._util.code_reading import read_only_parameters
 from agentflow._util.numeric import whole
 from agentflow.core.references import is_private
 from agentflow.core.scheduling import Call, MapHandle, Workflow
@@ -21,7 +22,6 @@ from agentflow.core.scheduling.task_options import GivenOptions, name_of
 from agentflow.core.value_copies import is_constant
 from agentflow.errors import InvalidConfig, NotYet, TaskSkipped
 from agentflow.execution.arguments import Wrapper, shared_part
-from agentflow.execution.code_reading import read_only_parameters
 from agentflow.execution.failures import shorten
 from agentflow.execution.lazy_arguments import copy_call
 from agentflow.executors.exceptions import copy_exception, message_of

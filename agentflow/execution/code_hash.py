@@ -10,7 +10,6 @@ from __future__ import annotations
 import builtins
 import enum
 import functools
-import importlib.util
 import inspect
 import itertools
 import os
@@ -21,6 +20,8 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
+from agentflow._util.code_reading import Use, reading_of
+from agentflow._util.reach import ABSENT, cells_of, imported_name, members_along, value_of
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import TaskHandle
 from agentflow.execution.cache_key import ALL_GLOBALS, ignored_by
@@ -31,14 +32,11 @@ from agentflow.execution.code_origin import (
     unloaded_edit,
     version_of,
 )
-from agentflow.execution.code_reading import Use, reading_of
 from agentflow.execution.configuration import cookies_given, part_used
 from agentflow.execution.value_hash import Budget, ValueHash
 from agentflow.execution.value_parts import Incomparable, is_a
 
 __all__ = ["CodeHash", "Scope", "bindings_of", "variables_named"]
-
-_ABSENT: Final = object()
 
 _LOOKUPS: Final = {
     "builtins": {"eval", "exec", "globals", "__import__"},
@@ -260,7 +258,7 @@ class CodeHash(ValueHash):
         self.add((fn.__name__, fn.__doc__, _annotations(fn)))
         if fn.__defaults__ or fn.__kwdefaults__ or attributes:
             self.add((*_defaults(fn), tuple(attributes.items())))
-        cells = _cells(fn)
+        cells = cells_of(fn)
         if module_name is not None and not is_local(module_name):
             self.add((version_of(module_name), tuple(cells.values())))
             return
@@ -328,7 +326,7 @@ class CodeHash(ValueHash):
             self.write(b"installed", version_of(value.name).encode())
         elif path is None:
             self.add_unloaded_edit(vars(value))
-        elif value is _ABSENT:
+        elif value is ABSENT:
             self.write(b"absent")
         elif type(value) in _RECORDS and (use.is_store or (path and len(path) == 1 and path[0] in _WRITERS)):
             # A log or a counter: its content does not reach the result through this use.
@@ -395,14 +393,12 @@ class CodeHash(ValueHash):
 
         For most attributes this adds nothing, so it does not matter whether a lazy submodule is loaded yet.
         """
-        value = module
-        for name in path:
-            if type(value) is not types.ModuleType:
-                break
-            _refuse_lookup(value.__name__, name)
-            owner, value = value, vars(value).get(name, _ABSENT)
-        if not path or value is _ABSENT:
+        members = members_along(module, path)
+        for (owner, _), name in zip(members, path, strict=False):
+            _refuse_lookup(owner.__name__, name)
+        if not members:
             return
+        owner, value = members[-1]
         if type(value) is types.ModuleType:
             if value.__name__ in _GENERATORS:
                 self._add_generator(value.random)
@@ -422,7 +418,7 @@ def bindings_of(fn: types.FunctionType) -> list[Any]:
 
     While they stay the same objects, only a change inside one of them can change the function's digest.
     """
-    cells = _cells(fn)
+    cells = cells_of(fn)
     found = [
         fn.__code__,
         fn.__name__,
@@ -436,16 +432,13 @@ def bindings_of(fn: types.FunctionType) -> list[Any]:
         try:
             value = _resolve(use, fn, cells)
         except Incomparable:
-            value = _ABSENT
+            value = ABSENT
         if _reads_one_variable(use, value):
             text = os.environ.get(use.literal or "")
             found.append(text and sys.intern(text))
         found.append(type(value) if use.is_store and type(value) in _RECORDS else value)
-        for name in use.path or ():
-            if type(value) is not types.ModuleType:
-                break
-            edit = unloaded_edit(vars(value)) if is_local(value.__name__) else None
-            found += (edit, value := vars(value).get(name, _ABSENT))
+        for module, member in members_along(value, use.path or ()):
+            found += (unloaded_edit(vars(module)) if is_local(module.__name__) else None, member)
     return found
 
 
@@ -456,37 +449,29 @@ class _NotImported(NamedTuple):
 
 
 def _resolve(use: Use, fn: types.FunctionType, cells: dict[str, Any]) -> Any:
-    """Return the current value of a variable that a function uses, or the module that it imports."""
-    if use.scope == "closure":
-        return cells[use.name]
-    # mypy knows this attribute only when it does not read the standard library from its cache.
-    built_in: dict[str, Any] = fn.__builtins__  # type: ignore[attr-defined, unused-ignore]
-    if use.scope == "global":
-        value = fn.__globals__.get(use.name, _ABSENT)
-        return built_in.get(use.name, _ABSENT) if value is _ABSENT else value
-    name = importlib.util.resolve_name(use.name, fn.__globals__.get("__package__"))
-    module = sys.modules.get(name)
-    if module is None:
+    """Return the `value_of` a use, or raise `Incomparable` for an import whose code is not known."""
+    value = value_of(use, fn, cells)
+    if use.scope != "import":
+        return value
+    name = imported_name(use, fn)
+    if value is ABSENT:
         if not is_installed_package(name):
             raise _not_imported(name)
         _refuse_lookup(name, use.path[0] if use.path else "")
         return _NotImported(name)
     # Modules loaded from a Git commit have their own `__import__`, which does not use the entries of
     # `sys.modules` under these names.
-    is_redirected = built_in.get("__import__") is not builtins.__import__ and name == use.name
+    importer = value_of(Use("global", "__import__", ()), fn, cells)
+    is_redirected = importer is not builtins.__import__ and name == use.name
     if is_redirected and is_local(name):
         raise _not_imported(name)
-    return module
-
-
-def _cells(fn: types.FunctionType) -> dict[str, Any]:
-    return dict(zip(fn.__code__.co_freevars, map(_content, fn.__closure__ or ()), strict=True))
+    return value
 
 
 def _current_value(use: Use, fn: types.FunctionType) -> Any:
-    value = _resolve(use, fn, _cells(fn))
+    value = _resolve(use, fn, cells_of(fn))
     for name in use.path or ():
-        value = getattr(value, name, _ABSENT)
+        value = getattr(value, name, ABSENT)
     return value
 
 
@@ -550,13 +535,6 @@ def _may_read_anything(name: str) -> Incomparable:
 
 def _not_imported(name: str) -> Incomparable:
     return Incomparable(f"{name} was not imported yet", "import it at the top of the notebook or file")
-
-
-def _content(cell: types.CellType) -> Any:
-    try:
-        return cell.cell_contents
-    except ValueError:  # not assigned yet
-        return _ABSENT
 
 
 def _annotations(owner: Any) -> str:

@@ -1,12 +1,11 @@
 """Warns when several tasks get copies of one random generator, and would therefore draw the same numbers.
 
-The search is a heuristic. It covers the arguments and the objects within a few references of the function,
-which is where notebooks usually keep generators.
+It looks at the arguments, and at the variables and attributes that the function reaches. A container is left out, since it
+usually has a generator for each task.
 """
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import random
 import sys
@@ -14,11 +13,10 @@ import types
 import warnings
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from itertools import islice
-from typing import Any, Final
+from typing import Any
 
 from agentflow._util.global_generators import module_of_generator
-from agentflow._util.global_names import global_names
+from agentflow._util.reach import CALLED, VARIABLES, Links, reach
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors.tracebacks import level_of_caller
@@ -26,12 +24,8 @@ from agentflow.errors.user_code import is_library
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.batches import InBatches
 from agentflow.execution.compile import CallTable
-from agentflow.objects.copying import IMMUTABLE
 
 __all__ = ["CopiedGenerator", "warn_of_copied_generators"]
-
-_DEPTH: Final = 5
-_WIDTH: Final = 100
 
 
 class CopiedGenerator(UserWarning):
@@ -82,37 +76,20 @@ def _generators_among(fn: Any, args: Sequence[Any], kwargs: dict[str, Any], with
         fn = fn.fn
     while type(fn) is functools.partial:
         fn, values = fn.func, [*values, *fn.args, *fn.keywords.values()]
-    level, visited = [fn] if with_function else [], {id(fn)}
-    for _ in range(_DEPTH):
-        level = list(
-            {id(part): part for each in level for part in _parts(each) if id(part) not in visited}.values()
-        )
-        visited.update(map(id, level))
-        values += level
+    if with_function:
+        values += reach([fn], _links_sent)
     return {id(each) for each in values if _is_generator(each)}
 
 
 def _is_generator(value: Any) -> bool:
-    numpy = sys.modules.get("numpy.random")
-    kinds = (random.Random,) if numpy is None else (random.Random, numpy.Generator, numpy.RandomState)
-    return issubclass(type(value), kinds) and not module_of_generator(value)
+    numpy = sys.modules.get("numpy.random")  # a task may be in the middle of importing it
+    kinds = (random.Random, getattr(numpy, "Generator", ()), getattr(numpy, "RandomState", ()))
+    has_state = issubclass(type(value), kinds) and not issubclass(type(value), random.SystemRandom)
+    return has_state and not module_of_generator(value)
 
 
-def _parts(value: Any) -> Iterator[Any]:
-    kind = type(value)
-    if kind is types.FunctionType:
-        for cell in value.__closure__ or ():
-            with contextlib.suppress(ValueError):  # it is still empty
-                yield cell.cell_contents
-        if not is_library(value.__code__.co_filename):
-            yield from (*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values())
-            yield from map(value.__globals__.get, global_names(value.__code__))
-    elif kind is functools.partial:
-        yield from (value.func, *value.args, *value.keywords.values())
-    elif kind is types.MethodType:
-        yield from (value.__self__, value.__func__)
-    elif kind is types.BuiltinMethodType:
-        yield value.__self__
-    elif kind not in IMMUTABLE and not issubclass(kind, type):
-        with contextlib.suppress(AttributeError):  # it has no attributes
-            yield from list(islice(object.__getattribute__(value, "__dict__").values(), _WIDTH))
+def _links_sent(value: Any) -> Links:
+    if type(value) is types.FunctionType:
+        return Links({"closure"}) if is_library(value.__code__.co_filename) else VARIABLES
+    is_ours = str(type(value).__module__).startswith("agentflow.")  # a cluster has generators for its timers
+    return Links() if is_ours or issubclass(type(value), type) else CALLED | {"attribute"}

@@ -6,26 +6,27 @@ A fingerprint tells that something has changed, data included. This tells which 
 from __future__ import annotations
 
 import builtins
-import contextlib
-import functools
 import sys
 import traceback
-from collections.abc import Iterable, Iterator
-from types import CodeType, FunctionType, MethodType, ModuleType
+from collections.abc import Iterable
+from types import CodeType, FunctionType, MethodType, SimpleNamespace
 from typing import Any, TypeAlias
 
+from agentflow._util.code_reading import reading_of
+from agentflow._util.reach import CALLED, VARIABLES, Links, cells_of, reach, wrapped_by
 from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.code_origin import is_local
-from agentflow.execution.code_reading import reading_of
 
 __all__ = [
     "Definitions",
     "definitions_in",
     "edited_names",
     "functions_in",
+    "is_users_function",
     "latest",
     "layers_of",
+    "links_to_data",
     "superseded",
 ]
 
@@ -35,54 +36,30 @@ Definitions: TypeAlias = set[tuple[str, bytes]]
 
 def functions_in(code: Iterable[Any]) -> list[FunctionType]:
     """List the user's functions that callables reach through variables, decorators, classes and modules."""
-    found, seen, waiting = [], set(), list(code)
-    for each in waiting:
-        kind = type(each)
-        if kind in ATOMS or id(each) in seen:
-            continue
-        seen.add(id(each))
-        if kind is FunctionType:
-            if is_local(each.__globals__.get("__name__")):
-                found.append(each)
-                waiting += _variables(each)
-            waiting.append(_wrapped(each))
-        elif kind is functools.partial:
-            waiting += [each.func, *each.args, *each.keywords.values()]
-        elif kind is MethodType:
-            waiting += [each.__func__, each.__self__]
-        elif kind in (staticmethod, classmethod):
-            waiting.append(each.__func__)
-        elif issubclass(kind, Wrapper):
-            waiting.append(each.fn)
-        elif not issubclass(kind, type):
-            waiting += [kind, _wrapped(each)]
-        elif isinstance(each.__module__, str) and is_local(each.__module__):
-            waiting += [*vars(each).values(), *each.__bases__]
-    return found
+    return [each for each in reach(code, _links_to_code) if is_users_function(each)]
 
 
-def _variables(fn: FunctionType) -> Iterator[Any]:
-    yield from _enclosed(fn)
-    for use in reading_of(fn.__code__).uses:
-        if use.scope == "global":
-            value = fn.__globals__.get(use.name)
-            for name in use.path or ():
-                value = vars(value).get(name) if type(value) is ModuleType else value
-            yield value
+def is_users_function(value: Any) -> bool:
+    """Return whether a value is a function that is not installed."""
+    return type(value) is FunctionType and is_local(value.__globals__.get("__name__"))
 
 
-def _enclosed(fn: FunctionType) -> Iterator[Any]:
-    for cell in fn.__closure__ or ():
-        with contextlib.suppress(ValueError):  # the variable has no value yet
-            yield cell.cell_contents
+def _links_to_code(value: Any) -> Links:
+    """Return the links by which a value leads to the user's code, without going through data."""
+    kind = type(value)
+    if kind is FunctionType:
+        return CALLED | VARIABLES if is_users_function(value) else CALLED
+    if issubclass(kind, type):
+        is_users = isinstance(value.__module__, str) and is_local(value.__module__)
+        return Links({"attribute", "class"} if is_users else ())
+    return CALLED | {"attribute" if issubclass(kind, Wrapper) else "class"}
 
 
-def _wrapped(value: Any) -> Any:
-    """Return what `functools.wraps` has recorded, without calling the `__getattr__` of a proxy."""
-    try:
-        return object.__getattribute__(value, "__wrapped__") if callable(value) else None
-    except (AttributeError, TypeError):
-        return None
+def links_to_data(value: Any) -> Links:
+    """Return the `_links_to_code`, and those into containers and the user's objects."""
+    links: Links = _links_to_code(value) | {"item"}
+    is_record = type(value) is SimpleNamespace or is_local(str(type(value).__module__))
+    return links | {"attribute"} if is_record else links
 
 
 def definitions_in(code: Iterable[Any]) -> Definitions:
@@ -118,10 +95,10 @@ def layers_of(value: Any) -> list[Any]:
     layers: list[Any] = []
     while value is not None and type(value) is not MethodType and not any(value is each for each in layers):
         layers.append(value)
-        outer, value = value, _wrapped(value)
+        outer, value = value, wrapped_by(value)
         if value is None and type(outer) is FunctionType and _named_like(outer) is None:
             # A decorator without `functools.wraps` has the function only in its closure.
-            inside = [each for each in _enclosed(outer) if type(each) is FunctionType]
+            inside = [each for each in cells_of(outer).values() if type(each) is FunctionType]
             value = inside[0] if len(inside) == 1 else None
     return layers if layers and type(layers[-1]) is FunctionType else []
 

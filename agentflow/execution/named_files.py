@@ -7,54 +7,74 @@ from __future__ import annotations
 
 import functools
 import glob
+import itertools
 import os
 import stat
-from collections.abc import Iterable
+from collections.abc import Iterable, KeysView
 from pathlib import PurePath
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from agentflow._util.bytecode import string_literals
+from agentflow._util.reach import items_of, parts_of, reach
 from agentflow.execution.code_hash import bindings_of
-from agentflow.execution.code_origin import is_local
-from agentflow.execution.definitions import functions_in
+from agentflow.execution.definitions import is_users_function, links_to_data
 
 __all__ = ["NamedFiles"]
 
 REMEMBERED_VALUES: Final = 256
-NAME_CHARS: Final = 1024
-JOINED_NAMES: Final = 256
-"""Names are also tried inside the named folders, unless that gives more paths than this."""
+NAME_CHARS: Final = 4096
+"""No path is longer."""
 
 _LISTING: Final = frozenset({"listdir", "scandir", "iterdir", "walk"})
 
 
+class _Named(NamedTuple):
+    """The strings in a value, and what is known of the files that they name."""
+
+    value: Any
+    names: dict[str, list[str]]
+    """By their `_first_part`."""
+    folders: list[str]
+    is_edited: bool
+    is_edited_in: dict[str, bool]
+
+
 class NamedFiles:
-    """Looks for files that were modified after `since`, a time of `time.time()`."""
+    """Looks for files that were modified after `since`, a time of `time.time()`. The submitting thread owns it."""
 
     def __init__(self, since: float) -> None:
         self._since = since
-        self._known: dict[int, tuple[Any, set[str], list[str], bool]] = {}
+        self._known: dict[int, _Named] = {}
+        self._entries_of = functools.cache(_entries_of)
 
     def has_edit(self, values: Iterable[Any]) -> bool:
-        """Return whether the function and arguments of a call name an edited file."""
-        _, names, folders, edits = zip(*map(self._examine, values), strict=True)
-        if any(edits):
-            return True
-        bases = [each for some in folders for each in some]
-        return len(bases) * sum(map(len, names)) <= JOINED_NAMES and any(
-            self._is_edited(os.path.join(base, name)) for base in bases for some in names for name in some
+        """Return whether the function and arguments of a call name an edited file, perhaps in a folder that they name."""
+        found = list(map(self._examine, values))
+        folders = {folder for each in found for folder in each.folders}
+        return any(each.is_edited for each in found) or any(
+            self._has_edit_in(folder, each) for folder in folders for each in found
         )
 
-    def _examine(self, value: Any) -> tuple[Any, set[str], list[str], bool]:
+    def _examine(self, value: Any) -> _Named:
         if id(value) not in self._known:
             if len(self._known) >= REMEMBERED_VALUES:  # results that were read from files must not pile up
                 self._known.clear()
-            names = _names_in(value)
+            names, grouped = _names_in(value), dict[str, list[str]]()
+            for name in itertools.filterfalse(os.path.isabs, names):
+                grouped.setdefault(_first_part(name), []).append(name)
             # Alone, "/", "." and "*" are far more often separators and operators than paths.
             paths = [each for each in names if each.strip("/\\.*")]
             is_edited = any(map(self._is_edited, paths))
-            self._known[id(value)] = value, names, list(filter(os.path.isdir, paths)), is_edited
+            self._known[id(value)] = _Named(value, grouped, list(filter(os.path.isdir, paths)), is_edited, {})
         return self._known[id(value)]
+
+    def _has_edit_in(self, folder: str, named: _Named) -> bool:
+        if folder not in named.is_edited_in:
+            # Trying every name in every folder would take quadratic time.
+            present = named.names.keys() & self._entries_of(folder)
+            paths = (os.path.join(folder, name) for first in present for name in named.names[first])
+            named.is_edited_in[folder] = any(map(self._is_edited, paths))
+        return named.is_edited_in[folder]
 
     def _is_edited(self, name: str) -> bool:
         path = os.path.expanduser(name)
@@ -71,23 +91,28 @@ class NamedFiles:
         return is_data and max(seen.st_mtime, seen.st_ctime) > self._since
 
 
+def _first_part(name: str) -> str:
+    """Return the entry of a folder with which a relative path begins, or "*" for a pattern."""
+    first = os.path.normpath(name).partition(os.sep)[0]
+    return "*" if "*" in first else first.casefold()
+
+
+def _entries_of(folder: str) -> KeysView[str]:
+    """Return each `_first_part` that can lead to a file from a folder."""
+    entries = glob.glob("*", root_dir=folder, include_hidden=True)
+    return dict.fromkeys(["*", os.pardir, *map(str.casefold, entries)]).keys()
+
+
 def _names_in(value: Any) -> set[str]:
     """Return the strings and paths in a value, and in the code and variables of the functions that it reaches."""
-    names, seen, waiting = set(), set(), [value]
-    for fn in functions_in([value]):
-        waiting += [*string_literals(fn.__code__), *bindings_of(fn)]
-        if not _LISTING.isdisjoint(fn.__code__.co_names):
-            names.add("*")
-    for each in waiting:
-        kind = type(each)
-        if kind is str or issubclass(kind, PurePath):  # not `File`, which has a stamp
-            names.add(str(each))
-        elif id(each) not in seen:
-            seen.add(id(each))
-            if issubclass(kind, list | tuple | set | frozenset | dict):
-                waiting += each.values() if issubclass(kind, dict) else each
-            elif kind is functools.partial:
-                waiting += [each.args, each.keywords]
-            elif kind.__dictoffset__ and is_local(kind.__module__):
-                waiting += vars(each).values()
+    found = [value]
+    for each in reach([value], links_to_data):
+        found += items_of(each)
+        found += [part.value for part in parts_of(each, links_to_data(each) - {"item"})]
+        if is_users_function(each):
+            found += [*string_literals(each.__code__), *bindings_of(each)]
+            if not _LISTING.isdisjoint(each.__code__.co_names):
+                found.append("*")
+    # Not `File`, which has a stamp.
+    names = {str(each) for each in found if type(each) is str or issubclass(type(each), PurePath)}
     return {each for each in names if len(each) <= NAME_CHARS and each.isprintable()}

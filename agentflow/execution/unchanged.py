@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from types import FunctionType
 from typing import Final, NotRequired, TypedDict
 
+from agentflow._util.code_reading import reading_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow
 from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.core.scheduling.call_columns import CallColumns
@@ -22,7 +23,6 @@ from agentflow.core.scheduling.workflow import calls_in, has_flat_arguments
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.keys import CallDigests, CallKey, anonymous, combined, digest_of
 from agentflow.execution.cache.plan import in_order
-from agentflow.execution.code_reading import reading_of
 from agentflow.execution.fingerprint import Fingerprint, Fingerprinter, Mark
 from agentflow.ids import TaskId
 

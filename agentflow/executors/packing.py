@@ -9,16 +9,19 @@ import functools
 import io
 import types
 from collections.abc import Iterator
-from itertools import islice
 from typing import Any
 
-from agentflow._util.global_names import global_names
+from agentflow._util.reach import SCALARS, Links, Part, parts_of
 from agentflow._util.text import a_kind
 from agentflow.errors import Unpicklable
 from agentflow.executors.pickling import BufferCallback, dumps, is_picklable
 
-_DEPTH = 6
-_WIDTH = 1000
+_SHOWN_STEPS = 6
+"""A message names this many steps of the path to the part that fails."""
+
+_PICKLED = Links(
+    {"function", "argument", "owner", "closure", "default", "global", "key", "item", "attribute"}
+)
 CREATE_IN_TASK = "make it inside the task (with @af.once_per_process, once for all tasks of a process)"
 ADVICE = f"{CREATE_IN_TASK}, or run the task with executor='threads'"
 _LIST = "it can be read only once; make a list of its items"
@@ -85,57 +88,36 @@ def find_culprit(value: Any) -> tuple[str, Any]:
         value = getattr(value, "__wrapped__", value)  # the user's own function, if a call wraps its task
     steps: list[str] = []
     been = {id(value)}
-    for _ in range(_DEPTH):
-        for step, part in islice(_parts(value), _WIDTH):
-            if id(part) not in been and not is_picklable(part):
-                been.add(id(part))
-                steps.append(step)
-                value = part
+    for _ in range(_SHOWN_STEPS):
+        for part in parts_of(value, _PICKLED):
+            if (
+                type(part.value) not in SCALARS
+                and id(part.value) not in been
+                and not is_picklable(part.value)
+            ):
+                been.add(id(part.value))
+                steps.append(_describe(part, value))
+                value = part.value
                 break
         else:
             break
     return f"{', '.join(steps)} ({a_kind(value)})" if steps else "", value
 
 
-def _parts(value: Any) -> Iterator[tuple[str, Any]]:
-    """Yield the parts that a pickle of `value` would contain, each with a description."""
-    if isinstance(value, functools.partial):
-        name = _name(value.func)
-        yield f"function {name}", value.func
-        for number, part in enumerate(value.args):
-            yield f"argument {number + 1} of {name}", part
-        for key, part in value.keywords.items():
-            yield f"argument {key!r} of {name}", part
-    elif isinstance(value, types.MethodType):
-        yield f"the object of method {_name(value.__func__)}", value.__self__
-    elif isinstance(value, types.FunctionType):
-        yield from _function_parts(value)
-    elif isinstance(value, dict):
-        for key, part in value.items():
-            yield f"key {key!r}", key
-            yield f"item {key!r}", part
-    elif isinstance(value, (list, tuple, set, frozenset)):
-        for number, part in enumerate(value):
-            yield f"item {number}", part
-    else:
-        for key, part in getattr(value, "__dict__", {}).items():
-            yield f"attribute {key!r} of {a_kind(value)}", part
-
-
-def _function_parts(function: types.FunctionType) -> Iterator[tuple[str, Any]]:
-    name, code = _name(function), function.__code__
-    for variable, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
-        try:
-            yield f"variable {variable!r} of {name}", cell.cell_contents
-        except ValueError:  # the cell is still empty
-            continue
-    for number, part in enumerate(function.__defaults__ or ()):
-        yield f"default {number + 1} of {name}", part
-    for key, part in (function.__kwdefaults__ or {}).items():
-        yield f"default {key!r} of {name}", part
-    for variable in global_names(code):
-        if variable in function.__globals__:
-            yield f"global variable {variable!r} of {name}", function.__globals__[variable]
+def _describe(part: Part, whole: Any) -> str:
+    """Say which part of an object this is."""
+    match part.link:
+        case "function":
+            return f"function {_name(part.value)}"
+        case "owner":
+            return f"the object of method {_name(whole)}"
+        case "key" | "item":
+            return f"{part.link} {part.name!r}"
+        case "attribute":
+            return f"attribute {part.name!r} of {a_kind(whole)}"
+    noun = {"closure": "variable", "global": "global variable"}.get(part.link, part.link)
+    name = part.name + 1 if type(part.name) is int else part.name
+    return f"{noun} {name!r} of {_name(whole.func if isinstance(whole, functools.partial) else whole)}"
 
 
 def _name(function: Any) -> str:

@@ -19,6 +19,7 @@ class Api:
     limit: object
     async def get(self): await self.send()
     async def send(self): await self.limit.acquire()
+    async def again(self): await self.again()
     async def rest(self): time.sleep(1)
 
 api = Api(gate)
@@ -33,12 +34,16 @@ class Made:
     def __init__(self): self.limit = asyncio.Lock()
 made = af.once_per_process(lambda: Made())
 def find(): return api
+crowd, far = [*range(99), gate], [*([] for _ in range(999)), [gate]]
+words = list(map(str, range(999)))
 def endless(): return endless()
 """
 
 FOUND = [
     "await gate.acquire()",
     "helper()",
+    "crowd[-1]",
+    "far[-1]",
     "with_default()",
     "gates['api']",
     "by_host['a']",
@@ -56,6 +61,8 @@ NOT_FOUND = [
     "await asyncio.sleep(settings.pause); log.info('done')",
     "own = asyncio.Semaphore(2); kept['at'] = time.time()",
     "await api.rest()",
+    "words[0]",
+    "await api.again()",
     "af.current_task(); endless()",
 ]
 
