@@ -55,7 +55,9 @@ def test_closing_ends_a_websocket_too(server):
         assert await link.read_message() is None
         link.close()
 
-    asyncio.run(main())
+    # An old jupyter-client replaces `asyncio.run` by one that leaves the threads of the loop's executor running.
+    with asyncio.Runner() as runner:
+        runner.run(main())
 
 
 def test_a_request_that_is_too_big_is_refused(server):
