@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import _thread
 import contextlib
 import functools
 import os
 import signal
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from typing import NoReturn, ParamSpec
 
@@ -57,6 +59,11 @@ def exits_with_status(command: Callable[P, int]) -> Callable[P, NoReturn]:
                 _discard_stdout()
             except (AgentflowError, OSError) as error:
                 status = report_error(error)
+            except RuntimeError as error:
+                # Python 3.11 wraps an interrupt that comes while a class is being defined.
+                if not isinstance(error.__cause__, KeyboardInterrupt):
+                    raise
+                status = INTERRUPTED
         # After an interrupt inside `exec`, which also makes dataclasses, Python would end itself by the signal and not
         # with this status, even if the interrupt was caught. Another `exec` clears that.
         exec("")
@@ -76,10 +83,19 @@ def _signals_as_exceptions() -> Iterator[None]:
         yield
         return
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    sys.unraisablehook = _repeat_dropped_interrupt
     try:
         yield
     finally:
         signal.signal(signal.SIGINT, exit_at_once)
+
+
+def _repeat_dropped_interrupt(dropped: sys.UnraisableHookArgs) -> None:
+    """Interrupt again shortly. Python drops an interrupt that comes during a finalizer, and every import runs one."""
+    if dropped.exc_type is KeyboardInterrupt:
+        threading.Timer(0.05, _thread.interrupt_main).start()
+    else:
+        sys.__unraisablehook__(dropped)
 
 
 def _discard_unwritable_output() -> None:

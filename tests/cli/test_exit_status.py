@@ -30,8 +30,18 @@ def shell(words, rest, **environment):
 
 @pytest.mark.parametrize("words", [["--help"], FUZZ])
 def test_a_reader_who_leaves_is_no_error_to_be_told(words):
-    done = shell(words, "| head -c 3")
-    assert (done.returncode, done.stderr) == (141, "")
+    reader, writer = os.pipe()
+    os.close(reader)  # beforehand, or all of the output might fit into the pipe first
+    with open(writer, "wb") as pipe:
+        done = subprocess.run(
+            [sys.executable, "-m", "agentflow", *words],
+            stdout=pipe,
+            stderr=subprocess.PIPE,
+            text=True,
+            check=False,
+        )
+    assert done.returncode in (141, -signal.SIGPIPE), "a shell reports both as 141"
+    assert done.stderr == ""
 
 
 @pytest.mark.parametrize("words", [["--version"], FUZZ])
@@ -105,18 +115,30 @@ def test_an_interrupt_ends_with_130_at_any_moment_and_leaves_nobody_behind(momen
     assert not psutil.wait_procs(children, timeout=60)[1]
 
 
-@pytest.mark.parametrize("caught", ["KeyboardInterrupt", "()"])
-def test_an_interrupt_inside_exec_ends_with_130_as_well(tmp_path, caught):
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    "body",
+    [
+        "exec('raise KeyboardInterrupt')",
+        "with contextlib.suppress(KeyboardInterrupt): exec('raise KeyboardInterrupt')",
+        "class Owner: field = type('Field', (), dict(__set_name__=interrupt))()",
+        "weakref.finalize(set(), interrupt); all(time.sleep(0.01) is None for _ in range(6000)); return 0",
+    ],
+    ids=["exec", "caught in exec", "class definition", "finalizer"],
+)
+def test_an_interrupt_ends_with_130_where_python_treats_it_specially(tmp_path, body):
     (tmp_path / "command.py").write_text(f"""
-import sys
+import contextlib, signal, sys, time, weakref
 import agentflow.cli as cli, agentflow.cli.fuzz as fuzz
 
-def interrupted(**_):
-    try:
-        exec("raise KeyboardInterrupt")
-    except {caught}:
-        return cli.INTERRUPTED
+def interrupt(*_):
+    raise KeyboardInterrupt
 
+def interrupted(**_):
+    {body}
+    return cli.INTERRUPTED
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
 fuzz.run_fuzz = interrupted
 sys.argv = ["agentflow", "fuzz"]
 cli.main()
