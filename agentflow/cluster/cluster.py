@@ -6,6 +6,7 @@ import atexit
 import contextlib
 import importlib
 import os
+import threading
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
@@ -237,6 +238,10 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         super().__init__(backend, commands, runs)
         self._autoscalers: dict[str, Adaptive] = {}
         self._schedules: list[Schedule] = []
+        self._replacing = threading.RLock()
+        """Guards the replacement of schedules and autoscalers."""
+        self._closing = threading.Lock()
+        """Held by the one thread that closes the cluster."""
         _open.add(self)
         try:
             if opened is not None:
@@ -393,7 +398,8 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
 
         self._backend.check_open()
         schedule = Schedule(self._runs, work, every=every, cron=cron, name=name, timezone=timezone)
-        self._schedules = replace_schedules(self._schedules, schedule)
+        with self._replacing:
+            self._schedules = replace_schedules(self._schedules, schedule)
         return schedule
 
     def adapt(
@@ -427,9 +433,10 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         backend.check_open()
         backend.deployment.check_starts_workers()
         backend.deployment.check_has_masters("workers would get no tasks")
-        if (earlier := self._autoscalers.pop(group, None)) is not None:
-            earlier.stop()
-        scaler = self._autoscalers[group] = Adaptive(backend, self, least, most, group, idle_secs)
+        with self._replacing:
+            if (earlier := self._autoscalers.pop(group, None)) is not None:
+                earlier.stop()
+            scaler = self._autoscalers[group] = Adaptive(backend, self, least, most, group, idle_secs)
         return scaler
 
     # --- Monitoring -----------------------------------------------------------------------------------------
@@ -597,10 +604,17 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         self._close(shut_down=True)
 
     def _close(self, *, shut_down: bool) -> None:
-        backend = self._backend
-        if backend.closed or backend.is_forked:
+        # A second caller does not wait: it may be a task or the loop, for which the first one is waiting.
+        if self._backend.is_forked or not self._closing.acquire(blocking=False):
             return
-        for scaler in self._autoscalers.values():
+        try:
+            if not self._backend.closed:
+                self._stop_all(shut_down=shut_down)
+        finally:
+            self._closing.release()
+
+    def _stop_all(self, *, shut_down: bool) -> None:
+        for scaler in self._autoscalers.copy().values():
             scaler.stop()
         for schedule in self._schedules:
             schedule.end()  # not `stop`: without a quorum, waiting for its submission would delay the closing
@@ -612,13 +626,12 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         """Free what the cluster has in this process, and return the text of a `LeftRunning` warning, if any."""
         _open.discard(self)
         try:
-            warning = self._backend.close(shut_down=shut_down)
-            self._runs.abandon_all()
+            return self._backend.close(shut_down=shut_down)
         finally:  # the user may interrupt the wait for running tasks
             PATCHES.release(self)
-        ended(self)
-        ended(self._backend)
-        return warning
+            self._runs.abandon_all()
+            ended(self)
+            ended(self._backend)
 
     def __enter__(self) -> Cluster:
         return self
@@ -779,7 +792,10 @@ def _check_unused(local_only: Mapping[str, Any]) -> None:
 # --- Open clusters ----------------------------------------------------------------------------------------
 
 _open: set[Cluster] = set()
-"""Strong references: a cluster that no variable holds keeps running, and must be closed at exit."""
+"""Strong references: a cluster that no variable holds keeps running, and must be closed at exit.
+
+Any thread adds and removes clusters, so readers take a copy.
+"""
 
 
 def open_clusters() -> list[Cluster]:

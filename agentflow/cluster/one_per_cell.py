@@ -10,12 +10,13 @@ from __future__ import annotations
 import functools
 import inspect
 import os
+import threading
 import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from agentflow._util.cells import current_cell
-from agentflow._util.forks import in_children
+from agentflow._util.forks import free_in_children, in_children
 from agentflow._util.late_annotations import signature_of
 from agentflow._util.numeric import whole
 from agentflow._util.suggestions import unexpected
@@ -33,6 +34,8 @@ Identity: TypeAlias = tuple[str, ...]
 REMOTE_DEFAULTS: Final = {"executor": None, "lock_ttl_secs": None, "keep_bytes": KEPT_BYTES_ON_DISK}
 """The defaults that differ with `home=`. None keeps the home's setting, so that passing the usual value can change it back."""
 
+_lock: Final = free_in_children(threading.RLock())
+"""Guards the four tables below. It is held while a cluster with an identity starts, so that two threads get the same."""
 _clusters: weakref.WeakValueDictionary[Identity, Any] = weakref.WeakValueDictionary()
 _arguments: dict[Identity, Any] = {}
 _counts: dict[str, tuple[int, int]] = {}
@@ -83,9 +86,15 @@ def _with_defaults(args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, A
 def _get_or_create(
     cls: type, create: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Any:
-    identity = _identity(kwargs.get("name"))
-    if identity is None:
-        return create(*args, **kwargs)
+    with _lock:
+        if (identity := _identity(kwargs.get("name"))) is not None:
+            return _reuse_or_replace(identity, cls, create, args, kwargs)
+    return create(*args, **kwargs)
+
+
+def _reuse_or_replace(
+    identity: Identity, cls: type, create: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> Any:
     # A cluster in this process, one at a home and a connection never replace each other.
     home = kwargs.get("home")
     identity = (

@@ -249,10 +249,11 @@ class RealtimeBackend(Backend):
             )
         )
         self.closed = True
-        warning = self._stop(shut_down=shut_down)
-        self.locks.close()
-        self.calls.objects.close()
-        return warning
+        try:
+            return self._stop(shut_down=shut_down)
+        finally:  # the user may interrupt the wait for running tasks
+            self.locks.close()
+            self.calls.objects.close()
 
     @abc.abstractmethod
     def _stop(self, *, shut_down: bool) -> str:

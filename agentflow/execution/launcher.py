@@ -157,10 +157,10 @@ class RunnerLauncher:
     def waits(self) -> dict[AttemptId, tuple[RunId, bool]]:
         """The attempts that are waiting for a run, each with that run and whether its slot is lent meanwhile."""
         return {
-            attempt: (runs[0], worker_runner.lends)
+            attempt: (run, worker_runner.lends)
             for worker_runner in self._current()
             for attempt, runs in list(worker_runner.waits.items())
-            if runs
+            for run in runs[:1]
         }
 
     @property

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import secrets
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from concurrent.futures import CancelledError
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from agentflow._util.forks import ForkGuard
@@ -280,8 +282,13 @@ class RemoteBackend(RealtimeBackend):
     def read(self, fn: Callable[[], _T]) -> _T:
         """Refresh the mirrors, then call `fn` on the loop."""
         if not self.closed and not self.loops.is_on_loop:
-            self.driver.fork_guard.check()
-            self.run(self._refresh_all())
+            # Through the driver, which orders this before or after a `close` in another thread.
+            refresh = self.driver.call(lambda: None if self.closed else self.loops.start(self._refresh_all()))
+            if refresh is not None:
+                with contextlib.suppress(
+                    CancelledError
+                ):  # closing has stopped the loop, and the mirrors are final
+                    refresh.result()
         return self.driver.call(fn)
 
     async def _refresh_all(self) -> None:

@@ -34,7 +34,7 @@ EVERYTHING: Final = ""
 _REMEMBERED: Final = 1024
 
 _agrees: dict[bytes, bool] = {}
-"""This process's verdicts, by `Ambient.token`."""
+"""This process's verdicts, by `Ambient.token`. Of several threads the first decides, before its task changes anything."""
 
 
 class Ambient(msgspec.Struct, frozen=True, array_like=True):
@@ -83,7 +83,7 @@ def doubt_here(ambient: Iterable[Ambient]) -> str:
         if (agrees := _agrees.get(each.token)) is None:
             if len(_agrees) >= _REMEMBERED:
                 _agrees.clear()
-            agrees = _agrees[each.token] = _digest(each.module, each.names) == each.digest
+            agrees = _agrees.setdefault(each.token, _digest(each.module, each.names) == each.digest)
         if agrees:
             continue
         if each.module != ENVIRONMENT:
