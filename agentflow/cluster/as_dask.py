@@ -39,7 +39,10 @@ _RECHUNK: Final = "array.rechunk.method"
 
 
 class DaskScheduler:
-    """Runs each Dask computation as one run. Inside its `with` block, it is Dask's default scheduler."""
+    """Runs each Dask computation as one run. Inside its `with` block, it is Dask's default scheduler.
+
+    Any thread may call it. Its `with` blocks change Dask's global settings, so they belong to one thread.
+    """
 
     def __init__(self, runs: RunManager, options: dict[str, Any]) -> None:
         runs.backend.check_open()

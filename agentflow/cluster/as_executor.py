@@ -75,6 +75,8 @@ _Admitted: TypeAlias = tuple[_Call, WindowEntry]
 class ClusterExecutor(Executor):
     """Runs calls on a cluster; returned by `Cluster.as_executor`.
 
+    Any thread may use it: one condition guards the waiting calls and the window, and its own thread owns the runs.
+
     Parameters
     ----------
     runs : RunManager

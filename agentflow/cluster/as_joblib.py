@@ -53,6 +53,8 @@ class ClusterBackend(ParallelBackendBase):  # type: ignore[misc]
     All `Parallel` objects in a `with` block get the same backend, and several of them can be active at once. So
     `configure` hands each a backend of its own.
 
+    joblib calls it from several threads; only `_call` changes, in one assignment.
+
     Parameters
     ----------
     runs : RunManager

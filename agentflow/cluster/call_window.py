@@ -52,6 +52,8 @@ class CallWindow:
     one slot, or a fraction of one if recent calls of its function were short. Admitting one call per slot would cost a
     round trip to the masters for each, which is a hundred times the work of a small call.
 
+    The thread that submits and collects owns it, except in an executor, where `Feeder.changed` guards it.
+
     Attributes
     ----------
     slots : int

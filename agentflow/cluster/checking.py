@@ -109,6 +109,8 @@ def _check_custom_nodes(
 class ViolationView:
     """A run as it was when it was checked, with the attributes that the diagram view reads.
 
+    It belongs to the thread that draws the verdict.
+
     Parameters
     ----------
     name : str

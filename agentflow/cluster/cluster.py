@@ -73,6 +73,8 @@ class HttpServer(Protocol):
 class Cluster(ClusterAPI, metaclass=OnePerCell):
     """A cluster of masters and workers that runs in real time. The constructor returns once a leader is elected.
 
+    Any thread may use it, also a task's.
+
     Parameters
     ----------
     masters : int

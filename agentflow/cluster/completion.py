@@ -122,7 +122,10 @@ class _MapItem(RunOutput, Generic[T]):
 
 
 class _FinishedRuns(SuggestsNames, Iterator[Run[T]]):
-    """The iterator of `as_completed`. It does not collect the runs that it has yielded, so their results can be freed."""
+    """The iterator of `as_completed`. It does not collect the runs that it has yielded, so their results can be freed.
+
+    `_changed` guards its runs and counts. The progress line belongs to the thread that iterates.
+    """
 
     _suggestions = OF_AS_COMPLETED
 

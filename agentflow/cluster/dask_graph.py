@@ -112,6 +112,8 @@ _Lookup = Callable[[Hashable], _Operand]
 class _Steps:
     """The calls that a node makes, without Dask's keys, which are often random.
 
+    It belongs to the submitting thread.
+
     Attributes
     ----------
     inputs : dict

@@ -59,7 +59,10 @@ OUTAGE_SECS: Final = 60.0
 
 
 class Batch(Generic[T]):
-    """A run, and the adapter's record of each task whose result is `unread`, by the task's position in the run."""
+    """A run, and the adapter's record of each task whose result is `unread`, by the task's position in the run.
+
+    The thread that submits and collects owns it.
+    """
 
     def __init__(self, runs: RunManager, run: Run, unread: dict[int, T]) -> None:
         self.run = run

@@ -165,6 +165,8 @@ class Request:
     In a simulation, the reply is part of the simulated state. Rewinding to before the reply removes it, and a different
     one may arrive later. Rewinding to before the request cancels the request.
 
+    The loop stores the reply once, and any thread may read it.
+
     Parameters
     ----------
     label : str

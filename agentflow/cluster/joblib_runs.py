@@ -108,7 +108,7 @@ class Plan(NamedTuple):
 
 
 class _JoblibBatch:
-    """Collects the results of one of joblib's batches."""
+    """Collects the results of one of joblib's batches. The working thread of its `ParallelCall` owns it."""
 
     __slots__ = ("left", "notify", "results")
 

@@ -77,6 +77,8 @@ DEFAULT_HEALTH: Final = HealthCheckConfig(
 class LocalBackend(RealtimeBackend):
     """Starts the nodes and waits for the first leader. The parameters are those of `Cluster`.
 
+    The loop owns the nodes and the bus; other threads reach them through `read` and `ask`.
+
     Attributes
     ----------
     launcher : RunnerLauncher

@@ -28,6 +28,8 @@ class Membership:
     """Changes the nodes of a cluster. `ClusterAPI` documents the methods of the same names.
 
     Nodes are given by id or by handle.
+
+    Any thread may call it; it makes each change on the loop.
     """
 
     def __init__(self, backend: Backend, commands: Commands) -> None:
@@ -297,6 +299,8 @@ class Adaptive:
     """Keeps the number of workers in a group between two limits; returned by `Cluster.adapt`.
 
     A worker is added only to reach the minimum, or if it could run one of the waiting tasks.
+
+    Its own thread owns its state, and any thread may stop it.
 
     Attributes
     ----------

@@ -39,7 +39,7 @@ def locked(method: Callable[Concatenate[TaskQueue, P], R]) -> Callable[Concatena
 
 
 class QueueWaiter:
-    """A blocked call of `dequeue_blocking`, and its event loop."""
+    """A blocked call of `dequeue_blocking`, and its event loop. The queue's lock guards it."""
 
     __slots__ = ("event", "is_woken", "loop")
 

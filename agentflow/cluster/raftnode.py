@@ -77,7 +77,10 @@ class Proposer:
 
 
 class _SharedHost:
-    """The host shared by all nodes on one `Network`. It is closed with the last of them."""
+    """The host shared by all nodes on one `Network`. It is closed with the last of them.
+
+    `_lock` guards `_of` and `users`, and the loop owns the host.
+    """
 
     _of: ClassVar[weakref.WeakKeyDictionary[Network, _SharedHost]] = weakref.WeakKeyDictionary()
     _lock = free_in_children(threading.Lock())
@@ -114,6 +117,8 @@ in_children(_SharedHost._of.clear)
 
 class RaftNode(Viewable):
     """One member of a Raft cluster, started and stopped manually; `id` is its name.
+
+    One caller at a time starts and stops it. Any thread may send it requests, which run on agentflow's loop.
 
     Parameters
     ----------

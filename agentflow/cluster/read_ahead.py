@@ -21,6 +21,8 @@ POLL_SECS: Final = 0.25
 class ReadAhead:
     """Reads as many items as it has been allowed to.
 
+    With a reading thread, `changed` guards every change. Otherwise the consumer owns it, and others only stop it.
+
     Parameters
     ----------
     source : iterator

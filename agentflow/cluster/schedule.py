@@ -75,6 +75,8 @@ def next_time(after: float, every: float | None, cron: Cron | None, zone: dt.tzi
 class Schedule:
     """Submits work whenever it is due; returned by `Cluster.schedule`.
 
+    Its own thread owns its state; any thread may read that, or stop it.
+
     Attributes
     ----------
     name : str

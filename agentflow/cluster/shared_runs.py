@@ -41,7 +41,10 @@ FIRST_UPDATE_SECS: Final = 2.0
 
 
 class SharedRunManager(RunManager):
-    """A run manager that also finds the runs of other programs, and recomputes lost values."""
+    """A run manager that also finds the runs of other programs, and recomputes lost values.
+
+    It has the threads of `RunManager`: a caller unpickles a foreign run, and the loop registers it.
+    """
 
     backend: RemoteBackend
     retention: Retention

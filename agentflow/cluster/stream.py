@@ -131,7 +131,10 @@ class Stream(Iterator[Result_co]):
 
 
 class _Buffer:
-    """The state of a stream. It does not reference the `Stream`, so it can clean up when that is dropped."""
+    """The state of a stream. It does not reference the `Stream`, so it can clean up when that is dropped.
+
+    `_turn` guards it, so several threads may consume and close a stream.
+    """
 
     def __init__(
         self,

@@ -36,6 +36,8 @@ _LARGE: Final = 1 << 62
 class CurrentTask:
     """The task that is running in the current context.
 
+    The threads of the task may share it.
+
     Attributes
     ----------
     run, task : str

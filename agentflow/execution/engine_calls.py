@@ -61,14 +61,20 @@ _SEARCH_WIDTH: Final = 32
 _recorder: Final = CodeRecorder(limit_bytes=1 << 23)
 
 _sent: Final[weakref.WeakValueDictionary[tuple[object, bytes], EngineValue]] = weakref.WeakValueDictionary()
-"""What was sent, by engine and digest. In a loop of submissions each run has its own copy of an argument."""
+"""What was sent, by engine and digest. In a loop of submissions each run has its own copy of an argument.
+
+Threads share this and `_fetched` without a lock. A lost update costs one more transfer, or delays a warning.
+"""
 
 _fetched: Final[weakref.WeakKeyDictionary[Adapter, int]] = weakref.WeakKeyDictionary()
 """The bytes of intermediate results that have left each engine only to be written to files."""
 
 
 class _RunParts:
-    """What the calls of one run share on an engine: the user's modules, and large arguments by `id`."""
+    """What the calls of one run share on an engine: the user's modules, and large arguments by `id`.
+
+    The threads that pack calls share it without a lock; at worst, two of them send the same value.
+    """
 
     def __init__(self) -> None:
         self.code = _recorder.pack()
@@ -77,6 +83,8 @@ class _RunParts:
 
 class SentAttempt(EngineCall):
     """The worker's side of an attempt on an engine.
+
+    The runner prepares and finishes it on one thread at a time. Its messages may arrive on another.
 
     Parameters
     ----------
@@ -180,7 +188,10 @@ class SentAttempt(EngineCall):
 
 
 class _Packer:
-    """Pickles one attempt, and collects the values on the engine that it refers to in `inputs`, with their positions."""
+    """Pickles one attempt, and collects the values on the engine that it refers to in `inputs`, with their positions.
+
+    It belongs to the thread that prepares the attempt.
+    """
 
     def __init__(self, adapter: Adapter, calls: CallRunner, table: CallTable) -> None:
         self.inputs: dict[EngineValue, int] = {}

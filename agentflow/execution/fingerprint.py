@@ -77,6 +77,8 @@ def code_digest(code: Any) -> bytes:
 class Fingerprinter:
     """Computes the fingerprints of calls at one point in time. An object that several calls share is hashed once.
 
+    It belongs to the thread that creates it.
+
     Parameters
     ----------
     is_thorough : bool

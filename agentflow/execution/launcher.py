@@ -81,6 +81,8 @@ class Guests(Protocol):
 class RunnerLauncher:
     """Launches orders, using one `WorkerRunner` for each incarnation of a worker.
 
+    The loop launches, abandons and retires, and `close` comes after those. Other threads read copies of its tables.
+
     Parameters
     ----------
     calls : CallRunner

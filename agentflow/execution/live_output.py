@@ -73,7 +73,10 @@ class LiveOutput(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RecentOutputs:
-    """The latest output of each attempt, in order of change and within a size limit. It is not thread-safe."""
+    """The latest output of each attempt, in order of change and within a size limit.
+
+    The lock or the thread of its holder guards it.
+    """
 
     def __init__(self) -> None:
         self._outputs: dict[AttemptId, tuple[int, LiveOutput]] = {}
@@ -228,7 +231,10 @@ class OutputBoard:
 
 
 class _TemporaryFolder:
-    """A private folder that is created on first use and does not outlive the program."""
+    """A private folder that is created on first use and does not outlive the program.
+
+    Any thread may create it; all get the same path from `Scratch`.
+    """
 
     def __init__(self) -> None:
         self.path = ""

@@ -44,6 +44,8 @@ PATIENCE_S = 0.25
 class ClusterLocks:
     """A cluster's lock database, which is opened on first use.
 
+    Any thread may use it; `_guard` guards opening and closing.
+
     Parameters
     ----------
     url : str, optional
@@ -141,6 +143,8 @@ class UnsharedLocks(ClusterLocks):
 
 class LockedWork:
     """A thread that acquires an attempt's locks, starts the attempt, waits for it, and releases the locks.
+
+    That thread owns it. Others send it events, and `_guard` decides between beginning and giving up.
 
     Parameters
     ----------

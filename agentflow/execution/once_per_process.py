@@ -48,7 +48,7 @@ class _Value:
 
 
 class _Version:
-    """One version of a function, with its cached results by arguments."""
+    """One version of a function, with its cached results by arguments. Any thread adds a value, in one operation."""
 
     __slots__ = ("mark", "values")
 
@@ -62,7 +62,10 @@ _lock: Final = free_in_children(threading.Lock())
 
 
 class OncePerProcess(Generic[P, T]):
-    """A function whose results are cached in each process. Create it with `once_per_process`."""
+    """A function whose results are cached in each process. Create it with `once_per_process`.
+
+    Any thread may call it. The module's `_lock` guards its digest and the replacement of `_versions`.
+    """
 
     __wrapped__: Callable[P, T]
     __qualname__: str

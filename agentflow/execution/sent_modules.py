@@ -27,7 +27,10 @@ _ENGINES: Final = ("dask", "distributed", "ray")
 
 
 class _Finder:
-    """Finds modules in the sources of the call that began last."""
+    """Finds modules in the sources of the call that began last.
+
+    `_lock` guards the replacement of the sources, which any importing thread reads.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

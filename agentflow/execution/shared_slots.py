@@ -48,6 +48,8 @@ class _Slot:
 class SharedSlots:
     """A `Runner` for the attempts in one worker's shared slots.
 
+    Any thread may call it; `_lock` guards its tables and their slots.
+
     Parameters
     ----------
     runner : Runner

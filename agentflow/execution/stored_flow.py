@@ -119,7 +119,10 @@ class _HandlePlaceholder:
 
 
 class SentHandles:
-    """Replaces handles by placeholders for pickling, using one placeholder per handle."""
+    """Replaces handles by placeholders for pickling, using one placeholder per handle.
+
+    It belongs to the thread that pickles.
+    """
 
     def __init__(self) -> None:
         self._made: dict[tuple[type, TaskId], _HandlePlaceholder] = {}

@@ -71,6 +71,8 @@ class Budget:
 class ValueHash:
     """Hashes data. A subclass implements `add_other` to define how code and other objects are hashed.
 
+    It and its budget belong to the thread that hashes.
+
     Attributes
     ----------
     seen : dict

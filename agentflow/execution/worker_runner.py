@@ -57,6 +57,9 @@ _log = logging.getLogger("agentflow")
 class WorkerRunner:
     """Passes the orders of one incarnation of a worker to its runner, and reports their completions.
 
+    The loop starts work. Task, lock and alarm threads end it, so the tables change in single operations, and only the
+    thread that removes an order reports it. `_waits_lock` guards `waits`.
+
     Parameters
     ----------
     runner : Runner

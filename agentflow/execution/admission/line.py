@@ -43,6 +43,8 @@ class Ticket:
 class Line:
     """Chooses the batches that start.
 
+    The gate's lock guards it and its tickets.
+
     Attributes
     ----------
     running, waiting : dict

@@ -35,7 +35,7 @@ class _Batch:
 
 
 class Meter:
-    """Adds up what each function's threads use between two readings. It is not thread-safe."""
+    """Adds up what each function's threads use between two readings. The gate's lock guards it and its batches."""
 
     def __init__(self) -> None:
         self._batches: dict[AttemptId, _Batch] = {}

@@ -70,6 +70,8 @@ class Load(NamedTuple):
 class Profile:
     """What is known about the calls of one function.
 
+    The meter writes `call_secs` and `cpu_share` under the gate's lock, and the gate's watcher thread owns the rest.
+
     Attributes
     ----------
     call_secs, cpu_share : float or None

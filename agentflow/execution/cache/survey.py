@@ -56,6 +56,8 @@ UNNAMED: Final = "something that it uses"
 class Survey(CodeHash):
     """A `CodeHash` that notes what it visits.
 
+    It belongs to the thread that takes the fingerprint.
+
     Attributes
     ----------
     parts : dict
@@ -217,6 +219,9 @@ class Watch:
 
     A task in this process, or in one that it started, sees helpers and globals as they are when it runs. Its result must
     not be stored under the fingerprint of other code. A pickled run has a copy of its code, so a watch unpickles as None.
+
+    Task threads share it. `_lock` guards the removal of unconfirmed entries; checks may overlap, since none clears a
+    change.
 
     Parameters
     ----------
