@@ -129,6 +129,8 @@ def _pickler() -> Any:
         def reducer_override(self, obj: Any) -> Any:
             if module := module_of_generator(obj):
                 return global_generator, (module,)
+            if isinstance(obj, type):
+                _load_lazy_module(str(obj.__module__))
             reduced = super().reducer_override(obj)
             if (
                 reduced is NotImplemented or len(reduced) == 2
@@ -142,6 +144,16 @@ def _pickler() -> Any:
             return reduced
 
     return functools.reduce(_with, _reducers, Pickler)
+
+
+def _load_lazy_module(name: str) -> None:
+    """Import a module that its package loads on first use, such as `numpy.rec`, to which `recarray` belongs.
+
+    Otherwise cloudpickle sends its classes by value, and they overwrite the methods of the receiver's own.
+    """
+    package, _, module = name.rpartition(".")
+    if name not in sys.modules and package in sys.modules:
+        getattr(sys.modules[package], module, None)
 
 
 def _quoted_globals(function: types.FunctionType) -> dict[str, Any]:

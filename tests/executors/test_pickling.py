@@ -3,6 +3,8 @@ from __future__ import annotations
 import fnmatch
 import functools
 import re
+import subprocess
+import sys
 import threading
 import types
 from functools import partial
@@ -183,3 +185,11 @@ def test_a_value_that_contains_itself_is_searched_to_an_end():
     loop: list = [threading.Lock()]
     loop.insert(0, loop)
     assert find_culprit(loop)[0] == "item 1 (a lock)"
+
+
+def test_a_class_of_a_module_that_is_loaded_on_first_use_is_pickled_by_name():
+    program = (
+        "import numpy; from agentflow.executors.pickling import has_bytecode; "
+        "assert not has_bytecode(numpy.recarray)"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
