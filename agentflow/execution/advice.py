@@ -81,7 +81,8 @@ class Advisor:
             calls, copying, calling = calls + count, copying + copy_secs, calling + call_secs
             if copying < max(calling, calls * SLOW_COPY_SECS):
                 return
-            if copying < COPY_SECS or calls <= MANY_READERS:
+            # Only the first readers of a large array copy it; later ones map it.
+            if copying < COPY_SECS or calls <= 2 * MANY_READERS:
                 self._copies[name] = calls, copying, calling
                 return
             self._advised.add(name)
