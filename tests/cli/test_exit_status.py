@@ -115,7 +115,6 @@ def test_an_interrupt_ends_with_130_at_any_moment_and_leaves_nobody_behind(momen
     assert not psutil.wait_procs(children, timeout=60)[1]
 
 
-@pytest.mark.real_time
 @pytest.mark.parametrize(
     "body",
     [
