@@ -276,13 +276,12 @@ class ProcessHost(Host):
         node_id: NodeId,
         request: Any,
         callback: Callable[[Any, bool], None],
-        token: int | None = None,
     ) -> int:
         """Send a request to a node. See `Host.ask`."""
         if not self._is_process(node_id):
-            return super().ask(node_id, request, callback, token)
+            return super().ask(node_id, request, callback)
         self.processes.ask(node_id, request, callback)
-        return self.requests.token() if token is None else token
+        return self.requests.token()
 
     def _record(self, node_id: NodeId, kind: str, reason: str = "") -> None:
         """Add a fault to the trace on behalf of the process, which cannot record it itself."""

@@ -285,16 +285,11 @@ class Host:
         self.dispatcher.bounce(message, self.driver.now, "down")
         self.driver.wake()
 
-    def token(self) -> int:
-        """Return a new request token, for callers that need it before they call `ask`."""
-        return self.requests.token()
-
     def ask(
         self,
         node_id: NodeId,
         request: Any,
         callback: Callable[[Any, bool], None],
-        token: int | None = None,
     ) -> int:
         """Send a request to a node. `callback(result, final)` receives each reply, or an exception on failure.
 
@@ -306,7 +301,7 @@ class Host:
         int
             The token of the request.
         """
-        token = self.requests.token() if token is None else token
+        token = self.requests.token()
         self.requests.add(token, node_id, callback)
         node = self.hosted.get(node_id)
         if self._closed:

@@ -7,11 +7,13 @@ only the clock and the disk survive.
 from __future__ import annotations
 
 import math
+import threading
 from collections import deque
 from collections.abc import Callable, Iterable
 from heapq import heappop, heappush
 from typing import Any
 
+from agentflow._util.forks import free_in_children
 from agentflow.core.machine import Machine, Send
 from agentflow.errors import Closed, NoSuchNode, PeerDown
 from agentflow.ids import AttemptId, NodeId
@@ -188,7 +190,9 @@ class TimerHeap:
 
 
 class PendingRequests:
-    """The requests that are waiting for a reply."""
+    """The requests that are waiting for a reply. Any thread may add one."""
+
+    _numbering = free_in_children(threading.RLock())
 
     def __init__(self) -> None:
         self._last = 0
@@ -196,8 +200,9 @@ class PendingRequests:
 
     def token(self) -> int:
         """Return a token for a new request."""
-        self._last += 1
-        return self._last
+        with self._numbering:
+            self._last += 1
+            return self._last
 
     def add(self, token: int, node_id: NodeId, callback: Callable[[Any, bool], None]) -> None:
         """Register the callback of a request."""

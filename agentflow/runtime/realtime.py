@@ -167,9 +167,7 @@ class RealtimeDriver:
         The callback runs on the loop, or here if it fails immediately.
         """
         self.fork_guard.check()
-        with self._lock:
-            token = self.host.token()
-        return self.host.ask(node_id, request, callback, token)
+        return self.host.ask(node_id, request, callback)
 
     def call(self, fn: Callable[..., T], *args: Any, **kwargs: Any) -> T:
         """Run `fn` between two turns and return its result. After `close`, it runs in the calling thread."""
