@@ -111,6 +111,8 @@ class Run(HasOutput, Watchable, SuggestsNames, Generic[Result_co]):
 
     `for value in run` yields the results of a map in order. A `Run[int]` is a run whose `result()` is an `int`.
 
+    Any thread may use it.
+
     Examples
     --------
     >>> import agentflow as af

@@ -67,7 +67,10 @@ def table_of(source: TableSource, run: RunProgress, task: TaskId | None) -> pd.D
 
 
 class _RowReader:
-    """Reads the inputs and outcomes of a run's rows. The inputs are copies, which the caller may modify."""
+    """Reads the inputs and outcomes of a run's rows. The inputs are copies, which the caller may modify.
+
+    It belongs to the calling thread.
+    """
 
     def __init__(self, source: TableSource, run: RunProgress) -> None:
         self._source = source
@@ -139,9 +142,10 @@ class _RowReader:
 
     def _outcome_at(self, at: int) -> Outcome:
         run = self._run
-        state = run.states[at]
+        with run.changed:  # an update sets the state of a task before its error
+            state, failure = run.states[at], run.errors.get(at)
         if state == StateCode.FAILED:
-            return None, reason_of(run.errors.get(at))
+            return None, reason_of(failure)
         if state not in SETTLED:
             return None, None if run.lost is None else _text_of(run.lost)
         try:
