@@ -36,6 +36,7 @@ from agentflow.execution.batches import InBatches, as_yielded
 from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.dask_tasks import DaskData, batch_execute_tasks
+from agentflow.execution.global_state.hooks import lend_turn_for
 from agentflow.execution.slot_lending import level_here
 from agentflow.execution.tracing import spans_here
 from agentflow.executors.processes import close_at_exit
@@ -142,6 +143,7 @@ class ClusterExecutor(Executor):
         if _exiting.is_set() and not threading.current_thread().is_alive():  # the main thread, in `atexit`
             raise RuntimeError("cannot schedule new futures after interpreter shutdown")
         future: Future[T] = interrupt_safe_future()
+        lend_turn_for(future)
         with self._condition:
             if self._is_closed:
                 raise RuntimeError(

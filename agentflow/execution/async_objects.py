@@ -120,6 +120,7 @@ def _attributes(value: Any, names: Names) -> Iterator[Any]:
     kind = type(value)
     if issubclass(kind, ModuleType):
         yield from (member for name in names for _, member in members_along(value, [name]))
+        return
     yield from (part.value for part in parts_of(value, Links({"attribute"})) if part.name in names)
     for space in map(vars, (value if issubclass(kind, type) else kind).__mro__[:-1]):
         for found in map(space.get, space.keys() & names):

@@ -129,7 +129,7 @@ class Attempt(msgspec.Struct, frozen=True):
         if context.announce and not is_async(self.call):
             context.announce(Called(self.order.attempt))
         is_wanted = functools.partial(context.is_wanted, self.order) if context.is_wanted else IS_WANTED.get()
-        running = RunningCall(self.order, context.mark, is_wanted)
+        running = RunningCall(self.call, self.order, context.mark, is_wanted)
         try:
             if checks:
                 seen = Observation(self.call, checks.hints)
@@ -184,6 +184,7 @@ class Attempt(msgspec.Struct, frozen=True):
             if context.mark:
                 context.mark(0)
             findings = seen and seen.close(value)
+            doubt = running.find_doubt() if seen else ""
         finally:
             running.close()
         if span:
@@ -191,7 +192,7 @@ class Attempt(msgspec.Struct, frozen=True):
         if error is not None:
             _add_hints(error, self.call.keywords)
         elif findings:
-            doubt = running.doubt or doubt_here(context.checks[self.order.attempt].ambient)
+            doubt = doubt or doubt_here(context.checks[self.order.attempt].ambient)
             return Observed(value, msgspec.structs.replace(findings, doubt=doubt) if doubt else findings)
         return value
 

@@ -220,9 +220,8 @@ class Audit:
             module = next((kind.__module__ for kind in reversed(kinds) if name in vars(kind)), "builtins")
         module = module.partition(".")[0].lstrip("_")
         is_pure = (module in _PURE_MODULES and name not in _IMPURE) or name in _HARMLESS
-        if module == "random" and frame.f_globals is vars(
-            python_generator
-        ):  # an open cluster's hook passes it on
+        is_in_hook = frame.f_globals is vars(python_generator)
+        if module == "random" and is_in_hook:  # an open cluster passes the draw on
             frame = frame.f_back or frame
         if not is_pure and frame.f_globals.get("__name__") not in _BOOKKEEPERS and _is_node_code(frame):
             self._obstacles[f"{user_location()} calls {module}.{name}; use ctx.now and ctx.random"] = None

@@ -394,6 +394,8 @@ def test_a_numpy_that_does_not_report_its_draws_costs_no_right_answer(book, monk
     with book.cluster() as cluster:
         assert randomness.Router.is_refused
         assert len({cluster.submit(lambda: np.random.rand()).result() for _ in range(2)}) == 2
+        with pytest.warns(UserWarning, match="other tasks may seed"):
+            cluster.submit(lambda: (np.random.seed(1), np.random.rand())).result()
 
 
 def test_patches_change_no_behaviour_and_end_with_the_last_cache(book):

@@ -44,7 +44,7 @@ def plt():
     plt.close("all")
 
 
-def trial(number, seed=random.seed, draw=random.random, between=lambda: None):
+def trial(number, seed=random.seed, draw=lambda: random.uniform(0, 1), between=lambda: None):
     seed(number)
     first = draw()
     between()
@@ -92,6 +92,14 @@ def test_a_seeded_task_can_wait_for_seeded_tasks(cluster):
     assert cluster.map(outer, range(3)).result(timeout=SOON) == list(map(trial, range(3)))
 
 
+def test_a_seeded_task_can_poll_for_a_seeded_task(cluster):
+    def poll():
+        run = cluster.submit(trial, 2)
+        until(lambda: run.done)
+
+    assert cluster.submit(lambda: trial(1, between=poll)).result(timeout=SOON) == trial(1)
+
+
 def test_a_lock_of_the_user_around_seeding_is_no_deadlock(cluster):
     lock, draw, taken = threading.Lock(), DRAWS["python"][1], threading.Event()
 
@@ -136,6 +144,46 @@ def test_a_cancelled_task_gives_up_the_turn_and_waiting_for_it_is_no_timeout(clu
     run.wait(SOON)
     ended.set()
     assert run.result() == trial(2)
+
+
+@pytest.fixture(params=["random", "torch"])
+def native(request):
+    """A function that seeds, and one that draws without passing a hook."""
+    if request.param == "random":
+        return random.seed, random.Random.random.__get__(random.seed.__self__)
+    torch = pytest.importorskip("torch")
+    return torch.manual_seed, lambda: torch.rand(1).item()
+
+
+def test_a_task_with_native_draws_keeps_the_turn_while_it_is_blocked(cluster, native):
+    run = cluster.map(lambda at: trial(at, *native, lambda: threading.Event().wait(0.2)), range(3))
+    assert run.result(timeout=SOON) == [trial(at, *native) for at in range(3)]
+
+
+def test_a_task_with_native_draws_can_wait_for_futures_of_seeded_tasks(cluster, native, caplog):
+    def inner():
+        cluster.as_executor().submit(lambda: trial(2, *native)).result()
+
+    assert cluster.submit(lambda: trial(1, *native, inner)).result(timeout=SOON) == trial(1, *native)
+    assert "may not be reproducible" not in caplog.text
+
+
+def test_a_seeded_result_is_not_cached_if_another_task_drew_natively_beside_it(native, tmp_path):
+    meeting = threading.Barrier(2, timeout=SOON)
+
+    @af.cache_key(ignore="meeting")
+    def seeded():
+        return trial(1, *native, lambda: (meeting.wait(), meeting.wait()))
+
+    def disturb(cluster):
+        run = cluster.submit(seeded)
+        meeting.wait()
+        cluster.submit(lambda: native[1](), cache=False).wait(SOON)
+        meeting.wait()
+        run.result(timeout=SOON)
+
+    with af.Cluster(cache=tmp_path / "cache") as cluster, pytest.warns(UserWarning, match="may have drawn"):
+        disturb(cluster)
 
 
 def test_the_hooked_generators_can_be_copied(cluster):

@@ -22,8 +22,11 @@ from typing import Any, ClassVar, Final, TypeVar
 from agentflow._util.bytecode import may_be_acquiring
 from agentflow._util.forks import free_in_children, in_children
 from agentflow._util.patching import FOR_TASKS
+from agentflow._util.reach import reach
 from agentflow.core.nodes.messages import Order
+from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.advice import TurnAdvisor
+from agentflow.execution.definitions import links_to_data
 from agentflow.executors.timeouts import Mark
 
 __all__ = [
@@ -40,6 +43,12 @@ __all__ = [
 
 POLL_SECS: Final = 0.02
 """How often the first call in line checks whether the holder was given up or is blocked."""
+
+BLOCKED_SECS: Final = 0.1
+"""A holder that waits this long for one lock loses the turn, since a call in line may have that lock."""
+
+DEADLOCK_SECS: Final = 30.0
+"""The same for a holder that may continue without asking for the turn again. The user is told."""
 
 LOCK: Final[Any] = free_in_children(threading.RLock())
 """Guards the turn, all shares and the program's generators. Waiting for the turn releases it."""
@@ -72,10 +81,13 @@ class TurnShare(Share):
     use: ClassVar[str]
     remedy: ClassVar[str]
     """What the call does, and what it could write instead."""
-    patience_secs: ClassVar[float] = 0.1
-    """A holder that waits this long for one lock loses the turn, since a call in line may have that lock."""
-    is_hooked: ClassVar[bool] = True
-    """Whether a call that has lost the turn asks for it again at its next use."""
+    is_bypassed: bool | None = None
+    """Whether its own call may use it unseen; None until that matters."""
+
+    @staticmethod
+    def bypasses_hooks(value: Any) -> bool:
+        """Return whether code that reaches a value may use the state without asking for the turn."""
+        return False
 
     def install(self) -> None:
         """Put the call's state in the place of the program's."""
@@ -91,6 +103,8 @@ class RunningCall:
     ----------
     thread : int
         The thread on which it last ran or asked for the turn.
+    overlapped : dict
+        One call of each run and function that ran without the turn while this one had it. Any thread adds to it.
     doubt : str
         The reason if another call may have disturbed its state.
     """
@@ -98,17 +112,28 @@ class RunningCall:
     __slots__ = (
         "__weakref__",
         "_is_wanted",
+        "call",
         "doubt",
         "is_lending",
         "is_open",
         "mark",
         "order",
+        "overlapped",
         "shares",
+        "takes_turns",
         "thread",
         "timed_from",
     )
 
-    def __init__(self, order: Order, mark: Mark | None, is_wanted: Callable[[], bool] | None) -> None:
+    def __init__(
+        self,
+        call: functools.partial[Any],
+        order: Order,
+        mark: Mark | None,
+        is_wanted: Callable[[], bool] | None,
+    ) -> None:
+        self.call: Any = call
+        self.overlapped: dict[tuple[str, str], Any] = {}
         self.order = order
         self.mark = mark
         self._is_wanted = is_wanted
@@ -117,6 +142,7 @@ class RunningCall:
         self.timed_from = time.monotonic()
         self.is_open = True
         self.is_lending = False
+        self.takes_turns = False
         self.doubt = ""
         _running.add(self)
         current.set(self)
@@ -137,10 +163,42 @@ class RunningCall:
         """The shares for which it needs the turn."""
         return [each for each in self.shares.copy().values() if isinstance(each, TurnShare)]
 
+    @property
+    def bypassed_use(self) -> str:
+        """The `use` of a share that it may use without asking for the turn, or ""."""
+        for share in self.turn_shares:
+            if share.is_bypassed is None:
+                share.is_bypassed = any(map(share.bypasses_hooks, reach([self.call], links_to_data)))
+            if share.is_bypassed:
+                return share.use
+        return ""
+
+    def find_doubt(self) -> str:
+        """Return the reason if another call may have disturbed its state, or ""."""
+        if self.doubt or not (shares := self.turn_shares):
+            return self.doubt
+        for other in _running.copy():
+            self._note_overlap(other)
+        for (run, name), call in self.overlapped.copy().items():
+            # The other calls of its own function seed before they draw, as it did.
+            is_sibling = (run, name) == (self.order.run, name_of(self.call.func))
+            for share in () if is_sibling else shares:
+                if any(map(share.bypasses_hooks, reach([call], links_to_data))):
+                    return (
+                        f"it {share.use}, and {name}() may have drawn from that generator at the same time; "
+                        'seed there too, or use af.Cluster(executor="processes")'
+                    )
+        return ""
+
+    def _note_overlap(self, other: RunningCall) -> None:
+        if (call := other.call) is not None and not other.takes_turns:
+            self.overlapped.setdefault((other.order.run, name_of(call.func)), call)
+
     def share(self, kind: type[_S]) -> _S:
         """Return the call's share of a kind, ready for use. This may wait for the turn."""
         with LOCK:
             if issubclass(kind, TurnShare):
+                self.takes_turns = True
                 TURN.take(self)
             if kind not in self.shares:
                 # The call may outlast its cluster. `hold` would take a lock that must come before `LOCK`.
@@ -185,12 +243,16 @@ class RunningCall:
     def close(self) -> None:
         """End the call's shares, and pass the turn on."""
         self.is_open = False
+        if (holder := TURN.holder) is not None:
+            holder._note_overlap(self)
         _running.discard(self)
+        self.call = None  # a result is stored without a copy only if nothing else refers to it
         if self.shares:
             with LOCK:
                 TURN.release(self)
                 while self.shares:
                     self.shares.popitem()[1].close(is_last=not _running and self.is_wanted)
+            self.overlapped.clear()
             FOR_TASKS.release(self)
 
 
@@ -234,8 +296,8 @@ class _Turn:
         if (previous := self.holder) is not None:
             self.release(previous)
             may_continue = previous.thread != call.thread and not previous.is_lending
-            if may_continue and (unhooked := [each for each in previous.turn_shares if not each.is_hooked]):
-                previous.doubt = self._advisor.note_overlap(previous.order, unhooked[0].use)
+            if may_continue and previous.is_open and (use := previous.bypassed_use):
+                previous.doubt = self._advisor.note_overlap(previous.order, use)
         for share in call.turn_shares:
             share.install()
         self.holder = call
@@ -249,7 +311,7 @@ class _Turn:
         try:
             for each in delayed:
                 each.time_call(is_waiting=True)
-            while self.holder is not call and not (self._line[0] is place and self._is_available()):
+            while self.holder is not call and not (self._line[0] is place and self._is_available(began)):
                 if self.holder and (shares := self.holder.turn_shares):
                     self._advisor.note_wait(
                         self.holder.order, shares[0].use, shares[0].remedy, time.monotonic() - began
@@ -271,7 +333,7 @@ class _Turn:
         if not call.is_wanted:
             raise GivenUp(f"{call.order.id!r} was cancelled or has timed out")
 
-    def _is_available(self) -> bool:
+    def _is_available(self, waiting_since: float) -> bool:
         holder = self.holder
         if (
             holder is None
@@ -286,10 +348,18 @@ class _Turn:
             return True
         if not may_be_acquiring(frame):
             self._blocked_at = None
-            return False
+            # It may be polling for a task that it has submitted, as joblib does.
+            has_child = any(
+                each.takes_turns and each.order.level > holder.order.level for each in _running.copy()
+            )
+            is_polling = has_child and "sleep" in frame.f_code.co_names
+            return is_polling and (
+                not holder.bypassed_use or time.monotonic() - waiting_since > DEADLOCK_SECS
+            )
         if self._blocked_at != (frame, frame.f_lasti):
             self._blocked_at, self._blocked_since = (frame, frame.f_lasti), time.monotonic()
-        return all(time.monotonic() - self._blocked_since > each.patience_secs for each in holder.turn_shares)
+        blocked_secs = time.monotonic() - self._blocked_since
+        return blocked_secs > DEADLOCK_SECS or (blocked_secs > BLOCKED_SECS and not holder.bypassed_use)
 
 
 TURN: Final = _Turn()
@@ -314,7 +384,8 @@ def mark_thread(thread: threading.Thread) -> None:
 def lending_turn() -> Iterator[None]:
     """Let others have the turn during a block in which the current call waits for them."""
     call = call_here()
-    if call is None or not call.shares:
+    # While only one of its other threads waits, the call may still draw.
+    if call is None or not call.shares or call.thread != threading.get_ident():
         yield
         return
     call.is_lending = True

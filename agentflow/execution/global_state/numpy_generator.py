@@ -6,6 +6,8 @@ gets a stand-in for its bit generator, which notices seeding, and whose lock sel
 
 from __future__ import annotations
 
+import functools
+import logging
 import pickle
 import sys
 from collections.abc import Callable
@@ -190,8 +192,18 @@ def _install() -> None:
             _PATCHES.undo_later(_install, _uninstall, router)
             router.module.set_bit_generator(router.stand_in)
             router.set_gauss(gauss)
-    except (AttributeError, TypeError, ValueError):
+    except (AttributeError, TypeError, ValueError) as error:
+        _warn_of_refusal(str(error))
         _PATCHES.set_attribute(Router, "is_refused", True)
+
+
+@functools.cache
+def _warn_of_refusal(reason: str) -> None:
+    logging.getLogger("agentflow").warning(
+        "The global generator of this NumPy cannot be hooked (%s), so tasks on threads that call np.random.seed() may mix "
+        'their numbers, and are not cached. Upgrade agentflow, or use af.Cluster(executor="processes")',
+        reason,
+    )
 
 
 def _uninstall(router: Router) -> None:

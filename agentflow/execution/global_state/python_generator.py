@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import _random
 import random as _module
+from types import BuiltinMethodType
 from typing import Any, Final
 
 from agentflow._util.global_generators import global_generator
@@ -29,6 +30,10 @@ _seeded: Final[set[_Seeded]] = set()
 class _Seeded(TurnShare):
     use = "calls random.seed()"
     remedy = "rng = random.Random(seed)"
+
+    @staticmethod
+    def bypasses_hooks(value: Any) -> bool:
+        return type(value) is BuiltinMethodType and value.__self__ is _REAL
 
     def __init__(self) -> None:
         _seeded.add(self)
@@ -66,7 +71,7 @@ def _set(method: Any, value: Any) -> None:
         method(_generator(), value)
 
 
-def _variables() -> dict[str, Any]:
+def _variables() -> Any:
     call = call_here()
     return vars(_REAL if call is None else call.shares.get(_Seeded, _REAL))
 
@@ -105,7 +110,7 @@ class _Routed(_random.Random):
         _set(_NATIVE.setstate, state)
 
 
-class Random(_module.Random, _Routed):
+class Random(_module.Random, _Routed):  # type: ignore[misc]
     """The class of the global generator while it is hooked. `module_of_generator` relies on its name."""
 
     __slots__ = ()

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import sys
+from types import BuiltinFunctionType, FunctionType
 from typing import Any
 
 from agentflow._util.patching import FOR_TASKS
+from agentflow.errors.user_code import is_library_module
 from agentflow.execution.global_state.calls import TurnShare, call_here
 from agentflow.execution.observing.patches import divert
 
@@ -15,8 +17,21 @@ __all__ = ["follow_torch"]
 class _Seeded(TurnShare):
     use = "calls torch.manual_seed()"
     remedy = "generator=torch.Generator().manual_seed(seed)"
-    patience_secs = 30.0
-    is_hooked = False
+    is_bypassed = True
+
+    @staticmethod
+    def bypasses_hooks(value: Any) -> bool:
+        """Return whether it belongs to PyTorch, or to a library's module that imports that."""
+        kind = type(value)
+        if kind in (FunctionType, BuiltinFunctionType):
+            modules = [str(value.__module__)]
+        else:
+            modules = [str(each.__module__) for each in (value if issubclass(kind, type) else kind).__mro__]
+        return any(
+            name.partition(".")[0] == "torch"
+            or (is_library_module(name) and "torch" in getattr(sys.modules.get(name), "__dict__", ()))
+            for name in modules
+        )
 
     def __init__(self) -> None:
         self._generator = sys.modules["torch.random"].default_generator

@@ -60,6 +60,8 @@ class Draws:
 
     def seed(self, generator: str) -> None:
         """Note that the call is about to seed a global generator."""
+        if generator == NUMPY and Router.is_refused:
+            self.unseeded = "a global generator of NumPy that other tasks may seed too"
         # With `random`, the change so far may be that of another task which seeds it too.
         if generator == NUMPY and self._has_advanced(NUMPY):
             return
