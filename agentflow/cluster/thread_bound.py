@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import io
+import itertools
 import logging
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from types import FrameType
 from typing import Any, Final
 
-from agentflow._util.reach import CALLED, VARIABLES, Links, reach
+from agentflow._util.reach import CALLED, CONTAINERS, VARIABLES, Links, items_of, reach
 
 __all__ = ["is_bound_to_thread"]
+
+NEAR_OBJECTS: Final = 1000
+"""After searching this many objects it pays to check whether the process has any such connection."""
 
 _HELD: Final[Links] = CALLED | VARIABLES | {"item", "referent"}
 
@@ -36,10 +41,20 @@ def is_bound_to_thread(iterables: Sequence[Any]) -> bool:
     """
     if any(hasattr(each, "fetchone") for each in iterables):
         return True
-    sqlite3 = sys.modules.get("sqlite3")
-    if sqlite3 is None:
+    if not hasattr(sys.modules.get("sqlite3"), "Connection"):
         return False
-    for each in reach(iterables, _links_used):
+    found = reach(iterables, _links_used)
+    near = list(itertools.islice(found, NEAR_OBJECTS))
+    if _has_bound_connection(near):
+        return True
+    return (
+        len(near) == NEAR_OBJECTS and _has_bound_connection(gc.get_objects()) and _has_bound_connection(found)
+    )
+
+
+def _has_bound_connection(values: Iterable[Any]) -> bool:
+    sqlite3 = sys.modules["sqlite3"]
+    for each in values:
         if issubclass(type(each), sqlite3.Connection):
             # A connection does not show its `check_same_thread`. This call checks the thread and changes nothing.
             with ThreadPoolExecutor(1) as other:
@@ -50,10 +65,10 @@ def is_bound_to_thread(iterables: Sequence[Any]) -> bool:
 
 def _links_used(value: Any) -> Links:
     kind = type(value)
-    is_namespace = (
-        kind is dict and "__builtins__" in value
-    )  # a function reaches only the globals that it names
-    is_unrelated = (
-        is_namespace or issubclass(kind, _UNRELATED) or str(kind.__module__).startswith("agentflow.")
-    )
-    return Links() if is_unrelated else _HELD
+    if kind in CONTAINERS:
+        # A function reaches only the globals that it names.
+        is_namespace = kind is dict and "__builtins__" in value
+        is_plain_data = not any(map(gc.is_tracked, items_of(value)))
+        return Links() if is_namespace or is_plain_data else _HELD
+    is_ours = str(kind.__module__).startswith("agentflow.")
+    return Links() if is_ours or issubclass(kind, _UNRELATED) else _HELD
