@@ -61,9 +61,8 @@ def gc_paused() -> Iterator[None]:
     """
     was_enabled = gc.isenabled()
     try:
-        if (
-            was_enabled
-        ):  # otherwise another thread's pause could end just before this line, and ours never would
+        # Without this test, another thread's pause could end just before this line, and ours never would.
+        if was_enabled:
             gc.disable()
         yield
     finally:

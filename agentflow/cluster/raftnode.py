@@ -42,6 +42,8 @@ from agentflow.transport.network import Network
 class Proposer:
     """Batches the proposals that a client makes in one turn of the loop.
 
+    The loop owns it.
+
     Use it only on agentflow's loop. Each command's callback is called there with `Committed`, or with the
     error that `RaftNode.propose` would raise. There is no timeout.
 

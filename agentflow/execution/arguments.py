@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
+import threading
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
@@ -157,17 +158,19 @@ def _keep(group: ValueGroup, call: Call) -> Call:
 
 
 class _OneShotCopier:
-    """A copier that passes a one-shot iterator to its first reader, and raises an explanation for any other."""
+    """A copier that passes a one-shot iterator to its first reader, and raises an explanation for any other.
 
-    __slots__ = ("is_taken",)
+    Any thread may be that reader: it is the one that acquires `_taken`, which is never released.
+    """
+
+    __slots__ = ("_taken",)
 
     def __init__(self) -> None:
-        self.is_taken = False
+        self._taken = threading.Lock()
 
     def __call__(self, context: CopyContext, value: Any) -> Any:
-        if self.is_taken:
+        if not self._taken.acquire(blocking=False):
             raise one_shot_error(value)
-        self.is_taken = True
         return value
 
 

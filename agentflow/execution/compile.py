@@ -71,6 +71,8 @@ def task_id_of(task: Any) -> TaskId:
 class CallTable:
     """The calls of one run, with their arguments as they were at submission.
 
+    The submitting thread owns it until it is stored. Then all threads share it, and fill its caches in single operations.
+
     The contents must not be modified; each task gets copies of its arguments.
 
     Attributes

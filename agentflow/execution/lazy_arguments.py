@@ -117,7 +117,10 @@ def _forward(lazy: LazyCopy, target: Any, kind: type) -> None:
 
 
 class _Rows:
-    """Answers the lookups of a `LazyCopy` from the stored value, until a complete copy is cheaper."""
+    """Answers the lookups of a `LazyCopy` from the stored value, until a complete copy is cheaper.
+
+    The call's threads share it. `_lock` guards the copying; a lost count of a lookup only delays the complete copy.
+    """
 
     def __init__(
         self,

@@ -285,9 +285,8 @@ class RemoteBackend(RealtimeBackend):
             # Through the driver, which orders this before or after a `close` in another thread.
             refresh = self.driver.call(lambda: None if self.closed else self.loops.start(self._refresh_all()))
             if refresh is not None:
-                with contextlib.suppress(
-                    CancelledError
-                ):  # closing has stopped the loop, and the mirrors are final
+                # It is cancelled if closing has stopped the loop. The mirrors are then final.
+                with contextlib.suppress(CancelledError):
                     refresh.result()
         return self.driver.call(fn)
 

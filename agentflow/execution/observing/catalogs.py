@@ -24,7 +24,10 @@ _REPLACED: Final = re.compile(
 
 
 class Catalogs:
-    """The definitions that one call found in its connections. Those that it makes itself are observed as queries."""
+    """The definitions that one call found in its connections. Those that it makes itself are observed as queries.
+
+    Each connection's entry belongs to the thread that is using the connection.
+    """
 
     def __init__(self) -> None:
         self._unused: weakref.WeakKeyDictionary[Any, set[tuple[str, str]]] = weakref.WeakKeyDictionary()

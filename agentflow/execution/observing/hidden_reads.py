@@ -72,7 +72,10 @@ def reading_memos(functions: Collection[FunctionType]) -> tuple[tuple[str, str],
 
 
 class MemoUse:
-    """An observed call's use of its `reading_memos`. It has a `doubt` if one of them has run outside such a call."""
+    """An observed call's use of its `reading_memos`. It has a `doubt` if one of them has run outside such a call.
+
+    The call's thread owns it, and the module's `_lock` guards the accounts.
+    """
 
     def __init__(self, memos: Iterable[tuple[str, str]]) -> None:
         self.doubt = ""

@@ -74,7 +74,10 @@ class Observed(NamedTuple):
 
 
 class Observation:
-    """Observes a call in the current context, and in the threads that it starts, until `close`."""
+    """Observes a call in the current context, and in the threads that it starts, until `close`.
+
+    Those threads share it, and set its fields in single assignments. Only the call itself closes it.
+    """
 
     def __init__(self, call: functools.partial[Any], hints: list[Hints]) -> None:
         listener.set(None)  # a worker's thread may have been started by a task

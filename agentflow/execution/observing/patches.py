@@ -44,6 +44,8 @@ _proxies: Final[dict[int, Proxy]] = {}
 class Hooks:
     """The hooks of this process.
 
+    Any thread may use it. The lock of `Patches` guards the hooking, and `_lock` the delayed release.
+
     Parameters
     ----------
     hooks : mapping

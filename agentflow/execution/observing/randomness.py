@@ -36,7 +36,10 @@ _undecided: Final[set[Draws]] = set()
 
 
 class Draws:
-    """The randomness of one call. `uses_random` says whether its own code may draw from the module `random`."""
+    """The randomness of one call. `uses_random` says whether its own code may draw from the module `random`.
+
+    The call's threads share it, and change its fields in single operations.
+    """
 
     def __init__(self, uses_random: bool) -> None:
         self.unseeded = ""
