@@ -220,10 +220,12 @@ def task_facts(plane: Plane) -> Iterable[TaskFact]:
         started[live.run.id].append(fact)
     for run in plane.runs.values():
         placeholders = {run.ids[task] for task in run.borrowed}
+        # A map whose items were listed again may have had others before.
+        relisted = set(run.gather_of.values()) if run.reopened else set()
         for task, name in enumerate(run.ids):
             if name in placeholders:
                 continue
-            strict = run.option(task).when == "all_success"
+            strict = run.option(task).when == "all_success" and task not in relisted
             ends = run.grafts[task].ends if task in run.grafts else ()
             first = [each for each in run.dependencies[task] if each not in ends and each not in run.borrowed]
             needs = tuple(run.ids[each] for each in first) if strict else ()

@@ -38,6 +38,8 @@ def _items_among(run: RunProgress, tasks: Sequence[int]) -> Sequence[int]:
     """Return those of these positions that are items."""
     flow, ids, handle = run.flow, run.ids, only_map(run)
     submitted = len(run.submitted)
+    if run.retired:
+        tasks = [at for at in tasks if at not in run.retired]
     if handle is not None and handle.static:
         if len(handle) == len(ids):
             return tasks

@@ -69,6 +69,8 @@ class RunProgress:
         The version that the latest retry gave the run. An end that is reported for an earlier version is out of date.
     released : set of int
         The tasks whose values the masters have released.
+    retired : set of int
+        The tasks that only an earlier execution of their map or returned workflow had.
     restored : dict
         The attempts whose released values were stored again for a reader, each with a token of that read; see `freed`.
     restoring : RLock
@@ -115,6 +117,7 @@ class RunProgress:
         self.left = len(ids)
         self.version = self.retried_at = 0
         self.released: set[int] = set()
+        self.retired: set[int] = set()
         self.restored: dict[AttemptId, object] = {}
         self.restoring = free_in_children(threading.RLock())
         self.errors: dict[int, TaskFailure] = {}
@@ -176,6 +179,9 @@ class RunProgress:
         self.version += len(update.tasks)
         self.errors.update(update.errors)
         self.roots.update(update.roots)
+        if self.retired:
+            self.retired.difference_update(update.tasks)
+        self.retired.update(update.retired)
         for task in update.released:
             self.released.add(task)
             self.backend.calls.objects.delete(("value", attempts[task]))

@@ -111,7 +111,12 @@ class _RowReader:
     def of_dynamic_map(self, task: TaskId) -> tuple[pd.DataFrame, _Outcomes]:
         """Return a row for each item of a map over another task's result; none until that result exists."""
         names = (f"{task}[{at}]" for at in itertools.count())
-        tasks = list(itertools.takewhile(self._run.position.__contains__, names))
+        position = self._run.position
+        tasks = [
+            each
+            for each in itertools.takewhile(position.__contains__, names)
+            if position[each] not in self._run.retired
+        ]
         gathered, error = self._outcome(task)
         if error is not None and not tasks:
             return self.of_tasks([task])
@@ -119,6 +124,8 @@ class _RowReader:
             self._outcomes(tasks) if gathered is None else (gathered, [None] * len(gathered))
         )
         items, call = self._outcome(task + ITEMS_SUFFIX)[0], self._run.flow.calls.get(task)
+        if items is None:  # the items followed those of another map one by one, and were never listed
+            items = self._outcome(self._run.flow.expansions[task].id)[0]
         are_known = isinstance(items, list) and len(items) == len(outcomes[0])
         calls = [Call(call.fn, (item,)) for item in items] if call is not None and are_known else []
         return _inputs(calls, len(outcomes[0])), outcomes

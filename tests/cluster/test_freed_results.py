@@ -128,6 +128,27 @@ def test_a_retry_or_reuse_that_needs_a_freed_result_runs_its_readers_again_and_s
     assert sim.check()
 
 
+@pytest.mark.parametrize("nbytes", [10, 30_000_000])
+def test_maps_follow_a_list_whose_length_changes_at_each_retry(sim, nbytes):
+    lengths, flow = [3, 0, 1, 4, 2], af.Workflow("lengths")
+    flow.map(total, flow.map(make, flow.add(lambda: range(lengths.pop()), id="source"), nbytes=nbytes))
+    run = sim.submit(flow, keep=True).wait()
+    for length in lengths[::-1]:
+        assert run.retry(tasks="source").result() == list(range(length))
+        assert len(run.results()) == 3 + 2 * length
+    assert sim.check()
+
+
+@pytest.mark.parametrize("nbytes", [10, 30_000_000])
+@pytest.mark.parametrize("texts", ["x12", "12x"])
+def test_a_failed_item_of_a_late_map_stops_only_its_own_chain_whatever_the_size(sim, texts, nbytes):
+    flow = af.Workflow("chains")
+    blocks = flow.map(lambda text: make(int(text), nbytes), flow.add(list, texts))
+    flow.map(total, flow.map(double, blocks))
+    results = sim.submit(flow).results(errors="skip")
+    assert [value for task, value in results.items() if task.startswith("total")] == [2, 4]
+
+
 def test_reuse_computes_a_freed_result_only_if_it_is_needed_or_to_be_kept(sim):
     first = sim.submit(chains()).wait()
     second = sim.submit(chains(), reuse=first).wait()

@@ -75,12 +75,12 @@ def add_items(run: RunState, expander: int, items: int) -> str:
     """Add one task for each item that an expander found. Return an error message, or "" on success.
 
     The items become dependencies of the gatherer. An expander that runs again reuses the items that it
-    added before.
+    added before; see `resize_map`.
     """
     gather = run.gather_of[expander]
     there = [task for task in run.later.get(expander, ()) if task in run.item_of]
     if there:
-        if len(there) == items:
+        if len(there) == items or run.rules.reruns_readers:
             return ""
         return (
             f"{run.ids[gather]!r} has {len(there)} tasks from an earlier attempt, but there are {items} items "
@@ -93,23 +93,69 @@ def add_items(run: RunState, expander: int, items: int) -> str:
     return ""
 
 
-def stream_items(run: RunState, gather: int) -> list[int]:
+def resize_map(run: RunState, expander: int, count: int) -> list[int]:
+    """Give a map, and those that stream from it, `count` items. Return the tasks that must be reopened for that."""
+    if not run.rules.reruns_readers or len(run.dependencies[run.gather_of[expander]]) == 1 + count:
+        return []
+    items_of: dict[int, list[int]] = {}
+    for task, (owner, _) in run.item_of.items():
+        items_of.setdefault(owner, []).append(task)
+    changed: list[int] = []
+    maps = [(expander, TaskKind.ITEM, [expander] * count)]
+    while maps:
+        expander, kind, sources = maps.pop()
+        gather, items = run.gather_of[expander], items_of[expander]
+        before = run.dependencies[gather][1:]
+        needs = [(each, *run.dependencies[items[0]][1:]) for each in sources[len(items) :]]
+        places = [run.place(items[0])] * len(needs)
+        items += _append_items(run, expander, kind, needs, [0] * len(needs), places, len(items))
+        _set_items(run, gather, items[:count])
+        changed += [gather, *set(before).symmetric_difference(items[:count])]
+        readers = [each for each in run.after(gather) if each in items_of]
+        streamed = [each for each in readers if run.dependencies[items_of[each][0]][0] == items[0]]
+        maps += [(each, TaskKind.STREAMED_ITEM, items[:count]) for each in streamed]
+    return changed
+
+
+def _set_items(run: RunState, gather: int, items: Sequence[int]) -> None:
+    """Make a gatherer that has not completed collect these items, and retire its others."""
+    expander, *before = run.dependencies[gather]
+    for task in sorted(set(before).symmetric_difference(items)):
+        is_wanted = task in run.retired
+        if is_wanted:
+            del run.retired[task]
+            run.later[task].append(gather)
+        else:
+            run.retired[task] = None
+            run.later[task].remove(gather)
+        if run.needed and run.inputs(gather):
+            run.needed[task] += 1 if is_wanted else -1
+    dependencies = run.dependencies = owned(run.dependencies)
+    dependencies[gather] = (expander, *items)
+
+
+def stream_items(run: RunState, gather: int, *, has_failure: bool = False) -> list[int]:
     """Expand the maps over an unfinished map, so that item i waits only for item i. Return the ready items.
 
     This is used when results are large: waiting for the whole list would keep all of them in memory at once.
+    Size must not decide which items run, so it is also used just before the failure of an item reaches its dependents.
     """
     sources = run.dependencies[gather][1:]
     ready: list[int] = []
     for expander in tuple(run.streams.get(gather, ())):
         others = [each for each in run.dependencies[expander] if each != gather]
-        if any(run.state[each] != StateCode.COMPLETED for each in others):
+        unfinished = sum(run.state[each] != StateCode.COMPLETED for each in others)
+        if unfinished and not has_failure:
             continue  # the next large result tries again
         run.streams[gather].remove(expander)
         if run.state[expander] != StateCode.PENDING or run.tries[expander]:
             continue
-        if any(run.state[each] in SETTLED and run.state[each] != StateCode.COMPLETED for each in sources):
+        if any(run.state[each] == StateCode.SKIPPED for each in others):
+            continue  # the whole map will be skipped
+        outcomes = SETTLED.intersection(run.state[each] for each in sources)
+        if outcomes - {StateCode.COMPLETED} and not has_failure:
             continue
-        waiting = [int(run.state[each] != StateCode.COMPLETED) for each in sources]
+        waiting = [unfinished + int(run.state[each] != StateCode.COMPLETED) for each in sources]
         places = _places_ahead(len(run.ids), range(1, len(sources) + 1)) if run.order else [0] * len(sources)
         needs = [(each, *others) for each in sources]
         added = _append_items(run, expander, TaskKind.STREAMED_ITEM, needs, waiting, places)
@@ -135,11 +181,12 @@ def _append_items(
     needs: Sequence[tuple[int, ...]],
     waiting: Sequence[int],
     places: Sequence[int],
+    start: int = 0,
 ) -> list[int]:
-    """Add the items of a map, given each item's dependencies, number of unsettled dependencies and place."""
+    """Add a map's items from index `start` on, given each one's dependencies, number of unsettled dependencies and place."""
     gather, first, count = run.gather_of[expander], len(run.ids), len(needs)
     stem = run.ids[gather]
-    added = _extend(run, [f"{stem}[{i}]" for i in range(count)], needs)
+    added = _extend(run, [f"{stem}[{start + i}]" for i in range(count)], needs)
     run.option_of = extended(run.option_of, [run.item_options[expander]] * count)
     run.waiting.extend(waiting)
     _extend_order(run, first, places)
@@ -159,13 +206,13 @@ def _append_items(
             run.later.setdefault(before, []).append(task)
         run.later[task] = [gather]
         run.kinds[task] = kind
-        run.item_of[task] = (expander, i)
+        run.item_of[task] = (expander, start + i)
         if run.is_lean and run.is_kept(expander):  # the map has side effects
             keep_value(run, task)
         if priority != run.option(task).priority:
             run.lifted[task] = priority
         note_need(run, task)
-    if run.needed:
+    if run.needed and run.inputs(gather):
         for task in added:
             run.needed[task] += 1
     return added

@@ -185,7 +185,8 @@ class RunState(msgspec.Struct):
     grafts, within
         The workflows that tasks returned: by task, and as (first position, end position, attempt).
     former_grafts, retired
-        The workflows that were built from values since replaced, by task, and the tasks in them, which stay SKIPPED.
+        The workflows that were built from values since replaced, by task, and the tasks that stay SKIPPED because
+        they belong to those, or are the surplus items of a map whose list has become shorter.
     outdated
         The tasks that were running when an input was replaced, each with the plane's latest attempt at that time.
     largest
@@ -367,6 +368,8 @@ class RunState(msgspec.Struct):
         This applies once the trigger rule has been evaluated: a map item then needs only its first
         dependency, and a task that returned a workflow needs only the final tasks of that workflow.
         """
+        if self.rules.reruns_readers and self.kind(task) is TaskKind.STREAMED_ITEM:
+            return False  # no expander has evaluated the rule for it
         # Before disk format 6, an item that had returned a workflow was started even if that workflow failed.
         is_joining = task in self.grafts and self.rules.reruns_readers
         if task in self.item_of and not is_joining:

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from agentflow.core.control.added_tasks import add_items, graft, regraft, stream_items
+from agentflow.core.control.added_tasks import add_items, graft, regraft, resize_map, stream_items
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.commands import (
     AttemptState,
@@ -126,6 +126,8 @@ def finish_attempt(tables: Tables, completion: Completion) -> None:
         problem = ""
         if completion.items >= 0 and run.kind(task) is TaskKind.EXPAND:
             problem = add_items(run, task, completion.items)
+            if changed := resize_map(run, task, completion.items):
+                rerun(tables, run, _not_running(run, changed))
         elif completion.grown is not None:
             problem = _graft(tables, run, task, completion.attempt, completion.grown)
             if not problem:
@@ -218,7 +220,7 @@ def requeue_batched(tables: Tables, run: RunState, task: int) -> None:
 def _graft(tables: Tables, run: RunState, task: int, attempt: AttemptId, grown: Grown) -> str:
     """Make a task wait for the workflow that it returned. Return an error message, or "" on success."""
     if inner := regraft(run, task, attempt, grown):
-        rerun(tables, run, [task, *(each for each in inner if run.state[each] != StateCode.RUNNING)])
+        rerun(tables, run, [task, *_not_running(run, inner)])
         return ""
     ready, problem = graft(run, task, attempt, grown)
     if problem:
@@ -230,6 +232,11 @@ def _graft(tables: Tables, run: RunState, task: int, attempt: AttemptId, grown: 
     if not run.waiting[task]:
         tables.make_ready(run, task)
     return ""
+
+
+def _not_running(run: RunState, tasks: Iterable[int]) -> list[int]:
+    """Leave out the tasks with an outdated attempt. They are reopened when it ends."""
+    return [task for task in tasks if run.state[task] != StateCode.RUNNING]
 
 
 def _recover_inputs(
@@ -375,6 +382,13 @@ def propagate(tables: Tables, run: RunState, task: int) -> None:
     pending = [task]
     while pending:
         settled = pending.pop()
+        is_failed_item = (
+            settled in run.item_of and run.state[settled] != COMPLETED and settled not in run.retired
+        )
+        if is_failed_item and run.rules.reruns_readers:
+            gather = run.gather_of[run.item_of[settled][0]]
+            for item in stream_items(run, gather, has_failure=True) if run.streams.get(gather) else ():
+                tables.make_ready(run, item)
         for after in run.after(settled):
             run.waiting[after] -= 1
             if run.state[after] != StateCode.PENDING:
@@ -443,15 +457,24 @@ def _record_root_cause(run: RunState, task: int, *first: int) -> None:
 
 def rerun(tables: Tables, run: RunState, tasks: Iterable[int]) -> None:
     """Run settled tasks again, together with those that `lineage` adds."""
+    _rerun_within(tables, run, tasks)
+    takers = [run.id, *tables.takers.get(run.id, ())]
+    while takers:
+        taker = tables.runs.get(takers.pop())
+        if taker is not None and (replaced := _replaced_sources(tables, taker)):
+            _rerun_within(tables, taker, replaced)
+            takers += tables.takers.get(taker.id, ())
+
+
+def _rerun_within(tables: Tables, run: RunState, tasks: Iterable[int]) -> None:
     if run.finished_at > tables.at:
         backdate(run, tables.at)
     withdrawn, decisions = reopen(run, tasks, tables.at, tables.attempts_made)
     if withdrawn:
         tables.queue.purge()
+    # All at once, or the trigger rule of one retired task could start it when another is skipped.
     for task, _ in decisions:
-        if (
-            task in run.retired
-        ):  # all at once, or the trigger rule of one could start it when another is skipped
+        if task in run.retired:
             mark_settled(tables, run, task, StateCode.SKIPPED)
     for task, decision in decisions:
         if run.state[task] != StateCode.PENDING:
@@ -464,9 +487,6 @@ def rerun(tables: Tables, run: RunState, tasks: Iterable[int]) -> None:
             _skip(tables, run, task)
     if tables.directing:
         tables.changed[run.id] = run
-    for each in (run.id, *tables.takers.get(run.id, ())):
-        if (taker := tables.runs.get(each)) is not None and (replaced := _replaced_sources(tables, taker)):
-            rerun(tables, taker, replaced)
 
 
 def _skip(tables: Tables, run: RunState, task: int) -> None:
@@ -510,7 +530,7 @@ def _replaced_sources(tables: Tables, run: RunState) -> list[int]:
     """Return the placeholders whose values their runs have replaced, if newer values are about to join them."""
     if not run.rules.reruns_readers or all(run.state[task] in SETTLED for task in run.borrowed):
         return []
-    sources = {source for source, _ in run.borrowed.values()}
+    sources = {source for task, (source, _) in run.borrowed.items() if run.state[task] == COMPLETED}
     current = {each: set(tables.runs[each].value) for each in sources if each in tables.runs}
     return [
         task

@@ -469,6 +469,7 @@ def progress_from(run: RunState, have: int, known: int) -> Progress:
         done=run.done,
         released=tuple(task for task in tasks if task in run.released) if run.released else (),
         warnings=tuple(each for at, each in run.warnings if at >= have) if run.warnings else (),
+        retired=tuple(task for task in tasks if task in run.retired) if run.retired else (),
     )
 
 

@@ -117,7 +117,8 @@ class Progress(msgspec.Struct, frozen=True, tag="progress", array_like=True, gc=
     `states` and `values` are parallel to `tasks`. `errors` and `roots` cover only failures, and
     `released` lists the tasks whose values may be deleted. `added` holds the ids of the tasks added during
     the run, from position `known` on.
-    `warnings` are those that tasks first issued since `start`; they may be repeated.
+    `warnings` are those that tasks first issued since `start`; they may be repeated. `retired` lists the skipped
+    tasks that a later execution of their map or returned workflow does not have.
     """
 
     run: RunId
@@ -132,6 +133,7 @@ class Progress(msgspec.Struct, frozen=True, tag="progress", array_like=True, gc=
     done: bool
     released: tuple[int, ...] = ()
     warnings: tuple[TaskWarning, ...] = ()
+    retired: tuple[int, ...] = ()
 
 
 class Gone(msgspec.Struct, frozen=True, tag="gone", array_like=True):

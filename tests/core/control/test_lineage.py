@@ -3,6 +3,7 @@
 import random
 from collections import Counter
 
+import msgspec
 import pytest
 
 from agentflow.check.masters_tables import judge_tasks
@@ -45,10 +46,14 @@ class World:
 
     def submit(self, sources):
         rng, tasks, options, expands = self.rng, {f"in{at}": [] for at in range(len(sources))}, {}, []
+        streams = []
         for number in range(rng.randint(3, 7)):
             name, earlier = f"t{number}", [each for each in tasks if "/" not in each]
             needs = rng.sample(earlier, min(len(earlier), rng.randint(0, 3)))
-            if needs and rng.random() < 0.2:
+            if needs and rng.random() < 0.3:
+                if expands:
+                    streams.append((source := expands[-1][1], len(tasks)))
+                    needs = list(dict.fromkeys([list(tasks)[source], *needs]))
                 expands.append((len(tasks), len(tasks) + 1))
                 tasks[f"{name}/items"], needs = needs, [f"{name}/items"]
             elif needs and rng.random() < 0.2:
@@ -57,10 +62,11 @@ class World:
         run = self.bench.submit(
             tasks,
             options,
-            rules=RULES,
+            rules=msgspec.structs.replace(RULES, large_bytes=8),
             keep=(len(tasks) - 1,),
             budget=rng.choice([-1, 0, 0, 15]),
             expands=tuple(expands),
+            streams=tuple(streams),
             order=rng.choice([(), tuple(range(1, len(tasks) + 1))]),
             sources=tuple((at, *source) for at, source in enumerate(sources)),
         )
@@ -74,7 +80,8 @@ class World:
             orders = orders_for(starts, live[starts[0].attempt].batch)
             for start, order in zip(starts, orders, strict=True):
                 run = start.run
-                assert not any(order.base + each in run.released for each, _ in order.inputs)
+                inputs = order.inputs if run.inputs(start.task) else ()
+                assert not any(order.base + each in run.released for each, _ in inputs)
                 is_join = order.kind is TaskKind.JOIN
                 maker = run.grafts[start.task].attempt if is_join else origin_of(run, start.task)[1]
                 parents = {maker, *(each for _, each in order.inputs)} - {-1}
@@ -87,7 +94,7 @@ class World:
         start, order = rng.choice(self.running).pop(0)
         if any(each not in self.made for _, each in order.inputs):
             report(start, Settlement.RETURNED)
-        elif order.inputs and rng.random() < trouble:
+        elif order.inputs and start.run.inputs(start.task) and rng.random() < trouble:
             task, value = rng.choice(order.inputs)
             report(start, Settlement.FAILED, lost=(order.base + task,), lost_values=(value,))
         elif rng.random() < trouble:
@@ -98,7 +105,11 @@ class World:
             report(start, grown=SHAPES[rng.random() < 0.2])
         else:
             self.made[start.attempt] = (start.run.id, start.task)
-            report(start, bytes=rng.randint(1, 9), items=2 if order.kind is TaskKind.EXPAND else -1)
+            report(
+                start,
+                bytes=rng.randint(1, 9),
+                items=rng.randint(0, 3) if order.kind is TaskKind.EXPAND else -1,
+            )
 
     def interfere(self):
         run = self.rng.choice(self.runs)
