@@ -136,6 +136,7 @@ def test_maps_follow_a_list_whose_length_changes_at_each_retry(sim, nbytes):
     for length in lengths[::-1]:
         assert run.retry(tasks="source").result() == list(range(length))
         assert len(run.results()) == 3 + 2 * length
+    assert "from new inputs" in str(run.explain("make[3]"))
     assert sim.check()
 
 

@@ -460,6 +460,9 @@ def skipped(run: RunState, task: int) -> Finding:
     """Explain why a task never ran."""
     name, root = run.ids[task], run.root.get(task)
     rule = run.option(task).when
+    if task in run.retired:
+        why = "its map or returned workflow was made again from new inputs, and does not have it"
+        return Finding("nothing_to_do", f"{name!r} was skipped: {why}.", {"task": name})
     if (error_report := run.errors.get(task)) is not None:
         why = f": {with_full_stop(error_report.message)}" if error_report.message else "."
         return Finding(
