@@ -114,6 +114,7 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
         "WorkflowBase": "agentflow.core.scheduling.workflow.Workflow",
     },
     "agentflow.durations": "agentflow._util.durations",
+    "agentflow.execution.code_reading": "agentflow._util.code_reading",
     "agentflow.executors.inline": "agentflow.executors.base",
     "agentflow.executors.streams": "agentflow.executors.captured_output",
     "agentflow.forks": "agentflow._util.forks",
