@@ -164,7 +164,12 @@ class SchedulingJudge:
             newest = None if dependency is None else dependency.attempts.get(dependency.newest)
             if fact.batch and newest is not None and newest.batch == fact.batch:
                 self._follows.setdefault(fact.attempt, []).append(newest)
-            elif dependency is None or dependency.end is None or dependency.end.kind != "completed":
+            elif dependency is not None and dependency.end is not None and dependency.end.kind == "completed":
+                continue
+            elif dependency is not None and 0 < fact.batch < fact.attempt:
+                # An attempt that its worker returned leaves no record. Its follower must then not complete.
+                self._follows.setdefault(fact.attempt, []).append(dependency.submitted)
+            else:
                 self._blame("inputs first", fact, f"was started before {each} was completed", task.submitted)
                 break
         task.attempts[fact.attempt] = fact

@@ -116,3 +116,10 @@ def test_a_task_may_start_in_the_batch_of_its_input_but_not_be_completed_before_
 
     assert told(1, 1, 2) == []
     assert told(1, 2, 1) == told(2, 1, 2) == ["inputs first"]
+
+
+@pytest.mark.parametrize(("end", "promises"), [("lost", []), ("completed", ["inputs first"])])
+def test_a_task_whose_input_was_returned_from_their_batch_must_not_complete(end, promises):
+    attempt = [TaskFact(2, "started", "run-1", "clean", 2, batch=1), TaskFact(3, end, "run-1", "clean", 2)]
+    verdict = judge_scheduling([*facts(*GOOD[:2]), *attempt], settled=False)
+    assert [part.promise for part in verdict.violations()] == promises

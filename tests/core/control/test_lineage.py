@@ -148,7 +148,7 @@ class World:
         pytest.fail("a run never ends")
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(12), 310, 402])
 def test_all_values_of_a_run_descend_from_one_execution_of_each_task(bench, seed):
     world = World(bench, seed)
     for _ in range(80):
