@@ -39,13 +39,32 @@ def main(mode):
     execute = {"script": as_script, "ipython": in_ipython}[mode]
     for line in requests:
         request = json.loads(line)
-        faulthandler.dump_traceback_later(request["timeout"], exit=True)
-        failure = judge(request["source"], execute)
-        faulthandler.cancel_dump_traceback_later()
+        with watchdog(request["timeout"]):
+            failure = judge(request["source"], execute)
         print(json.dumps(failure), file=answers, flush=True)
         # A collection of all imported modules would take longer than a program.
         gc.collect()
         gc.freeze()
+
+
+@contextlib.contextmanager
+def watchdog(secs):
+    """Print the stacks of all threads and exit, if the block takes too long."""
+
+    def give_up():
+        os.write(2, b"Timeout (the program has not ended)\n")
+        faulthandler.dump_traceback(2)
+        os._exit(1)
+
+    timer = threading.Timer(secs, give_up)
+    timer.start()
+    # This one needs no GIL, but can crash on the stack of a thread that is running.
+    faulthandler.dump_traceback_later(secs + 10, exit=True, file=2)
+    try:
+        yield
+    finally:
+        timer.cancel()
+        faulthandler.cancel_dump_traceback_later()
 
 
 def judge(source, execute):

@@ -14,10 +14,9 @@ def interrupt(cluster, action, *, calls=0, waits=0):
     Python handles signals on entering a function. Counting those, unlike a timer, finds the same place again.
     """
     if probes.trial.is_oracle:
-        earlier = len(cluster.by_key)
+        earlier = {name: len(uses) for name, uses in cluster.options.items()}
         probes.outcome(action)
-        for run in list(cluster.by_key.values())[earlier:]:
-            cluster.interrupted |= run.functions
+        cluster.may_skip |= {name for name, uses in cluster.options.items() if len(uses) != earlier.get(name)}
         return
     left, is_counted = (calls, is_interruptible) if calls else (waits, is_wait)
 

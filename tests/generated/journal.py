@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from comparing import require
 
+JOURNAL = Path("journal")
 RATE_PERIOD_SECS = 0.05
 
 
@@ -21,11 +22,15 @@ class Call(NamedTuple):
 
 
 def take_calls():
-    """Return the calls in the current folder's journal, and empty it."""
-    with Path("journal").open("a+") as journal:
-        journal.seek(0)
-        ends = {tuple(fields[:3]): fields[3] for fields in map(str.split, journal)}
-        journal.truncate(0)
+    calls = read_calls()
+    JOURNAL.write_text("")
+    return calls
+
+
+def read_calls():
+    JOURNAL.touch()
+    *lines, _unfinished = JOURNAL.read_text().split("\n")
+    ends = {tuple(fields[:3]): fields[3] for fields in map(str.split, lines)}
     return [
         Call(function, digest, float(started), None if ended == "-" else float(ended))
         for (function, digest, started), ended in ends.items()

@@ -15,7 +15,7 @@ import time
 import journal
 import thresholds
 from comparing import TASK_ERRORS, check_draws, compare, require
-from sequential import Failure
+from sequential import Failure, Results
 from toolbox import describe, scribble
 
 import agentflow as af
@@ -26,10 +26,12 @@ __all__ = [
     "audit_tables",
     "dask_client",
     "drain",
+    "nothing_called",
     "outcome",
     "rows_of",
     "settle",
     "show",
+    "show_intermediate",
     "show_some",
     "unordered",
     "warns",
@@ -66,6 +68,22 @@ def show(read):
     compare(trial.expected.popleft(), got)
     check_draws(got)
     scribble(got)
+
+
+def show_intermediate(read):
+    """Like `show`, for results that other tasks have received. A run above its allowance may have freed them."""
+    if trial.is_oracle or thresholds.ALLOWANCE not in thresholds.originals:
+        show(read)
+        return
+    try:
+        got = outcome(read)
+    except af.ObjectLost:
+        trial.expected.popleft()
+        return
+    if isinstance(trial.expected[0], Results) and isinstance(got, dict):
+        show_some({task: each for task, each in got.items() if not isinstance(each, af.ObjectLost)})
+    else:
+        show(lambda: got)
 
 
 def show_some(results):
@@ -114,6 +132,19 @@ def warns(text):
     trial.warned[:] = others
 
 
+@contextlib.contextmanager
+def nothing_called(function):
+    """Require that the block gets all results of a function from the cache or from an earlier run."""
+    started = time.monotonic()
+    yield
+    calls = [
+        call for call in journal.read_calls() if call.function == function.__name__ and call.started > started
+    ]
+    require(
+        trial.is_oracle or not calls, "repeated call", f"{function.__name__} was called for known results"
+    )
+
+
 def settle(cluster):
     """Wait for all runs, including those that the program has no reference to."""
     if not trial.is_oracle:
@@ -123,10 +154,10 @@ def settle(cluster):
 
 def may_omit(loop, function):
     """Return whether a cluster may call a function less often than the oracle's cluster `loop` did."""
-    is_cached = "cache" in loop.settings or function in loop.may_omit
+    is_cached = "cache" in loop.settings or function in loop.reused
     is_exempt = all(each.get("cache") is False for each in loop.options.get(function, [{}]))
     # An attempt that is lost has a number too, so a task that fails its first attempt may need one call less.
-    return (is_cached and not is_exempt) or loop.lost_worker or function in loop.cancelled | loop.interrupted
+    return (is_cached and not is_exempt) or loop.lost_worker or function in loop.cancelled | loop.may_skip
 
 
 def may_repeat(loop, function):
@@ -184,7 +215,7 @@ def audit(cluster):
         options = {name: each for name, each in loop.options.items() if name not in loop.cancelled}
         journal.check_limits(options, calls, trial.started)
     verdict = cluster.check()
-    require(not verdict.is_violated, "check()", verdict.explanation)
+    require(verdict.outcome == "ok", "check()", verdict.explanation)
     require_gone(lambda: release_all(cluster))
 
 

@@ -23,10 +23,11 @@ def scene(weight):
 
 def read(w, run, *handles, ways=()):
     """Read a run in one to three ways."""
+    show = "show_intermediate" if handles else "show"
     ways = [
         *ways,
-        *(f"show(lambda: {run}.result({each}))" for each in handles),
-        f"show(lambda: {run}.results(errors={w.pick('raise', 'skip', 'return')!r}))",
+        *(f"{show}(lambda: {run}.result({each}))" for each in handles),
+        f"{show}(lambda: {run}.results(errors={w.pick('raise', 'skip', 'return')!r}))",
         f"show(lambda: {run}.wait().ok)",
         f"show_some({run}.values_so_far())",
         f"audit_tables({run})",
@@ -51,7 +52,7 @@ def any_flow(w, *, without=(), lines=(), leaf=None):
             returns=wrap.format(w.value("n")), without=without, lines=lines if w.chance(0.5) else ()
         )
 
-    return w.flow(define, leaf=leaf or w.argument, may_fail=bool(lines) or "fails" not in without)
+    return w.flow(define, leaf=leaf or w.argument)
 
 
 def any_work(w, *, without, lines=()):
@@ -120,6 +121,35 @@ def workflow(w):
         yield f"show(lambda: {run}.result({last if keep == 'keep=False' else kept}))"
 
 
+@scene(1.5)
+def many_returned_workflows(w):
+    """There are enough short tasks for batches, which must keep the workflows apart."""
+    f = yield from w.function(is_plain=True)
+    line = f"inner.add(digest, inner.map({f.name}, range(n, n + {w.pick(7, 20)}), id='part'), id='last')"
+    outer = yield from w.function(
+        lines=["inner = af.Workflow('inner')", line], returns="inner", is_plain=True
+    )
+    yield f"show(cluster.map({outer.name}, range(8)).result)"
+
+
+@scene(0.5)
+def scheduled(w):
+    flow, run = (yield from any_flow(w, leaf=w.data)), w.name("run")
+    yield (
+        f"schedule = cluster.schedule({flow.name}, cron='0 0 29 2 *', name={run!r})\n"
+        f"{run} = schedule.submit(2e9)\nschedule.stop()"
+    )
+    yield from read(w, run, *flow.handles)
+
+
+@scene(0.2)
+def long_table(w):
+    name = w.name("ratio")
+    yield f"def {name}(row):\n    return 100_000 // (row - 5)"
+    rows = f"make('frame', {w.pick(9_999, 10_000)}, 0).x"
+    yield f"show(lambda: digest(dict(cluster.apply({name}, {rows}).results(errors='skip'))))"
+
+
 @scene(1)
 def trigger_rules(w):
     f = yield from w.function(
@@ -139,7 +169,7 @@ def trigger_rules(w):
             inputs = f"{rule!r}, after={inputs}"
         yield f"{flow}.add({listed(g.name, inputs, f'id={rule!r}, when={rule!r}', g.options)})"
     yield f"{run} = cluster.submit({flow})"
-    yield f"show(lambda: {run}.results(errors='return'))"
+    yield f"show_intermediate(lambda: {run}.results(errors='return'))"
 
 
 @scene(3)
@@ -262,7 +292,16 @@ def fix_and_retry(w):
     yield f"{run} = {submission})"
     yield from read(w, run, *handles)
     fixes = [step.replace(typo, "pass") for step in steps if typo in step] or [f"def {helper}(n):\n    pass"]
-    yield "\n".join([f"{run}.wait()", *fixes, f"{run}.retry()"])
+    retries = [f"{run}.retry({w.maybe('failed_only=False', 0.2)})"]
+    if w.chance(0.3):
+        retries.insert(0, f"interrupt(cluster, {run}.retry, {moment(w)})")
+        retries.insert(1, f"{run}.retry().wait()")
+    if w.chance(0.4):
+        f, reader = (yield from w.task(without=["fails"])), w.name("run")
+        source = f"{run}.output({listed(*handles[-1:])})"
+        fixes.insert(0, f"{reader} = cluster.submit({listed(f.name, source, f.options)}).wait()")
+        retries.append(f"show({reader}.retry().result)")
+    yield "\n".join([f"{run}.wait()", *fixes, *retries])
     yield from read(w, run, *handles)
 
 
@@ -299,10 +338,42 @@ def random_values(w):
     yield f"{run} = cluster.submit({listed(flow.name, keep)})"
     again = w.pick(f"{run}.retry()", f"{run} = cluster.submit({flow.name}, reuse={run})")
     yield f"{run}.wait()\ndef {helper}(n):\n    pass\n{again}"
+    if w.chance(0.5):
+        tasks = w.pick("failed_only=False", *(f"tasks=[{each}]" for each in flow.handles))
+        yield f"if {run}.wait().ok:\n    {run}.retry({tasks})"
     yield f"show(lambda: {run}.result({flow.handles[-1]}))"
     yield f"show_some({run}.wait().values_so_far())"
     if not keep:
         yield from read(w, run, *flow.handles)
+
+
+@scene(1)
+def random_length(w):
+    """A task returns another number of items at each call, and the last task sees whether they all belong together."""
+    draw, agree, flow, run = map(w.name, ("draw", "agree", "flow", "run"))
+    yield f"def {draw}():\n    return [uuid.uuid4().hex * 99 for _ in range(uuid.uuid4().int % 4 + 1)]"
+    yield f"def {agree}(x, y):\n    raise ArithmeticError('typo')"
+    yield (
+        f"{flow} = af.Workflow('sample')\n"
+        f"drawn = {flow}.add({draw}, id='drawn')\n"
+        f"each = {flow}.map(lambda x: x.upper(), drawn, id='each')\n"
+        f"{flow}.add({agree}, each, {flow}.add(lambda x: ''.join(x), drawn, id='all'), id='last')\n"
+        f"{run} = cluster.submit({flow}).wait()"
+    )
+    again = w.pick("", ".wait().retry(tasks=['drawn'])", ".wait().retry(failed_only=False)")
+    yield f"def {agree}(x, y):\n    return ''.join(x) == y.upper()\nshow({run}.retry(){again}.result)"
+
+
+@scene(1)
+def known_results(w):
+    f, run = (yield from w.function(is_plain=True)), w.name("run")
+    call = f"cluster.map({f.name}, [{w.value('i')} for i in range(4)]"
+    yield (
+        f"{run} = {call}).wait()\n"
+        f"with nothing_called({f.name}):\n"
+        f"    show({listed(call, w.maybe(f'reuse={run}', 0.3 if w.has_cache else 1))}).result)"
+    )
+    yield f"show(lambda: {run}.rerun('{f.name}[2]'))"
 
 
 @scene(4)
@@ -315,6 +386,7 @@ def edit_and_repeat(w):
         (f"class {name}:\n    rate = VALUE", f"n += {name}().rate"),
         (f"{name} = {{'rates': [VALUE]}}", f"n += sum(each for each in {name}['rates'])"),
         (write_file, f"n += int(Path({name}).read_text())"),
+        (write_file, f"n += int(Path(af.File({name})).read_text())"),
     ]
     if not w.has_cache or "a function that calls open() is not cached in IPython" not in EXCLUDED:
         inputs.append((write_file, f"with open({name}) as file: n += int(file.read())"))
@@ -328,11 +400,17 @@ def edit_and_repeat(w):
     yield f"{run} = {submission})"
     for _ in range(w.pick(1, 2)):
         again = f"{run} = {listed(submission, w.maybe(f'reuse={run}', 0.6))})"
+        if edit.startswith("def") or edit == write_file:
+            again = w.pick(again, f"{run}.retry(failed_only=False)")
         yield "\n".join([f"{run}.wait()", edit.replace("VALUE", w.pick("1", "2", "3")), again])
         yield from read(w, run, *handles)
 
 
 # --- disturbances -----------------------------------------------------------------------------------------
+
+
+def moment(w):
+    return w.pick(f"calls={int(2 ** w.rng.uniform(2, 14))}", f"waits={w.pick(1, 1, 2, 3)}")
 
 
 def pause(w):
@@ -345,7 +423,7 @@ def cancel(w):
     steps = [
         f"{run} = {submission})",
         pause(w),
-        f"{run}.cancel()",
+        w.maybe(f"interrupt(cluster, {run}.cancel, {moment(w)})\n") + f"{run}.cancel()",
         f"show_some({run}.wait().values_so_far())",
     ]
     yield "\n".join([*steps, w.pick(f"{run}.retry()", f"{run} = {submission}, reuse={run})")])
@@ -355,11 +433,18 @@ def cancel(w):
 @scene(2)
 def keyboard_interrupt(w):
     (submission, handles), run = (yield from any_work(w, without=["fails"])), w.name("run")
-    moment = w.pick(f"calls={int(2 ** w.rng.uniform(2, 11))}", f"waits={w.pick(1, 1, 2, 3)}")
-    yield f"interrupt(cluster, lambda: {submission}).wait(), {moment})"
+    yield f"interrupt(cluster, lambda: {submission}).wait(), {moment(w)})"
     yield f"{run} = {submission})"
     yield f"interrupt(cluster, {run}.results, calls={int(2 ** w.rng.uniform(0, 8))})"
     yield from read(w, run, *handles)
+
+
+@scene(1)
+def interrupted_stream(w):
+    f = yield from w.function(is_plain=True)
+    results = f"list(cluster.imap({f.name}, {w.items()}, buffersize=4))"
+    yield f"interrupt(cluster, lambda: {results}, {moment(w)})"
+    yield f"show(lambda: {results})"
 
 
 @scene(2)
@@ -400,6 +485,13 @@ def node_fault(w):
     if w.kills_left:
         w.kills_left -= 1
         faults += [(worker, *crash)] * 3
+        faults.append(
+            (
+                "cluster.add_worker(max_tasks=1)",
+                pause(w),
+                f"cluster.remove_worker(node, drain={w.chance(0.5)})",
+            )
+        )
     node, begin, end = w.pick(*faults)
     outage = f"time.sleep({w.pick(0, 0.02, 0.4)})"
     yield "\n".join([f"{run} = {submission})", pause(w), f"node = {node}", begin, outage, end])

@@ -17,7 +17,7 @@ import types
 File = pathlib.Path
 Backoff = dict
 
-_attempt = types.SimpleNamespace(number=0)
+_attempt = types.SimpleNamespace(number=0, progress=lambda done, total: None)
 
 
 class Failure(Exception):
@@ -96,9 +96,13 @@ class Workflow:
 
 @dataclasses.dataclass
 class Output:
-    """The outcome of a task of another run."""
+    """A task of any run, as an argument."""
 
-    outcome: object
+    run: object
+    task: object
+
+    def __deepcopy__(self, memo):
+        return self
 
 
 class Zipped(tuple):
@@ -152,10 +156,10 @@ class Run:
         self.functions = set()
         self.evaluate(self.nodes, "")
         if reuse is not None:
-            cluster.may_omit |= self.functions
+            cluster.reused |= self.functions
 
     def __deepcopy__(self, memo):
-        return copy.deepcopy(self.output())
+        return self.output()
 
     def __iter__(self):
         return iter(self.result())
@@ -178,7 +182,7 @@ class Run:
     def evaluate_map(self, task, node, prefix):
         items, *shared = node.args
         if isinstance(items, Handle) and prefix + items.id in self.maps:
-            items = [Output(self.tasks[each]) for each in self.maps[prefix + items.id]]
+            items = [Output(self, each) for each in self.maps[prefix + items.id]]
         expands_later = isinstance(items, Handle)
         if expands_later:
             inputs = []
@@ -216,9 +220,11 @@ class Run:
             return {key: self.resolve(each, prefix, inputs) for key, each in value.items()}
         if not isinstance(value, Handle | Output):
             return value
-        outcome = value.outcome if isinstance(value, Output) else self.outcome(prefix + value.id)
+        outcome = (
+            value.run.outcome(value.task) if isinstance(value, Output) else self.outcome(prefix + value.id)
+        )
         if isinstance(value, Handle) and value.key is not None:
-            outcome = gathered([outcome]) if isinstance(outcome, Failure) else outcome[value.key]
+            outcome = gathered([outcome]) if isinstance(outcome, Failure) else value_of(outcome[value.key])
             self.tasks[f"{prefix}{value.id}[{value.key}]"] = outcome
         inputs.append(outcome)
         if isinstance(outcome, Failure):
@@ -236,7 +242,8 @@ class Run:
             _attempt.number = len(printed) + 1
             try:
                 with contextlib.redirect_stdout(io.StringIO()) as output:
-                    result = function(*copy.deepcopy(args), **copy.deepcopy(keywords))
+                    own_args, own_keywords = copy.deepcopy((args, keywords))
+                    result = function(*own_args, **own_keywords)
                     return asyncio.run(result) if inspect.iscoroutine(result) else result
             except NotYet:
                 continue
@@ -257,11 +264,7 @@ class Run:
         return self.tasks[task]
 
     def output(self, task=None):
-        outcome = self.outcome(task)
-        if isinstance(outcome, Failure):
-            # Of a task that never ran, another run knows only that.
-            outcome = Failure(outcome.state, outcome.causes | {"(it ended skipped)"})
-        return Output(outcome)
+        return Output(self, task)
 
     def result(self, task=None):
         return value_of(self.outcome(task))
@@ -291,12 +294,23 @@ class Run:
     def cancel(self):
         self.cluster.cancelled |= self.functions
 
-    def retry(self, *, failed_only=True):
-        kept = {task: each for task, each in self.returned.items() if not isinstance(each, Failure)}
-        self.returned = kept if failed_only else {}
+    def retry(self, *, failed_only=True, tasks=None):
+        if failed_only and not tasks:
+            self.returned = {
+                task: each for task, each in self.returned.items() if not isinstance(each, Failure)
+            }
+        else:
+            self.returned = {}
         self.evaluate(self.nodes, "")
         self.cluster.retried |= self.functions
+        if tasks or not failed_only:  # the loop has repeated everything, which a real run need not
+            self.cluster.may_skip |= self.functions
         return self
+
+    def rerun(self, task):
+        del self.returned[task]
+        self.evaluate(self.nodes, "")
+        return self.result(task)
 
 
 class Cluster:
@@ -307,10 +321,10 @@ class Cluster:
         self.by_key = {}
         self.options = {}
         """For each function's name, the task options of each of its uses."""
-        self.may_omit, self.cancelled, self.retried = set(), set(), set()
-        """The names of the functions whose calls may be saved, were cancelled, and were in a retried run."""
-        self.interrupted = set()
-        """The names of the functions whose submission may not have happened."""
+        self.reused, self.cancelled, self.retried = set(), set(), set()
+        """The names of the functions in runs with `reuse=`, in cancelled runs, and in retried runs."""
+        self.may_skip = set()
+        """The names of the functions of which a real cluster may not have been asked for every call."""
         self.unkept = set()
         """The names of the functions in runs that were told to free results."""
         self.lost_worker = False
@@ -360,6 +374,9 @@ class Cluster:
 
         return dask.config.set(scheduler="synchronous")
 
+    def schedule(self, work, *, cron, name):
+        return types.SimpleNamespace(submit=lambda due: self.submit(work), stop=self.ignore)
+
     def attach(self, run):
         return run
 
@@ -370,7 +387,10 @@ class Cluster:
         """Stand in for a call that changes neither a result nor the number of calls."""
 
     remove_worker = kill
-    add_worker = restart = pause = resume = partition = heal = slow = shutdown = ignore
+    restart = pause = resume = partition = heal = slow = shutdown = ignore
+
+    def add_worker(self, *args, **kwargs):
+        return "worker"
 
 
 class Executor(concurrent.futures.Executor):

@@ -7,7 +7,7 @@ import ast
 import re
 import time
 
-from programs import SEPARATOR
+from programs import CLOSE, SEPARATOR
 from writer import OPTIONS, TRAITS
 
 
@@ -18,6 +18,9 @@ def shrink_program(source, still_fails, secs):
     def is_accepted(candidate):
         return time.monotonic() < deadline and still_fails(candidate)
 
+    source = remove_restart(source, is_accepted)
+    if is_accepted(candidate := re.sub(r"^shrink\(.*\n\n", "", source, flags=re.MULTILINE)):
+        source = candidate
     while True:
         shorter = remove_phrases(remove_cells(source, is_accepted), is_accepted)
         if shorter == source:
@@ -25,12 +28,17 @@ def shrink_program(source, still_fails, secs):
         source = shorter
 
 
+def remove_restart(source, is_accepted):
+    candidate = source.partition(CLOSE)[0] + CLOSE + "\n"
+    return candidate if candidate != source and is_accepted(candidate) else source
+
+
 def remove_cells(source, is_accepted):
     first, *cells, last = source.split(SEPARATOR)
     size = len(cells)
     while size := size // 2:
         for start in reversed(range(0, len(cells), size)):
-            kept = without(cells, start, start + size)
+            kept = without_unused(without(cells, start, start + size))
             if kept != cells and is_accepted(SEPARATOR.join([first, *kept, last])):
                 cells = kept
     return SEPARATOR.join([first, *cells, last])
@@ -55,6 +63,16 @@ def without(cells, start, stop):
             defined |= names
             missing -= names
     return kept
+
+
+def without_unused(cells):
+    """Remove the definitions of functions that no other cell names."""
+    for cell in reversed(cells):
+        if definition := re.fullmatch(r"(?:async )?def (\w+).*(\n .*)*", cell):
+            others = [each for each in cells if each != cell]
+            if not re.search(rf"\b{definition[1]}\b", "\n".join(others)):
+                cells = others
+    return cells
 
 
 def remove_phrases(source, is_accepted):

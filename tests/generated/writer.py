@@ -20,6 +20,7 @@ TRAITS = {
     "writes": ["scribble(x)", "scribble(y)", "scribble((x, y))"],
     "prints": ["print('working on', n)", "print(n, end=' ')\nprint('done', flush=True)"],
     "waits": ["time.sleep(0.002)", "time.sleep(n % 4 / 500)"],
+    "reports progress": ["af.current_task().progress(1, 2)"],
     "computes": ["n += sum(range(20_000)) % 7"],
     "seeds": ["random.seed(n)\ntime.sleep(0.001)\nn += random.randrange(1000)", "n += roll(n)"],
     "seeds numpy": ["np.random.seed(n)\ntime.sleep(0.001)\nn += int(np.random.randint(1000))"],
@@ -37,6 +38,7 @@ RETRIES = "retries=2, backoff=af.Backoff(base_secs=0.002)"
 OPTIONS = [
     ["priority='low'", "priority='high'", "priority='urgent'"],
     ["timeout=600"],
+    ["name='step'"],
     ["duration=0.1", "duration=30"],
     ["cache=False"],
     ["max_running=1", "max_running=2", "max_running=3"],
@@ -62,7 +64,6 @@ class Flow:
     name: str
     handles: list
     """The variables of its tasks and maps, which are their ids too. The last one is a final task."""
-    functions: list
 
 
 class Writer:
@@ -172,28 +173,26 @@ class Writer:
         body.append(f"inner.add({listed(last.name, inputs, '[x, y]', 'id=' + repr('last'), last.options)})")
         return (yield from self.function(lines=body, returns="inner", without=without))
 
-    def flow(self, define, *, leaf, may_fail=True):
+    def flow(self, define, *, leaf):
         """Build a random graph. `define(wrap)` defines each function, and `leaf()` writes an input from outside.
 
         `wrap` is a format for the expression that the function returns.
         """
-        flow = Flow(self.name("flow"), [], [])
+        flow = Flow(self.name("flow"), [])
         yield f"{flow.name} = af.Workflow({flow.name!r})"
         iterables, parts = [], []
         for _ in range(self.rng.randint(1, 5)):
             handle, shape = self.name("t"), self.pick("value", "value", "list", "map", "map")
             function = yield from define("[{} for n in range(n, n + 3)]" if shape == "list" else "{}")
-            # One result is passed once: the interface does not say whether two copies of it are one object.
-            inputs = self.rng.sample(flow.handles, min(len(flow.handles), self.pick(1, 1, 2, 3)))
+            inputs = self.rng.choices(flow.handles, k=self.pick(1, 1, 2, 3)) if flow.handles else []
             method, first = "add", leaf()
             if shape == "map":
                 method, first = "map", self.pick(f"range({self.pick(2, 6, 18)})", *iterables, *iterables)
-                # Whether a map over a failed map starts its other items depends on their size.
-                if first.startswith("range") or not may_fail:
-                    iterables.append(handle)
+                iterables.append(handle)
+                inputs = [each for each in inputs if each != first]
             elif inputs and self.chance(0.7):
                 first = inputs.pop()
-            inputs = [each + self.maybe("[1]") * (each in parts) for each in inputs if each != first]
+            inputs = [each + self.maybe("[1]") * (each in parts) for each in inputs]
             if shape == "list":
                 iterables.append(handle)
                 parts.append(handle)
@@ -203,7 +202,6 @@ class Writer:
             )
             yield f"{handle} = {flow.name}.{method}({arguments})"
             flow.handles.append(handle)
-            flow.functions.append(function)
         function, last = (yield from define("{}")), self.name("t")
         inputs = [each for each in flow.handles[:-1] if self.chance(0.6)]
         arguments = listed(
@@ -211,7 +209,6 @@ class Writer:
         )
         yield f"{last} = {flow.name}.add({arguments})"
         flow.handles.append(last)
-        flow.functions.append(function)
         return flow
 
     def second(self, inputs, method="add"):
