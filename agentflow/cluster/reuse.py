@@ -90,6 +90,9 @@ def reusable(
         if task in flow.expansions:
             return task in items and maps[task] == same[task] and items[task][1]
         if hits is not None:
+            # Only the cache knows which files the tasks of a returned workflow have read.
+            if same[task] in results.with_workflows:
+                return False
             receipt = receipt_of(objects, made[same[task]]) if same[task] in made else None
             token = b"" if receipt is None else receipt.token
             if token or task in hits:  # the cache has observed the call, so it knows best
@@ -172,7 +175,7 @@ class _Results:
 
     def __init__(self, run: RunProgress, made: Mapping[TaskId, AttemptId]) -> None:
         self._run, self._made = run, made
-        self._sizes, self.with_effects = _facts_of(run.backend, run.id)
+        self._sizes, self.with_workflows, self.with_effects = _facts_of(run.backend, run.id)
         self._files = NamedFiles(run.first_ended or math.inf)
 
     def value(self, task: TaskId, max_bytes: int = NAMES_BYTES) -> Any:
@@ -222,14 +225,15 @@ def _other_settings(was: CallerSettings, now: CallerSettings) -> str:
     return ""
 
 
-def _facts_of(backend: Backend, run_id: RunId) -> tuple[dict[AttemptId, int], set[TaskId]]:
-    """Return the size of the value of each attempt of a run, and the result of `_with_effects`."""
+def _facts_of(backend: Backend, run_id: RunId) -> tuple[dict[AttemptId, int], set[TaskId], set[TaskId]]:
+    """Return the size of the value of each attempt of a run, the tasks that returned workflows, and `_with_effects`."""
 
-    def read() -> tuple[dict[AttemptId, int], set[TaskId]]:
+    def read() -> tuple[dict[AttemptId, int], set[TaskId], set[TaskId]]:
         run = backend.plane().runs.get(run_id)
         if run is None:
-            return {}, set()
-        return {row.attempt: row.bytes for row in run.history}, _with_effects(run)
+            return {}, set(), set()
+        sizes = {row.attempt: row.bytes for row in run.history}
+        return sizes, {run.ids[task] for task in run.grafts}, _with_effects(run)
 
     return backend.read(read)
 

@@ -46,7 +46,7 @@ from agentflow.errors import (
 )
 from agentflow.errors.tracebacks import level_of_caller, without_ours
 from agentflow.execution.call_runner import Missing
-from agentflow.execution.compile import task_id_of
+from agentflow.execution.compile import task_id_of, task_ids_of
 from agentflow.execution.slot_lending import is_in_task, lending, order_here
 from agentflow.execution.unchanged import CodeMarks
 from agentflow.ids import AttemptId, RunId, TaskId
@@ -723,9 +723,7 @@ class Run(HasOutput, Watchable, SuggestsNames, Generic[Result_co]):
         (False, 42)
         """
         self._check_known_to_masters()
-        if isinstance(tasks, str | TaskHandle) or (isinstance(tasks, MapHandle) and not tasks.static):
-            tasks = [tasks.id if isinstance(tasks, MapHandle) else tasks]
-        names = () if tasks is None else tuple(map(self._task_id, tasks))
+        names = () if tasks is None else tuple(map(self._task_id, task_ids_of(tasks)))
         if tasks is None or names:
             self._manager.retry(self, names, not failed_only)
         return self

@@ -583,12 +583,17 @@ def kept_tasks(keep: Keep) -> list[TaskId]:
     """Return the tasks that `keep=` names."""
     if keep is None or isinstance(keep, bool):
         return []
-    if isinstance(keep, str | TaskHandle | MapHandle):
-        keep = [keep]
-    if not isinstance(keep, Iterable) or isinstance(keep, HasOutput):
+    if not isinstance(keep, TaskHandle | MapHandle | Iterable) or isinstance(keep, HasOutput):
         raise InvalidConfig(f"keep must be True, False or a list of tasks, not {keep!r}", field="keep")
+    return task_ids_of(keep)
+
+
+def task_ids_of(tasks: str | TaskHandle | MapHandle | Iterable[Any]) -> list[TaskId]:
+    """Return the ids of one or several tasks. A map whose items are known stands for all of them."""
+    if isinstance(tasks, str | TaskHandle | MapHandle):
+        tasks = [tasks]
     names: list[TaskId] = []
-    for task in keep:
+    for task in tasks:
         if isinstance(task, MapHandle) and task.static:
             names += [item.id for item in task]
         else:

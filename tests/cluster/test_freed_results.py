@@ -382,3 +382,32 @@ def test_reading_after_closing_does_not_bring_back_a_deleted_folder_of_results(t
     assert freed(run)
     assert not run.results(errors="skip")
     assert not list(tmp_path.iterdir())
+
+
+def read_block(folder):
+    with open(f"{folder}/{'SALES'.lower()}") as file:
+        return bytes([int(file.read())]) * 2_000_000
+
+
+def plan_reading(folder):
+    flow = af.Workflow("reading")
+    flow.add(read_block, folder)
+    return flow
+
+
+@pytest.mark.parametrize(("load", "keep"), [(read_block, None), (plan_reading, True)])
+def test_reuse_with_a_cache_sees_an_edited_file_behind_a_freed_result_or_a_workflow(tmp_path, load, keep):
+    flow, run = af.Workflow("sales"), None
+    flow.add(max, flow.add(load, str(tmp_path)))
+    with af.Cluster(masters=1, workers=1, cache=tmp_path / "cache") as cluster:
+        for number in (1, 20):
+            (tmp_path / "sales").write_text(str(number))
+            run = cluster.submit(flow, reuse=run, keep=keep)
+            assert run.wait().result() == number
+
+
+def test_retry_takes_the_handle_of_a_map_in_a_list(sim):
+    flow = af.Workflow("ids")
+    ids = flow.map(lambda _: uuid.uuid4(), range(2))
+    run = sim.submit(flow)
+    assert set(run.result()).isdisjoint(run.retry(tasks=[ids]).result())
