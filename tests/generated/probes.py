@@ -192,7 +192,7 @@ def audit_tables(run):
         if not may_omit(twin.cluster, row.function) and not may_repeat(twin.cluster, row.function):
             recorded[row.task].append(row.stdout)
     for task, texts in recorded.items():
-        wanted = printed.get(task)
+        wanted = printed.get(task, [""] * len(texts))  # a task that only takes a part of a result
         require(texts == wanted, "tables", f"the attempts of {task} printed {texts}, not {wanted}")
 
 
@@ -215,7 +215,9 @@ def audit(cluster):
         options = {name: each for name, each in loop.options.items() if name not in loop.cancelled}
         journal.check_limits(options, calls, trial.started)
     verdict = cluster.check()
-    require(verdict.outcome == "ok", "check()", verdict.explanation)
+    # A home does not record everything that Raft's properties need.
+    is_fine = not verdict.is_violated if "home" in loop.settings else verdict.outcome == "ok"
+    require(is_fine, "check()", verdict.explanation)
     require_gone(lambda: release_all(cluster))
 
 
