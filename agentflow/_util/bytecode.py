@@ -55,18 +55,20 @@ def instructions(code: CodeType) -> list[Instruction]:
     for step in dis.get_instructions(code):
         line = (step.positions and step.positions.lineno) or code.co_firstlineno
         is_target |= step.is_jump_target  # a jump to an EXTENDED_ARG is one to the instruction after it
-        for name, value, effect in _operations(step):
+        for name, value, effect in _operations(step, code):
             loads = step.opcode in _VARIABLE_OPCODES and "LOAD" in name
             found.append(Instruction(name, value, effect, line, loads, step.opcode in _JUMPS, is_target))
             is_target = False
     return found
 
 
-def _operations(step: dis.Instruction) -> list[tuple[str, Any, int]]:
+def _operations(step: dis.Instruction, code: CodeType) -> list[tuple[str, Any, int]]:
     """Return the name, argument and stack effect of each thing that an instruction does."""
     name, value = step.opname, step.argval
     if name == "EXTENDED_ARG":
         return []
+    if name == "KW_NAMES" and step.arg is not None:  # Python 3.11 does not look them up
+        value = code.co_consts[step.arg]
     if name == "RETURN_CONST":
         return [("LOAD_CONST", value, 1), ("RETURN_VALUE", None, -1)]
     if (name, step.argrepr) == ("BINARY_OP", "[]"):

@@ -7,6 +7,7 @@ so that the writes certainly have no effect.
 from __future__ import annotations
 
 import functools
+import itertools
 import threading
 import warnings
 import weakref
@@ -31,8 +32,19 @@ __all__ = ["LostWrites"]
 
 _ASSIGNMENT: Final = "[]="
 _IN_PLACE_OPERATOR: Final = "+="
-_FRAME_WRITES: Final = frozenset({_ASSIGNMENT, _IN_PLACE_OPERATOR, "insert", "update"})
-_WRITES: Final = _FRAME_WRITES | {"add", "append", "appendleft", "extend", "fill"}
+_IN_PLACE_METHOD: Final = "inplace=True"
+_FRAME_WRITES: Final = frozenset({_ASSIGNMENT, _IN_PLACE_OPERATOR, _IN_PLACE_METHOD, "insert", "update"})
+_WRITES: Final = _FRAME_WRITES | {
+    "add",
+    "append",
+    "appendleft",
+    "clear",
+    "discard",
+    "extend",
+    "fill",
+    "reverse",
+    "sort",
+}
 _INDEXERS: Final = frozenset({"at", "iat", "iloc", "loc"})
 
 _CONTAINERS: Final = frozenset({Counter, OrderedDict, bytearray, defaultdict, deque, dict, list, set})
@@ -152,7 +164,7 @@ def _written_only(code: CodeType) -> dict[str, set[_Write]]:
 def _write_in(steps: Sequence[Instruction]) -> _Write | None:
     """Return how these instructions write to the value on top of the stack, or None if they may read it."""
     above, is_nested = 0, False
-    for step in steps:
+    for at, step in enumerate(steps):
         place = step.opname, above
         is_augmented = place == ("COPY", 1) and step.argval == 2
         if is_augmented or place in (("STORE_SUBSCR", 1), ("STORE_SLICE", 2)):
@@ -161,7 +173,8 @@ def _write_in(steps: Sequence[Instruction]) -> _Write | None:
             return _Write(_IN_PLACE_OPERATOR, is_nested)
         if place == ("LOAD_ATTR", 0):
             if step.argval not in _INDEXERS:
-                return _Write(step.argval, is_nested) if step.argval in _WRITES else None
+                method = _IN_PLACE_METHOD if _is_in_place_call(steps[at:]) else step.argval
+                return _Write(method, is_nested) if method in _WRITES else None
         elif place == ("BINARY_SUBSCR", 1):
             above, is_nested = 0, True
         else:
@@ -173,3 +186,16 @@ def _write_in(steps: Sequence[Instruction]) -> _Write | None:
 
 def _is_in_place_operator(step: Instruction) -> bool:
     return step.opname == "BINARY_OP" and step.argval >= _FIRST_IN_PLACE_OPERATOR
+
+
+def _is_in_place_call(steps: Sequence[Instruction]) -> bool:
+    """Return whether these instructions begin with a statement that calls a method, and ends in `inplace=True`."""
+    ends = ("CALL", "PRECALL", "STORE", "POP", "RETURN")
+    method, *arguments = itertools.takewhile(lambda step: not step.opname.startswith(ends), steps)
+    is_called = method.stack_effect > 0  # a method is loaded together with its object
+    # From pandas 3 on, some of these methods return the frame.
+    after_call = [step.opname for step in steps[len(arguments) + 1 :] if step.opname != "PRECALL"][1:2]
+    match [step.argval for step in arguments[-2:]]:
+        case [True, (*_, "inplace")]:
+            return is_called and after_call == ["POP_TOP"]
+    return False

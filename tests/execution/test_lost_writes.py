@@ -145,3 +145,20 @@ def test_dask_stores_into_an_array_as_with_a_thread_pool(live):
     with live.as_executor() as pool:
         da.store(da.ones(4, chunks=2), target, scheduler=pool)
     assert target.all()
+
+
+def test_a_method_with_inplace_warns_unless_the_frame_is_used(live):
+    def clean(frame):
+        frame.fillna({"a": 0}, inplace=True)
+
+    def cleaned(frame):
+        frame.fillna(0, inplace=True)
+        return frame
+
+    def returned(frame):
+        return frame.fillna(0, inplace=True)
+
+    frame = pd.DataFrame({"a": [1, None]})
+    assert all(live.submit(fn, frame).wait().ok for fn in (cleaned, returned))
+    with pytest.warns(UserWarning, match="clean writes to its argument 'frame'"):
+        live.submit(clean, frame).wait()
