@@ -271,7 +271,7 @@ class _Restoration:
         task, call = table.name_at(order.call).removesuffix(ITEMS_SUFFIX), table.calls[order.call]
         if call is None or not has_other_code(run.marks, task, call, self._fingerprinter):
             return ""
-        return f"a function or a variable that {order.id!r} uses has changed since it was submitted"
+        return f"a function, variable or random generator that {order.id!r} uses has changed since it was submitted"
 
     def _warn(self, functions: set[str]) -> None:
         if functions:
