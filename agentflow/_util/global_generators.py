@@ -11,7 +11,7 @@ import os
 import sys
 from typing import Any, Final
 
-__all__ = ["global_generator", "jitter", "module_of_generator"]
+__all__ = ["global_generator", "jitter", "module_of_generator", "reseed"]
 
 _MODULES: Final = {"Random": "random", "RandomState": "numpy.random"}
 """The module that owns a global generator, by the generator's class name."""
@@ -38,3 +38,14 @@ def global_generator(module: str) -> Any:
 def jitter(low: float, high: float) -> float:
     """Return a random number for a pause. A draw from the global generator would change a seeded program's numbers."""
     return low + (high - low) * int.from_bytes(os.urandom(4)) / (1 << 32)
+
+
+def reseed() -> None:
+    """Give the global generators that are loaded an unpredictable state."""
+    entropy = os.urandom(16)
+    if python := sys.modules.get("random"):
+        python.seed(int.from_bytes(entropy))
+    if seed := getattr(sys.modules.get("numpy.random"), "seed", None):  # another thread may be importing it
+        seed(list(entropy))  # much faster than letting NumPy gather entropy
+    if generator := getattr(sys.modules.get("torch.random"), "default_generator", None):
+        generator.seed()

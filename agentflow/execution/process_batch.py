@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 import msgspec
 
+from agentflow._util.global_generators import reseed
 from agentflow._util.sent_classes import Classes, reading_calls
 from agentflow.core.control.commands import Completion, Ended, Settlement, TaskWarning
 from agentflow.core.nodes.messages import Order
@@ -297,6 +298,7 @@ class _Tasks:
         call = self._table.calls[order.call]
         if call is not None and call.fn is not self._function:
             self._function = call.fn
+            reseed()  # or after an earlier function's seed, every process would draw the same numbers
             self._in_main.close()
             self._in_main.enter_context(globals_in_main(call.fn))
         task = functools.partial(self._call, order, given)

@@ -27,6 +27,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.advice import TurnAdvisor
 from agentflow.execution.definitions import links_to_data
+from agentflow.executors import captured_output
 from agentflow.executors.timeouts import Mark
 
 __all__ = [
@@ -248,10 +249,14 @@ class RunningCall:
         _running.discard(self)
         self.call = None  # a result is stored without a copy only if nothing else refers to it
         if self.shares:
+            capture = captured_output.current()
+            is_in_program = capture is None or not capture.is_remote
             with LOCK:
                 TURN.release(self)
+                # A seed that stayed in several worker processes would make them all draw the same numbers.
+                is_last = is_in_program and not _running and self.is_wanted
                 while self.shares:
-                    self.shares.popitem()[1].close(is_last=not _running and self.is_wanted)
+                    self.shares.popitem()[1].close(is_last=is_last)
             self.overlapped.clear()
             FOR_TASKS.release(self)
 

@@ -315,3 +315,20 @@ def test_a_handler_that_cannot_be_pickled_does_not_stop_a_run(way):
     assert any("'display.float_format' of your pandas options" in str(each.message) for each in said) == (
         way.kind != "threads"
     )
+
+
+def test_a_seed_does_not_stay_in_a_worker_process(place):
+    def seed():
+        random.seed(0)
+        np.random.seed(0)
+
+    def draw():
+        return random.random(), np.random.random()
+
+    kind, cluster = place
+    draws = []
+    for _ in range(3):
+        cluster.submit(seed).wait(SOON)
+        draws += cluster.submit(draw).result(timeout=SOON)
+    # On threads there is one generator, the program's, as in a loop.
+    assert len(set(draws)) == (2 if kind == "threads" else 6)
