@@ -25,6 +25,11 @@ from agentflow.execution.cache.serving import Checks
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.current_task import CurrentTask, enter, follow_libraries, stamp_records
 from agentflow.execution.global_state.calls import RunningCall
+from agentflow.execution.global_state.figures import (
+    doubt_about_rc_params,
+    follow_inline_backend,
+    give_rc_params,
+)
 from agentflow.execution.global_state.hooks import follow_global_state
 from agentflow.execution.observing.observation import Observation, Observed
 from agentflow.execution.tracing import spans_here
@@ -112,6 +117,7 @@ class Attempt(msgspec.Struct, frozen=True):
         stamp_records()
         follow_libraries()
         follow_global_state()
+        follow_inline_backend()
         enter(self.order, self.context.worker, self.context.pool, self.context.locked)
         return self.settings.call(self.run)
 
@@ -131,6 +137,8 @@ class Attempt(msgspec.Struct, frozen=True):
         is_wanted = functools.partial(context.is_wanted, self.order) if context.is_wanted else IS_WANTED.get()
         running = RunningCall(self.call, self.order, context.mark, is_wanted)
         try:
+            if self.settings.rc_params and not self.settings.is_local:
+                give_rc_params(running, self.settings.rc_params)
             if checks:
                 seen = Observation(self.call, checks.hints)
             value = self.call()
@@ -185,6 +193,8 @@ class Attempt(msgspec.Struct, frozen=True):
                 context.mark(0)
             findings = seen and seen.close(value)
             doubt = running.find_doubt() if seen else ""
+            if findings and findings.has_chart and self.settings.is_local:
+                doubt = doubt or doubt_about_rc_params(self.settings.rc_params)
         finally:
             running.close()
         if span:

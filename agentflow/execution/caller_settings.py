@@ -22,6 +22,7 @@ from types import CoroutineType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.forks import free_in_children
+from agentflow.execution.chart_settings import changed_rc_params
 from agentflow.execution.pandas_options import pandas_options
 from agentflow.execution.tqdm_bars import add_pandas_methods, has_pandas_methods
 from agentflow.executors.log_records import process_id
@@ -41,6 +42,8 @@ class CallerSettings(NamedTuple):
         The id of the caller's process.
     has_bars : bool
         Whether `tqdm.pandas()` was called. It changes no result, so it is not among the `values`, which the cache compares.
+    rc_params : dict
+        The `changed_rc_params` of Matplotlib. They count only for calls that draw, so `Attempt` applies them.
 
     Examples
     --------
@@ -54,13 +57,20 @@ class CallerSettings(NamedTuple):
     values: Mapping[str, Values] = {}
     process: object = None
     has_bars: bool = False
+    rc_params: Mapping[str, bytes] = {}
 
     @classmethod
     def capture(cls) -> CallerSettings:
         """Capture the current thread's settings."""
         found = {name: kind.read() for name, kind in _KINDS.items() if kind.module in sys.modules}
         changed = {name: values for name, values in found.items() if values}
-        return cls(changed, process_id() if changed else None, has_pandas_methods())
+        process = process_id() if changed or "matplotlib" in sys.modules else None
+        return cls(changed, process, has_pandas_methods(), changed_rc_params())
+
+    @property
+    def is_local(self) -> bool:
+        """Whether it is known to come from this process."""
+        return self.process == process_id()
 
     def call(self, fn: Callable[[], Any]) -> Any:
         """Call a function with these settings. If it returns a coroutine, they apply to that too."""
@@ -85,7 +95,7 @@ class CallerSettings(NamedTuple):
                 if apply and (module in sys.modules or importlib.util.find_spec(module)):
                     stack.enter_context(apply(values))
             options = self.values.get(_PANDAS, {})
-            if self.process == process_id():
+            if self.is_local:
                 _check_pandas(options)
             elif options or has_pandas_overrides():
                 stack.enter_context(pandas_overrides(options))
@@ -93,7 +103,9 @@ class CallerSettings(NamedTuple):
 
     def __reduce__(self) -> tuple[Any, ...]:
         values = {name: _picklable(name, values) for name, values in self.values.items()}
-        return CallerSettings, (values, self.process, self.has_bars)
+        fields = values, self.process, self.has_bars
+        # Earlier releases do not accept the last field.
+        return CallerSettings, (*fields, self.rc_params) if self.rc_params else fields
 
 
 def _picklable(kind: str, values: Values) -> Values:

@@ -58,6 +58,7 @@ _VERSIONS: Final = {
     "the version of Python": zlib.crc32(platform.python_version().encode()),
     "the version of agentflow": KEY_VERSION,
 }
+_RC_PARAMS: Final = "matplotlib.rcParams"
 _SALT: Final = f"keys {KEY_VERSION}".encode()
 _INPUTS: Final = Workflow("inputs")
 """The workflow of the numbered handles that replace those of a call."""
@@ -188,6 +189,8 @@ class RunKeys(msgspec.Struct, dict=True):
         Identifies the run. It never takes its own entries, so a first run calls the same functions as one without a cache.
     served : frozenset of str
         The tasks that were found at submission. If one is started anyway, it is meant to be computed.
+    rc_params : str
+        The digest of Matplotlib's settings at submission.
     """
 
     path: str
@@ -197,6 +200,12 @@ class RunKeys(msgspec.Struct, dict=True):
     classes: dict[bytes, type]
     run: str
     served: frozenset[TaskId] = frozenset()
+    rc_params: str = ""
+
+    @property
+    def chart_version(self) -> str:
+        """What the entry of a call that draws has among its `versions`. Earlier releases take it for an outdated package."""
+        return f"{_RC_PARAMS} {self.rc_params}"
 
     @property
     def folder(self) -> CacheFolder:
@@ -266,7 +275,10 @@ class RunKeys(msgspec.Struct, dict=True):
     def flaw(self, entry: Entry) -> str:
         """Return why the value of an entry is out of date although its key fits, or ""."""
         for version in entry.versions:
-            if version_of(package := version.partition(" ")[0]) != version:
+            if version.startswith(_RC_PARAMS):
+                if version != self.chart_version:
+                    return "Matplotlib's rcParams changed"
+            elif version_of(package := version.partition(" ")[0]) != version:
                 return f"the version of {package} changed"
         for digest in entry.classes:
             if digest not in self.classes:
@@ -384,7 +396,16 @@ class KeyMaker:
                 continue
             digest, after = numbering.add(task, fingerprint, takes, before, source)
             calls[task] = _call_key(call, digest, digests, (common, *reaches), takes, after)
-        return RunKeys(self._path, self._max_bytes, flow.name, calls, surveyor.classes(), next(self._runs))
+        rc_params = digest_of(settings.rc_params).hex() if settings.rc_params else ""
+        return RunKeys(
+            self._path,
+            self._max_bytes,
+            flow.name,
+            calls,
+            surveyor.classes(),
+            next(self._runs),
+            rc_params=rc_params,
+        )
 
 
 def _call_key(

@@ -212,6 +212,7 @@ class Serving:
                 files=files,
                 makeup=makeup,
                 call=call.digest,
+                versions=(self._keys.chart_version,) if findings.has_chart else (),
                 facts=tuple(
                     each
                     for each in findings.facts
@@ -295,7 +296,7 @@ class Serving:
             workflow=sendable(keys.workflow),
             task=self._order.id,
             created=time.time(),
-            versions=packed.versions,
+            versions=(*entry.versions, *packed.versions),
             classes=packed.classes,
         )
         try:

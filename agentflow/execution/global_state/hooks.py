@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from agentflow._util.patching import FOR_TASKS
 from agentflow.execution.global_state.calls import RunningCall, call_here, current, lending_turn
-from agentflow.execution.global_state.figures import follow_pyplot
+from agentflow.execution.global_state.figures import follow_pyplot, follow_settings
 from agentflow.execution.global_state.numpy_generator import NUMPY, follow_numpy
 from agentflow.execution.global_state.python_generator import follow_python
 from agentflow.execution.global_state.torch_generator import follow_torch
@@ -21,6 +21,7 @@ _FOLLOWERS: Final[dict[str, Callable[[], None]]] = {
     "random": follow_python,
     NUMPY: functools.partial(follow_numpy, FOR_TASKS),
     "torch.random": follow_torch,
+    "matplotlib": follow_settings,
     "matplotlib.pyplot": follow_pyplot,
 }
 

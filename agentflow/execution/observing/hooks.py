@@ -73,6 +73,7 @@ class Observer(Protocol):
     files: FileLog
     draws: Draws
     doubt: str
+    has_chart: bool
 
     @property
     def catalogs(self) -> Catalogs:
@@ -235,6 +236,10 @@ def _reads(at: int) -> Hook:
 def _writes(at: int) -> Hook:
     """Return the hook of a function that writes the data set in the argument at this position."""
     return lambda seen, /, *args, **kwargs: _change(seen, _argument(at, args, kwargs))
+
+
+def _chart(seen: Observer, /, *_: Any, **__: Any) -> None:
+    seen.has_chart = True
 
 
 def _method(hook: Hook) -> Hook:
@@ -467,6 +472,7 @@ HOOKS: Final[dict[str, dict[str, Hook]]] = {
         _all("open_", "dataset dataarray datatree groups mfdataset zarr"): _reads(0),
         _all("Dataset.,DataArray.,DataTree.", "to_netcdf to_zarr"): _writes(1),
     },
+    "matplotlib.figure": {"Figure.__init__ Figure.savefig": _chart},
     "h5py": {"File.__init__": _method(_open)},
     "agentflow.execution.files": {"File.__new__": _reads(1)},
 }

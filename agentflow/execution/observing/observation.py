@@ -64,6 +64,8 @@ class Findings(msgspec.Struct, frozen=True, array_like=True):
     facts: tuple[Fact, ...] = ()
     doubt: str = ""
     randomness: str = ""
+    has_chart: bool = False
+    """Whether the call made or saved a figure, and so depends on Matplotlib's settings."""
 
 
 class Observed(NamedTuple):
@@ -83,6 +85,7 @@ class Observation:
         listener.set(None)  # a worker's thread may have been started by a task
         PATCHES.hold(self)
         self.files = FileLog()
+        self.has_chart = False
         self.draws = Draws(any(each.uses_random for each in hints))
         self._memo_use = MemoUse([memo for each in hints for memo in each.reading_memos])
         doubts = [_UNHOOKED.format(each.unhooked) if each.unhooked else each.doubt for each in hints]
@@ -145,5 +148,8 @@ class Observation:
                 if each.aspect is not Aspect.CONTENTS or not is_within(os.fsdecode(each.path), self._declared)
             ]
         return Findings(
-            settled(facts, secs * HASHING_SHARE), self.doubt or PATCHES.doubt or doubt, randomness
+            settled(facts, secs * HASHING_SHARE),
+            self.doubt or PATCHES.doubt or doubt,
+            randomness,
+            self.has_chart,
         )
