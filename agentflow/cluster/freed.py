@@ -163,6 +163,8 @@ def call_here(backend: Backend, order: Order, call: Callable[[], Any]) -> Any:
         value = context.run(call)
         if not asyncio.iscoroutine(value):
             return value
+        if asyncio._get_running_loop() is None:
+            return context.run(asyncio.run, value)
         with ThreadPoolExecutor(1) as pool:  # in a notebook, this thread already runs a loop
             return pool.submit(context.run, asyncio.run, value).result()
 

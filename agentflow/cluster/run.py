@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import functools
 import os
@@ -757,8 +756,7 @@ class Run(HasOutput, Watchable, SuggestsNames, Generic[Result_co]):
         name = task_id_of(self._only_end() if task is None else task)
         call = self._manager.local_call(self._progress, self._progress.find(name))
         try:
-            value = call()
-            return asyncio.run(value) if asyncio.iscoroutine(value) else value
+            return call()
         except Exception as error:
             if debug:
                 post_mortem(error)

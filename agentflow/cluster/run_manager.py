@@ -478,9 +478,9 @@ class RunManager:
                 f"{order.id!r} needs values that are gone; run.retry(tasks={lost!r}) computes them again",
                 key=order.id,
             ) from None
-        if order.locks and backend.locks is not None:
-            return functools.partial(call_here, backend, order, call)
-        return call
+        if backend.locks is None:  # a simulation has no database in which to take them
+            order = msgspec.structs.replace(order, locks=())
+        return functools.partial(call_here, backend, order, call)
 
     def _check_can_run_again(self, run: RunProgress) -> None:
         """Raise if the functions and arguments of a run have been freed."""
