@@ -175,12 +175,16 @@ def audit_tables(run):
         return
     twin, outcomes, printed = trial.expected.popleft()
     run.wait()._repr_mimebundle_()
-    tasks, attempts = run.frames.tasks(), run.frames.attempts()
+    deadline = time.monotonic() + trial.patience_secs
+    # Tables never wait: without a leader they show an earlier state.
+    while True:
+        tasks, attempts = run.frames.tasks(), run.frames.attempts()
+        counts = collections.Counter(tasks.state)
+        if counts == collections.Counter(run.counts):
+            break
+        require(time.monotonic() < deadline, "tables", f"the table has {counts}, the run {run.counts}")
+        time.sleep(0.02)
     states = dict(zip(tasks.task, tasks.state, strict=True))
-    counts = collections.Counter(states.values())
-    require(
-        counts == collections.Counter(run.counts), "tables", f"the table has {counts}, the run {run.counts}"
-    )
     for task in outcomes.required | (outcomes.keys() & states.keys()):
         wanted = outcomes[task]
         is_right = states.get(task) in (

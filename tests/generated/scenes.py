@@ -4,7 +4,7 @@ A scene takes the `Writer` and yields steps. Other scenes run between its steps,
 statements that are only right together, such as waiting for a run and then editing its input, form one step.
 """
 
-from writer import EXCLUDED, RAISING, listed
+from writer import EXCLUDED, listed
 
 SCENES = {}
 """Each scene with its weight."""
@@ -23,11 +23,10 @@ def scene(weight):
 
 def read(w, run, *handles, ways=()):
     """Read a run in one to three ways."""
-    show = "show_intermediate" if handles else "show"
     ways = [
         *ways,
-        *(f"{show}(lambda: {run}.result({each}))" for each in handles),
-        f"{show}(lambda: {run}.results(errors={w.pick('raise', 'skip', 'return')!r}))",
+        *(f"show_intermediate(lambda: {run}.result({each}))" for each in handles),
+        f"show_intermediate(lambda: {run}.results(errors={w.pick('raise', 'skip', 'return')!r}))",
         f"show(lambda: {run}.wait().ok)",
         f"show_some({run}.values_so_far())",
         f"audit_tables({run})",
@@ -101,7 +100,7 @@ def plain_map(w):
 
 @scene(1)
 def chunked_map(w):
-    f, run = (yield from w.function(without=RAISING)), w.name("run")
+    f, run = (yield from w.function(is_plain=True)), w.name("run")
     shared = w.maybe(f"y={w.value(0)}", 0.5)
     yield f"{run} = cluster.map({listed(f.name, w.items(), shared, f.options)}, chunksize={w.pick(2, 3, 50)})"
     w.outputs.append(run)
