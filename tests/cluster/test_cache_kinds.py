@@ -95,7 +95,9 @@ def test_only_what_an_edit_changes_is_computed_again(cluster, tmp_path, helpers,
 
     cluster.cache.clear()
     assert run.result("load", timeout=120).rows == [1, -2, 3, 3]
-    assert computed(book.calls()) == ["load"]
+    # The new value might differ, so everything derived from it is computed again too.
+    assert run.wait(120).ok
+    assert computed(book.calls()) == ["clean", "load", "show", *["square"] * 4, "total"]
     check_state_that_is_not_sent(cluster, book, helpers, monkeypatch)
     assert hasattr(cluster, "home") or cluster.check()  # a home's events are not all recorded
     if hasattr(cluster, "home"):

@@ -163,6 +163,7 @@ def test_an_executor_a_worker_is_made_by_a_function_and_ends_with_the_worker():
             executor.submit(square, 1)
 
 
+@pytest.mark.logs_exception("could not start attempt")
 def test_a_function_that_gives_no_executor_fails_the_task_and_says_why():
     with af.Cluster(masters=1, workers=1, executor=lambda worker: None) as cluster:
         with pytest.raises(af.TaskFailed, match=r"could not be started.*the executor that"):
