@@ -30,7 +30,11 @@ def take_calls():
 def read_calls():
     JOURNAL.touch()
     *lines, _unfinished = JOURNAL.read_text().split("\n")
-    ends = {tuple(fields[:3]): fields[3] for fields in map(str.split, lines)}
+    ends = {}
+    for *call, ended in map(str.split, lines):
+        # An end without a start is that of a call which the previous cluster abandoned.
+        if ended == "-" or tuple(call) in ends:
+            ends[tuple(call)] = ended
     return [
         Call(function, digest, float(started), None if ended == "-" else float(ended))
         for (function, digest, started), ended in ends.items()
