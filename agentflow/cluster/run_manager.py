@@ -6,6 +6,7 @@ import asyncio
 import contextvars
 import functools
 import logging
+import math
 import secrets
 import threading
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
@@ -62,6 +63,7 @@ from agentflow.execution.unchanged import CodeMarks, differing_part, marks_of, n
 from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 from agentflow.objects.base import Key
 from agentflow.objects.lending import StoredValue
+from agentflow.objects.memory_limit import allowed_bytes
 from agentflow.observe.tables.rows import Source
 
 __all__ = ["RunManager"]
@@ -117,6 +119,11 @@ class RunManager:
         """The values that could not be loaded from the cache."""
         self._collections: CollectionWatcher | None = None
         self._watching_collections = threading.Lock()
+
+    @functools.cached_property
+    def _memory_bytes(self) -> float:
+        # A simulation gives the same run on every machine, and also works without psutil.
+        return math.inf if self.backend.moves_time else allowed_bytes()
 
     def watch_collections(self) -> CollectionWatcher:
         """Return a watcher of the garbage collector that lasts until `abandon_all`."""
@@ -210,7 +217,15 @@ class RunManager:
         hits = {} if plan is None else plan.hits
         cached = _numbered(hits) if hits else {}
         taken = {**taken, **cached, **self._restored_sources(flow)}
-        command, table = compile_flow(flow, key=key, payload=key, keep=keep, taken=taken, settings=settings)
+        command, table = compile_flow(
+            flow,
+            key=key,
+            payload=key,
+            keep=keep,
+            taken=taken,
+            settings=settings,
+            memory_bytes=self._memory_bytes,
+        )
         if items:
             table.reused = ReusedItems({table.position[task + ITEMS_SUFFIX]: items[task] for task in items})
         if plan is not None:

@@ -11,6 +11,7 @@ moved.
 from __future__ import annotations
 
 import functools
+import math
 import operator
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -44,7 +45,6 @@ from agentflow.execution.unchanged import CodeMarks
 from agentflow.executors.base import THREAD_TIME
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.copying import CopyHints
-from agentflow.objects.memory_limit import allowed_bytes
 from agentflow.objects.shared_memory import MANY_READERS
 
 ITEMS_SUFFIX = "/items"
@@ -478,6 +478,7 @@ def compile_flow(
     keep: Keep = None,
     taken: Mapping[TaskId, AttemptId] | None = None,
     settings: CallerSettings | None = None,
+    memory_bytes: float = math.inf,
 ) -> tuple[SubmitRun, CallTable]:
     """Compile a workflow into a submission and the table of calls that it refers to.
 
@@ -495,10 +496,12 @@ def compile_flow(
         The tasks that are reused from another run, with the attempts that produced their results.
     settings : CallerSettings, optional
         The library settings for the tasks. By default, those of the current thread.
+    memory_bytes : float
+        The memory of the machine, which limits the allowance.
     """
     parts, table = split_workflow(flow)
     table.settings = CallerSettings.capture() if settings is None else settings
-    kept, budget = _kept(table.position, parts, keep)
+    kept, budget = _kept(table.position, parts, keep, memory_bytes)
     passes_values = any(parts.dependencies) and any(
         call is not None and call.has_handles for call in table.calls
     )
@@ -555,7 +558,9 @@ def _uncached(flow: Workflow) -> list[TaskId]:
     return [task + ITEMS_SUFFIX if task in flow.expansions else task for task in tasks]
 
 
-def _kept(position: Mapping[TaskId, int], parts: Parts, keep: Keep) -> tuple[tuple[int, ...], int]:
+def _kept(
+    position: Mapping[TaskId, int], parts: Parts, keep: Keep, memory_bytes: float
+) -> tuple[tuple[int, ...], int]:
     """Return the positions of the results that are always retained, and the budget in bytes for the others."""
     if keep is None:
         # The chunks of a final map are results to the user, although one more task joins them.
@@ -563,7 +568,7 @@ def _kept(position: Mapping[TaskId, int], parts: Parts, keep: Keep) -> tuple[tup
             end for end in parts.ends if parts.dependencies[end] and parts.ids[end].endswith(JOINED_SUFFIX)
         ]
         chunks = tuple(each for end in joins for each in parts.dependencies[end])
-        return parts.ends + chunks, min(ALLOWANCE_BYTES, _share_of_memory())
+        return parts.ends + chunks, max(1, int(min(ALLOWANCE_BYTES, ALLOWANCE_SHARE * memory_bytes)))
     if isinstance(keep, bool):
         return parts.ends, (-1 if keep else 0)
     kept = dict.fromkeys(parts.ends)
@@ -572,11 +577,6 @@ def _kept(position: Mapping[TaskId, int], parts: Parts, keep: Keep) -> tuple[tup
             raise NoSuchTask(f"keep names {name!r}, which is not a task of the workflow", task=name)
         kept[position[name]] = None
     return tuple(kept), 0
-
-
-@functools.cache
-def _share_of_memory() -> int:
-    return max(1, int(ALLOWANCE_SHARE * allowed_bytes()))
 
 
 def kept_tasks(keep: Keep) -> list[TaskId]:

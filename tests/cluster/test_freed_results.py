@@ -11,6 +11,7 @@ import pytest
 import agentflow as af
 from agentflow.cluster.freed import FreedResult, restored_id
 from agentflow.cluster.run import progress_of
+from agentflow.execution.compile import compile_flow
 
 
 @dataclasses.dataclass
@@ -411,3 +412,11 @@ def test_retry_takes_the_handle_of_a_map_in_a_list(sim):
     ids = flow.map(lambda _: uuid.uuid4(), range(2))
     run = sim.submit(flow)
     assert set(run.result()).isdisjoint(run.retry(tasks=[ids]).result())
+
+
+@pytest.mark.parametrize(("memory_bytes", "allowance"), [(2_000_000, 500_000), (8_000_000, 1_000_000)])
+def test_the_allowance_is_smaller_on_a_small_machine(memory_bytes, allowance):
+    command, _ = compile_flow(
+        af.Workflow("one", tasks=["a"]), key="k", payload="k", memory_bytes=memory_bytes
+    )
+    assert command.budget == allowance
