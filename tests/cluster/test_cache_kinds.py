@@ -126,8 +126,10 @@ def check_another_program(cluster, book):
     cached = [cluster.submit(bytes, 100_000).wait().id for _ in range(2)][-1]
     with af.Cluster(masters=1, workers=1, home=cluster.home.folder) as other:
         assert other.submit(len, other.attach(cached)).result(timeout=120) == 100_000
-        source = "def task(): called(0)\nflow = af.Workflow()\nflow.add(task)"
+        # The task names no file: one that it wrote within a millisecond of the run's end might count as edited.
+        source = "def task(): return 0\nflow = af.Workflow()\nflow.add(task)"
         first = other.submit(book.restart(source)["flow"]).wait(120).id
     with af.Cluster(masters=1, workers=1, home=cluster.home.folder) as other:
-        other.submit(book.restart(source)["flow"], reuse=other.attach(first)).wait(120)
-    assert book.calls() == ["0"]
+        again = other.submit(book.restart(source)["flow"], reuse=other.attach(first))
+        assert again.result(timeout=120) == 0
+        assert again.frames.attempts().empty

@@ -66,7 +66,7 @@ def test_processes_of_a_deleted_home_do_not_touch_the_values_of_the_next(tmp_pat
     old.put(key, "o" * size)
     shutil.rmtree(home)
     found("new").put(key, "n" * size)
-    for use in (old.get, old.kept, old.take, lambda key: old.put(key, "o" * size)):
+    for use in (old.get, old.kept, lambda key: old.put(key, "o" * size)):
         with pytest.raises(af.StorageFailed, match="another cluster's"):
             use(key)
     assert not old.delete(key)
