@@ -25,7 +25,7 @@ BLAS and OpenMP for tasks that share a process.
 `output_buffer` makes a task's output readable while it runs, and `peak_memory` measures its memory. `leaks`
 decides when a process is replaced. `common_loop` is the event loop for calls that share clients. `task_warnings` brings
 warnings to the program, and `variables` its environment to the processes. `stream_proxies` keeps our proxies of
-`sys.stdout` alive.
+the standard streams alive.
 """
 
 from agentflow.executors.base import CallOutcome, InlineRunner, Runner, perform
