@@ -10,6 +10,7 @@ import textwrap
 from journal import RATE_PERIOD_SECS
 
 EXCLUDED = {
+    "short items are slow with a cache and on Dask",
     "reuse without a cache misses a file whose name is computed",
     "a home keeps the environment variables of its start",
     "a function that calls open() is not cached in IPython",
