@@ -50,3 +50,10 @@ def test_two_threads_that_submit_with_one_key_at_one_moment_hold_one_run(live, m
     finally:
         sys.setswitchinterval(before)
     assert one.wait(SOON).done
+
+
+def test_the_arguments_of_an_empty_map_are_not_final_results(sim):
+    assert sim.map(round, [], ndigits=sim.submit(int)).result() == []
+    flow = af.Workflow("empty")
+    flow.map(round, [], flow.add(int))
+    assert sim.submit(flow).result() == []
