@@ -81,6 +81,7 @@ def is_running(pid):
         ("SIGKILL", -9),
     ],
 )
+@pytest.mark.usefixtures("interruptible")
 def test_no_descendant_survives_a_signal_to_agentflow(name, status, tmp_path):
     command = [sys.executable, "-m", "agentflow", "workload", "echo", "--nodes", "2", "--seconds", "600"]
     with subprocess.Popen([*command, *PROGRAM, "correct", tmp_path], stderr=subprocess.PIPE) as process:
