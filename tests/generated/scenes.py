@@ -437,7 +437,7 @@ def keyboard_interrupt(w):
     (submission, handles), run = (yield from any_work(w, without=["fails"])), w.name("run")
     yield f"interrupt(cluster, lambda: {submission}).wait(), {moment(w)})"
     yield f"{run} = {submission})"
-    yield f"interrupt(cluster, {run}.results, calls={int(2 ** w.rng.uniform(0, 8))})"
+    yield f"interrupt(cluster, lambda: {run}.results(errors='skip'), calls={int(2 ** w.rng.uniform(0, 8))})"
     yield from read(w, run, *handles)
 
 

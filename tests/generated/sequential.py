@@ -214,10 +214,11 @@ class Run:
 
     def resolve(self, value, prefix, inputs):
         """Replace the handles in a value with results, and add their outcomes to `inputs`."""
-        if type(value) in (list, tuple):
-            return type(value)(self.resolve(each, prefix, inputs) for each in value)
-        if type(value) is dict:
-            return {key: self.resolve(each, prefix, inputs) for key, each in value.items()}
+        if type(value) in (list, tuple, dict):
+            known, parts = len(inputs), value.items() if type(value) is dict else value
+            resolved = type(value)(self.resolve(each, prefix, inputs) for each in parts)
+            # Data without handles keeps its identity, since a call may reach it in two ways.
+            return resolved if len(inputs) > known else value
         if not isinstance(value, Handle | Output):
             return value
         outcome = (
