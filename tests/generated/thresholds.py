@@ -56,6 +56,9 @@ THRESHOLDS = {
 }
 """The small values to try, by "module:name" under `agentflow`."""
 
+IN_FORMATS = {"execution.cache.folder:INLINE_BYTES"}
+"""These are part of a file format, so a process with the real value would find the files damaged."""
+
 originals = {}
 """The real values of the thresholds that are shrunk at present."""
 
