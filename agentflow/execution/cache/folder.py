@@ -162,7 +162,7 @@ class CacheFolder:
     def _check_format(self, marker: Path) -> None:
         try:
             number = int(json.loads(marker.read_bytes())["format"])
-        except (FileNotFoundError, ValueError, TypeError, KeyError):  # every key includes the number too
+        except (FileNotFoundError, ValueError, TypeError, KeyError):  # each entry is checked when it is read
             number = 0
         if number < FORMAT:
             _write_atomically(str(marker), [json.dumps({"format": FORMAT}).encode()])
