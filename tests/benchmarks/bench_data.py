@@ -73,7 +73,7 @@ def cases(folder: str) -> Iterator[Case]:
         ("neighbors", "100 arrays of 30 MB, each added to its neighbors", Graph(jobs.neighbors), 0),
         ("late", "the chains as maps that expand at run time", Graph(jobs.chains, jobs.late_maps), 0),
         ("more", "1,000 chains", Graph(partial(jobs.chains, count=1000)), 0),
-        ("kept", "100 chains with the default `keep`", Graph(jobs.chains, keep=None), 1 << 26),
+        ("kept", "100 chains with the default `keep`", Graph(jobs.chains, keep=None), 1 << 30),
     ):
         yield Case(key, words, job, small, ON_DATA, kept)
     yield Case(
