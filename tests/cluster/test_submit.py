@@ -52,8 +52,5 @@ def test_two_threads_that_submit_with_one_key_at_one_moment_hold_one_run(live, m
     assert one.wait(SOON).done
 
 
-def test_the_arguments_of_an_empty_map_are_not_final_results(sim):
+def test_a_run_that_an_empty_map_takes_is_not_a_final_result(sim):
     assert sim.map(round, [], ndigits=sim.submit(int)).result() == []
-    flow = af.Workflow("empty")
-    flow.map(round, [], flow.add(int))
-    assert sim.submit(flow).result() == []

@@ -170,8 +170,6 @@ class Workflow(Viewable, SuggestsNames):
     asks_for_cache = False
     """Whether a task was added with an explicit `cache=True`."""
 
-    _inputs_of_empty_maps: frozenset[TaskId] = frozenset()
-    """No task depends on them, but the final results of a workflow must not change with the length of a map."""
     _barriers: frozenset[TaskId] = frozenset()
     """The maps that also name their source in `after=`.
 
@@ -509,7 +507,8 @@ class Workflow(Viewable, SuggestsNames):
         >>> flow.ends()
         [<MapHandle 'abs' of 'open': 2 tasks>]
         """
-        needed = set(chain.from_iterable(filter(None, self._dependencies()))) | self._inputs_of_empty_maps
+        needed = set(chain.from_iterable(filter(None, self._dependencies())))
+        needed.update(self.sources)  # another run's result is an input, even of a map without items
         if len(self.maps) == 1 and not needed:
             (only,) = self.maps.values()
             if only.static and 0 < len(only) == len(self._nodes):  # the workflow is just this map
@@ -790,7 +789,6 @@ class Workflow(Viewable, SuggestsNames):
         ids = tuple([f"{stem}[{i}]" for i in range(len(rows))])
         if not ids:
             options.node(stem, common)
-            self._inputs_of_empty_maps |= set(common)
         if self._nodes and not self._nodes.keys().isdisjoint(ids):
             raise self._duplicate(next(task for task in ids if task in self._nodes))
         nodes = options.entries(ids, common) if ids else []
