@@ -239,12 +239,11 @@ class LargeArrays:
     The thread that stores the value adds up `size_bytes` before there is a reader. `_lock` guards the rest.
     """
 
-    __slots__ = ("_lock", "_pages", "_placed", "_reads", "size_bytes")
+    __slots__ = ("_lock", "_placed", "_reads", "size_bytes")
 
     def __init__(self) -> None:
         self.size_bytes = 0
         self._lock = threading.Lock()
-        self._pages: list[Pages] = []
         self._reads: Counter[int] = Counter()
         self._placed: dict[int, PlacedArray | None] = {}
 
@@ -252,7 +251,8 @@ class LargeArrays:
         """Return a private copy or map of one of the arrays."""
         with self._lock:
             if self._reads[id(value)] == MANY_READERS and self.size_bytes >= LARGE_ARRAY_BYTES:
-                self._placed[id(value)] = _place(self._pages, value)
+                # A file of its own: the map that a reader has of another would end before this array.
+                self._placed[id(value)] = _place([], value)
             self._reads[id(value)] += 1
             placed = self._placed.get(id(value))
         return _copy(value) if placed is None else placed(context, value)
