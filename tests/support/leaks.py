@@ -50,13 +50,16 @@ def children():
     """Return the ids of all descendant processes. On Linux this avoids psutil, which would scan every process."""
     if not Path("/proc/self/task").is_dir():
         return {child.pid for child in psutil.Process().children(recursive=True)}
-    found, parents = set(), ["self"]
+    found, parents = set(), [str(os.getpid())]
     while parents:
-        for threads in Path(f"/proc/{parents.pop()}/task").glob("*/children"):
-            with suppress(OSError):  # the thread has ended
-                new = threads.read_text().split()
-                found.update(map(int, new))
-                parents += new
+        parent = parents.pop()
+        with suppress(OSError):  # the process has ended
+            # A thread that ends hands its children to the main thread, so that one is read last.
+            for thread in sorted(os.listdir(f"/proc/{parent}/task"), key=parent.__eq__):
+                with suppress(OSError):  # the thread has ended
+                    new = Path(f"/proc/{parent}/task/{thread}/children").read_text().split()
+                    found.update(map(int, new))
+                    parents += new
     return found
 
 
