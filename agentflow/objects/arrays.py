@@ -26,7 +26,6 @@ from agentflow.objects.copying import (
     LARGE_ARRAY_BYTES,
     Copier,
     CopyContext,
-    CopyHints,
     Storage,
     copy_by_parts,
     copy_object,
@@ -219,15 +218,6 @@ def are_unshared(views: list[Any]) -> bool:
         if 2 * sum(view.nbytes for view in group) < owner[0].nbytes:
             return False
     return True
-
-
-def whole_array(view: Any, hints: CopyHints) -> Any:
-    """Return the base array if a stored view covers all of it, so that a reader can resize it; otherwise the view."""
-    owner = view.base
-    if owner.__array_interface__ != view.__array_interface__ or owner.dtype is not view.dtype:
-        return view
-    hints[id(owner)] = owner, hints.pop(id(view))[1]
-    return owner
 
 
 class LargeArrays:

@@ -15,16 +15,12 @@ import sys
 import types
 import weakref
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from agentflow.core.plain_data import are_immutable, is_private_tree, is_same_tree
 from agentflow.core.references import other_references
-from agentflow.objects.arrays import (
-    are_unshared,
-    view_to_lend,
-    whole_array,
-)
+from agentflow.objects.arrays import are_unshared, view_to_lend
 from agentflow.objects.bulk_copies import Layout
 from agentflow.objects.copying import (
     BULK_BYTES,
@@ -55,11 +51,12 @@ class StoredValue:
     value : Any
         The value. It must not be modified.
     hints : dict or None
-        Hints for copying its parts; None if readers can share the value.
+        Hints for copying its parts. None means that `lend` need not copy: the value is immutable, or was loaded for this
+        one reader. A value that was read is therefore stored again only through `combine` or `keep`.
     pinned : dict
         The mutable objects in it that all readers share, by `id`.
-    parts : sequence of StoredValue
-        The stored values that it shares memory with.
+    has_loose_items : bool
+        Whether it contains other stored values, which a call may also receive on their own.
 
     Examples
     --------
@@ -71,19 +68,20 @@ class StoredValue:
     [3, 1, 2]
     """
 
-    __slots__ = ("hints", "parts", "pinned", "value")
+    __slots__ = ("has_loose_items", "hints", "pinned", "value")
 
     def __init__(
         self,
         value: Any,
         hints: CopyHints | None = None,
         pinned: dict[int, Any] | None = None,
-        parts: Sequence[StoredValue] = (),
+        *,
+        has_loose_items: bool = False,
     ) -> None:
         self.value = value
         self.hints = hints
         self.pinned = pinned
-        self.parts = parts
+        self.has_loose_items = has_loose_items
 
     def lend(self) -> Any:
         """Return a copy that the caller may modify."""
@@ -121,9 +119,6 @@ class Result:
         kept, views = _keep(self._pop(), size, LARGE_BUFFER_BYTES, Storage.VIEW)
         if not are_unshared(views):
             return _keep(kept.value, size, LARGE_BUFFER_BYTES, Storage.COPY)[0]
-        if views and kept.value is views[0]:
-            assert kept.hints is not None
-            kept.value = whole_array(kept.value, kept.hints)
         return kept
 
     def _is_private_tree(self) -> bool:
@@ -190,8 +185,9 @@ def combine(parts: Iterable[StoredValue], join: Callable[[list[Any]], Any]) -> S
     for part in parts:
         hints.update(part.hints or {})
         pinned.update(part.pinned or {})
-    shared = [part for part in parts if type(part.value) not in IMMUTABLE]
-    return StoredValue(join([part.value for part in parts]), hints, pinned, shared)
+    values = [part.value for part in parts]
+    has_loose_items = not IMMUTABLE.issuperset(map(type, values))
+    return StoredValue(join(values), hints, pinned, has_loose_items=has_loose_items)
 
 
 class Loan(CopyContext):
@@ -200,7 +196,7 @@ class Loan(CopyContext):
     def borrow(self, kept: StoredValue) -> Any:
         """Return a stored value to place among the arguments, which `copy_all` then copies."""
         value = self.keep_alive(kept).value
-        self.has_loose_items |= bool(kept.parts)
+        self.has_loose_items |= kept.has_loose_items
         if kept.hints is not None:
             self.known.append(kept.hints)
         elif type(value) not in IMMUTABLE:
