@@ -25,12 +25,9 @@ from agentflow.execution.cache.serving import Checks
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.current_task import CurrentTask, enter, follow_libraries, stamp_records
 from agentflow.execution.global_state.calls import RunningCall
-from agentflow.execution.global_state.figures import (
-    doubt_about_rc_params,
-    follow_inline_backend,
-    give_rc_params,
-)
 from agentflow.execution.global_state.hooks import follow_global_state
+from agentflow.execution.global_state.rc_params import doubt_about_rc_params, give_rc_params
+from agentflow.execution.inline_charts import follow_inline_backend
 from agentflow.execution.observing.observation import Observation, Observed
 from agentflow.execution.tracing import spans_here
 from agentflow.executors.base import IS_WANTED

@@ -35,7 +35,7 @@ from agentflow.execution.call_runner import BatchLost, CallRunner, HeldInputs, O
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable
 from agentflow.execution.current_task import enter, follow_libraries, stamp_records
-from agentflow.execution.global_state.figures import follow_inline_backend
+from agentflow.execution.inline_charts import follow_inline_backend
 from agentflow.execution.observing.observation import Findings, Observed
 from agentflow.execution.shipping import InFile, Pickled, Shipped, Shipper, ship
 from agentflow.execution.work import Work

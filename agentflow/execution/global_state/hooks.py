@@ -9,9 +9,10 @@ from typing import Any, Final
 
 from agentflow._util.patching import FOR_TASKS
 from agentflow.execution.global_state.calls import RunningCall, call_here, current, lending_turn
-from agentflow.execution.global_state.figures import follow_pyplot, follow_settings
+from agentflow.execution.global_state.figures import follow_pyplot
 from agentflow.execution.global_state.numpy_generator import NUMPY, follow_numpy
 from agentflow.execution.global_state.python_generator import follow_python
+from agentflow.execution.global_state.rc_params import follow_settings
 from agentflow.execution.global_state.torch_generator import follow_torch
 from agentflow.execution.slot_lending import follow_threads
 
