@@ -253,6 +253,27 @@ def many_writers(w):
 
 
 @scene(1)
+def late_readers(w):
+    """A result is stored before any of its readers is known."""
+    f, run = (yield from w.function(lines=["scribble(y)"])), w.name("run")
+    value = w.pick(w.value(1), "make('split', 5_000, 1)")
+    yield f"{run} = cluster.submit(lambda: {value}).wait()"
+    yield f"for i in range(7):\n    show(cluster.submit({listed(f.name, 'i', run, f.options)}).result)"
+    yield f"show({run}.result)"
+
+
+@scene(0.5)
+def draws_after_a_seed(w):
+    """A seed that stayed in each worker process would make them all draw the same numbers."""
+    # On threads, as in a loop, the seeds of other scenes carry over and may repeat.
+    if w.on != "threads":
+        yield (
+            "cluster.map(roll, [7] * 6, cache=False).wait()\n"
+            "show(lambda: len(set(cluster.map(lambda _: random.random(), range(12), cache=False).result())))"
+        )
+
+
+@scene(1)
 def lookup_table(w):
     name, table = w.name("look_up"), w.name("table")
     yield f"def {name}(x, y):\n    y[x % 3].append(x)\n    return y[x % 3], y.get(x), x in y, len(y)"
@@ -277,7 +298,9 @@ def charts(w):
         "plt.savefig(f'{HERE}/{n}.raw')\nplt.close()",
     ]
     f = yield from w.function(lines=lines, returns="digest(Path(f'{HERE}/{n}.raw').read_bytes())")
-    yield f"show(cluster.map({listed(f.name, 'range(3)', f.options)}).result)"
+    draw = f"show(cluster.map({listed(f.name, 'range(3)', f.options)}).result)"
+    yield draw
+    yield f"with plt.rc_context({{'lines.linewidth': {w.pick(3, 5)}}}):\n    {draw}"
 
 
 # --- doing it again ---------------------------------------------------------------------------------------

@@ -92,6 +92,13 @@ def make(kind, size, number):
             return np.arange(number, number + size)
         case "matrix":
             return (make("array", 2 * size, number) / 2).reshape(2, size).T
+        case "split":
+            whole = make("array", 2 * size, number)
+            return {
+                "train": whole[:size],
+                "test": whole[size:][::-1],
+                "weights": make("matrix", size, number),
+            }
         case "frame":
             import pandas as pd
 

@@ -83,7 +83,7 @@ class Writer:
         # A program that has only some of the traits has each of them often enough for them to meet.
         self.traits = [trait for trait in TRAITS if self.chance(0.6)]
         if self.chance(0.6):
-            self.kinds += ["array", "array", "array", "matrix", *["frame"] * self.pick(0, 2)]
+            self.kinds += ["array", "array", "array", "matrix", "split", *["frame"] * self.pick(0, 2)]
         self.variables = []
         """Data that any scene may pass."""
         self.outputs = []
@@ -109,7 +109,7 @@ class Writer:
 
     def value(self, number):
         kind = self.pick(*self.kinds)
-        sizes = (0, 3, 400, 400, 5_000, 40_000) if kind in ("array", "matrix") else (1, 3, 3, 40)
+        sizes = (0, 3, 400, 400, 5_000, 40_000) if kind in ("array", "matrix", "split") else (1, 3, 3, 40)
         if kind in ("text", "bytes"):
             sizes = (1, 40, 700)
         return f"make({kind!r}, {self.pick(*sizes)}, {number})"
