@@ -153,6 +153,8 @@ class Run:
         self.tasks = {}
         self.maps = {}
         """The task ids of each map whose items are known at submission."""
+        self.late_maps = {}
+        """Those of the other maps, once they have items."""
         self.functions = set()
         self.evaluate(self.nodes, "")
         if reuse is not None:
@@ -185,10 +187,13 @@ class Run:
             items = [Output(self, each) for each in self.maps[prefix + items.id]]
         expands_later = isinstance(items, Handle)
         if expands_later:
-            inputs = []
+            inputs, source = [], prefix + items.id
             items, *_ = self.resolve([items, shared, node.options], prefix, inputs)
             self.tasks[task] = gathered(inputs)
-            if isinstance(self.tasks[task], Failure):
+            if source in self.late_maps:  # a failed item stops only its own chain
+                items = [Output(self, each) for each in self.late_maps[source]]
+            elif isinstance(self.tasks[task], Failure):
+                self.late_maps.pop(task, None)
                 return
         ids = [f"{task}[{index}]" for index in range(len(items))]
         for each, item in zip(ids, items, strict=True):
@@ -196,6 +201,7 @@ class Run:
             self.evaluate_task(each, node, (*own, *shared), prefix)
         if expands_later:
             self.tasks[task] = gathered([self.tasks[each] for each in ids])
+            self.late_maps[task] = ids
         else:
             self.maps[task] = ids
 
