@@ -2,6 +2,10 @@
 
 Invariant: reading never changes a run. The masters do not hear of it, and the new value is stored under an id of its
 own, so neither a retry nor `reuse=` can take it for the one that the run's tasks received.
+
+A read never mixes two executions of a task either. The run's own values have generation 0, and the calls of each read have
+a higher one than all before. As in `make`, a value that is older than a call of one of its ancestors is computed again
+before it meets another value, even if the run still has it.
 """
 
 from __future__ import annotations
@@ -11,6 +15,7 @@ import contextlib
 import contextvars
 import math
 import warnings
+import zlib
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -19,9 +24,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from agentflow.cluster.run_progress import RunProgress
+from agentflow.core.control.added_tasks import origin_of
 from agentflow.core.control.commands import FIRST_CACHED
-from agentflow.core.control.lineage import Affected
-from agentflow.core.control.runs import RunState
+from agentflow.core.control.lineage import Affected, Ancestry
+from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Workflow
@@ -33,7 +39,7 @@ from agentflow.execution.compile import ITEMS_SUFFIX
 from agentflow.execution.current_task import CurrentTask, enter
 from agentflow.execution.fingerprint import Fingerprinter
 from agentflow.execution.unchanged import has_other_code
-from agentflow.ids import CLIENT, AttemptId, TaskId
+from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 from agentflow.objects.files import DividedStore
 from agentflow.objects.lending import Result
 
@@ -52,8 +58,7 @@ __all__ = [
 FIRST_RESTORED: Final = FIRST_CACHED // 2
 """The ids of restored values lie between this and `FIRST_CACHED`, far above those of the plane's attempts."""
 
-_FROM_CACHE: Final = object()
-"""The token in `RunProgress.restored` of a reference to the cache, whose entry may be gone by the next read."""
+_RESTORED_IDS: Final = FIRST_RESTORED // 2
 
 
 class FreedResult(UserWarning):
@@ -62,21 +67,22 @@ class FreedResult(UserWarning):
 
 def restore(
     run: RunProgress, tasks: Iterable[int], deadline: float = math.inf, *, may_call: bool = True
-) -> dict[int, Exception]:
-    """Store those of these values that were freed under their `restored_id`. Return why that failed, by task.
+) -> dict[AttemptId, Exception | None]:
+    """Make the values of these tasks available, if any of them was freed.
 
+    Return the attempts whose values must be read under their `restored_id`, each with None or the reason for a failure.
     Without `may_call`, only the values that the run itself had are restored, from the cache.
     """
     backend, objects = run.backend, run.backend.calls.objects
     with run.changed:
-        wanted = {at: run.attempts[at] for at in tasks if at in run.released}
+        wanted = {at: run.attempts[at] for at in tasks if run.states[at] == StateCode.COMPLETED}
+        freed = {attempt for at, attempt in wanted.items() if at in run.released}
     # Such a folder was deleted with all results, and must not be created again.
     is_deleted = backend.closed and isinstance(objects, DividedStore)
-    if not wanted or backend.must_await or is_deleted or ("payload", run.key) not in objects:
+    if not freed or backend.must_await or is_deleted or ("payload", run.key) not in objects:
         return {}
     with run.restoring:
-        errors = _Restoration(run, wanted, may_call=may_call).execute(deadline)
-    return {at: errors[attempt] for at, attempt in wanted.items() if attempt in errors}
+        return _Restoration(run, wanted, freed, may_call=may_call).execute(deadline)
 
 
 def restore_sources(sources: Mapping[TaskId, tuple[RunProgress, int]]) -> dict[TaskId, AttemptId]:
@@ -93,12 +99,29 @@ def restore_sources(sources: Mapping[TaskId, tuple[RunProgress, int]]) -> dict[T
         taken.setdefault(run, set()).add(at)
     if next(iter(taken)).backend.read(lambda: _may_mix(taken)):
         return {}
-    for run, tasks in taken.items():
-        restore(run, tasks)
-        reads = {run.restored.get(run.attempts[at]) for at in tasks if at in run.released}
-        if len(reads) > 1 or None in reads:
-            return {}
-    return {name: restored_id(run.attempts[at]) for name, (run, at) in freed.items()}
+    if not all(_lend(run, tasks) for run, tasks in taken.items()):
+        return {}
+    return {name: _lent_id(run.id, run.attempts[at]) for name, (run, at) in freed.items()}
+
+
+def _lend(run: RunProgress, tasks: set[int]) -> bool:
+    """Store the freed ones of these results under their `_lent_id`. Return whether they all belong together."""
+    objects = run.backend.calls.objects
+    freed = [run.attempts[at] for at in tasks if at in run.released]
+    with run.restoring:
+        if restore(run, tasks) != dict.fromkeys(freed):
+            return False
+        for attempt in freed:
+            source, target = restored_id(run.id, attempt), _lent_id(run.id, attempt)
+            # Another run may be using a value that was computed for it, so that one stays.
+            if run.lent.get(attempt) and ("value", target) in objects:
+                continue
+            objects.put(("value", target), Result(objects.get(("value", source))))
+            objects.delete(("receipt", target))
+            if ("receipt", source) in objects:
+                objects.put(("receipt", target), objects.get(("receipt", source)))
+            run.lent[attempt] = run.restored[attempt]
+        return len(tasks) == 1 or all(run.lent[each] == run.restored[each] for each in freed)
 
 
 def _may_mix(taken: Mapping[RunProgress, set[int]]) -> bool:
@@ -114,9 +137,14 @@ def _may_mix(taken: Mapping[RunProgress, set[int]]) -> bool:
     return False
 
 
-def restored_id(attempt: AttemptId) -> AttemptId:
-    """Return the id under which a freed value is stored again."""
-    return FIRST_RESTORED + attempt % FIRST_RESTORED
+def restored_id(run: RunId, attempt: AttemptId) -> AttemptId:
+    """Return the id under which a freed value is stored again. Runs that share it through `reuse=` each have their own."""
+    return FIRST_RESTORED + (attempt + (zlib.crc32(run.encode()) << 28)) % _RESTORED_IDS
+
+
+def _lent_id(run: RunId, attempt: AttemptId) -> AttemptId:
+    """Return the id under which other runs take a restored value, where no later read replaces it."""
+    return restored_id(run, attempt) + _RESTORED_IDS
 
 
 def stored_attempts(state: RunState) -> set[AttemptId]:
@@ -125,12 +153,18 @@ def stored_attempts(state: RunState) -> set[AttemptId]:
     freed = {state.value[task] for task in state.released}
     if state.needed and state.reopened:  # a retry may have replaced a freed value
         freed |= made.difference(state.value)
-    return made.union(map(restored_id, freed))
+    may_be_outdated = set(state.value) - {-1} if freed and state.budget else set()
+    return made.union(
+        (restored_id(state.id, each) for each in freed | may_be_outdated),
+        (_lent_id(state.id, each) for each in freed),
+    )
 
 
 def with_restored(order: Order, restored: Collection[AttemptId]) -> Order:
     """Return an order that reads the restored values of these attempts."""
-    inputs = tuple((task, restored_id(each) if each in restored else each) for task, each in order.inputs)
+    inputs = tuple(
+        (task, restored_id(order.run, each) if each in restored else each) for task, each in order.inputs
+    )
     return msgspec.structs.replace(order, inputs=inputs)
 
 
@@ -142,9 +176,9 @@ def freed_error(run: RunProgress, at: int, cause: Exception | None) -> ObjectLos
     advice = "submit(keep=...) keeps it"
     if not run.backend.closed:
         advice += f", and run.retry(tasks=[{name!r}]) computes it again, with everything derived from it"
+    fact = "was released" if at in run.released else "is derived from one that was released"
     error = ObjectLost(
-        f"the value of {name!r} of {run.id} was released when no task needed it any more{why}; {advice}",
-        key=name,
+        f"the value of {name!r} of {run.id} {fact} when no task needed it any more{why}; {advice}", key=name
     )
     error.__cause__ = cause
     return error
@@ -170,7 +204,7 @@ def call_here(backend: Backend, order: Order, call: Callable[[], Any]) -> Any:
 
 
 class _Step(NamedTuple):
-    """How to compute a freed value. `refusal` says why its function must not be called, if so."""
+    """How to compute a value again. `refusal` says why its function must not be called, if so."""
 
     order: Order
     function: str
@@ -178,22 +212,27 @@ class _Step(NamedTuple):
 
 
 class _Restoration:
-    """One read of freed values, given as attempts by task. It belongs to the reader, which holds `run.restoring`."""
+    """One read of values, given as attempts by task. It belongs to the reader, which holds `run.restoring`."""
 
-    def __init__(self, run: RunProgress, wanted: Mapping[int, AttemptId], *, may_call: bool) -> None:
+    def __init__(
+        self, run: RunProgress, wanted: Mapping[int, AttemptId], freed: set[AttemptId], *, may_call: bool
+    ) -> None:
         self._run = run
         self._may_call = may_call
         self._calls = run.backend.calls
         self._wanted = wanted
+        self._freed = freed
         self._errors: dict[AttemptId, Exception] = {}
         self._fingerprinter = Fingerprinter(is_thorough=True)
-        self._read = object()
+        self._generation = max(run.called_again.values(), default=0) + 1
+        self._required: dict[AttemptId, int] = {}
+        """The lowest generation in which each value may be used; 0 by default."""
 
-    def execute(self, deadline: float) -> dict[AttemptId, Exception]:
-        """Restore the values, but keep none of their ancestors. Return the errors by attempt."""
-        run, kept = self._run, set(self._wanted.values())
-        steps = run.backend.read(self._read_steps)
-        plan = self._plan(steps)
+    def execute(self, deadline: float) -> dict[AttemptId, Exception | None]:
+        """Restore the values, but keep none of their ancestors. Return what `restore` does."""
+        run, wanted = self._run, set(self._wanted.values())
+        steps, plan = self._consistent_plan()
+        kept = wanted.union(filter(self._is_restored, plan))  # another thread may be about to read one
         self._warn({steps[each].function for each in plan} - {""})
         readers = Counter(each for order in plan.values() for _, each in order.inputs)
         for attempt, order in plan.items():
@@ -207,12 +246,37 @@ class _Restoration:
             for _, each in order.inputs:
                 readers[each] -= 1
                 if not readers[each] and each in plan and each not in kept:
-                    self._calls.objects.delete(("value", restored_id(each)))
-        return self._errors
+                    self._calls.objects.delete(("value", restored_id(self._run.id, each)))
+        return {each: self._errors.get(each) for each in wanted if each in steps or each in self._errors}
+
+    def _consistent_plan(self) -> tuple[dict[AttemptId, _Step], dict[AttemptId, Order]]:
+        """Plan until no input is outdated. Replacing one may need further calls, which outdate others."""
+        run, called = self._run, dict(self._run.called_again)
+        while True:
+            steps = run.backend.read(self._read_steps)
+            plan = self._plan(steps)
+            calls = [each for each, order in plan.items() if self._calls.is_user_call(order)]
+            used = {*self._wanted.values(), *(each for order in plan.values() for _, each in order.inputs)}
+            found = used - plan.keys() - self._errors.keys()
+            generations = [run.restored[each] for each in found if each in steps]
+            # Each value is consistent in itself, and so are all of the run's own.
+            if not calls and (not any(generations) or len(used) == 1):
+                return steps, plan
+            called.update(dict.fromkeys(calls, self._generation))
+            ancestry = run.backend.read(self._read_ancestry)
+            required = {} if ancestry is None else ancestry.inherit(called)
+            if required == self._required:
+                return steps, plan
+            self._required = required
+
+    def _read_ancestry(self) -> Ancestry | None:
+        state = self._run.backend.plane().runs.get(self._run.id)
+        return None if state is None else Ancestry(state, self._wanted)
 
     def _read_steps(self) -> dict[AttemptId, _Step]:
-        """Return the steps for the wanted values and their freed ancestors. This runs on the loop."""
-        plane, stack = self._run.backend.plane(), list(self._wanted.items())
+        """Return the steps for the wanted values and their ancestors that are freed or outdated. This runs on the loop."""
+        plane, required = self._run.backend.plane(), self._required
+        stack = [(at, each) for at, each in self._wanted.items() if each in self._freed or required.get(each)]
         steps: dict[AttemptId, _Step] = {}
         while stack:
             at, attempt = stack.pop()
@@ -224,12 +288,25 @@ class _Restoration:
                 self._errors[attempt] = error
                 continue
             state = plane.runs[order.run]
-            steps[attempt] = _Step(
-                order, state.function_name(at, attempt), _refusal(state, order, may_call=self._may_call)
-            )
+            steps[attempt] = _Step(order, state.function_name(at, attempt), self._refusal(state, order))
             inputs = [(order.base + task, each) for task, each in order.inputs]
-            stack += [(task, each) for task, each in inputs if task in state.released]
+            stack += [(task, each) for task, each in inputs if task in state.released or required.get(each)]
         return steps
+
+    def _refusal(self, state: RunState, order: Order) -> str:
+        if state.budget == 0:
+            return "a run with keep= calls nothing again when it is read"
+        # Before disk format 6, the masters knew only of a lean run that none of its freed tasks has cache=False.
+        is_unknown = not (state.rules.reruns_readers or state.is_lean)
+        if is_unknown or order.base + order.call in state.uncached:
+            return f"{order.id!r} may have side effects (cache=False)"
+        if self._required.get(origin_of(state, order.task)[1]):
+            return (
+                f"{order.id!r} belongs to a workflow that was built from an earlier execution of its inputs"
+            )
+        if not self._may_call:
+            return "only run.result(task) calls a function again (errors='skip' leaves it out)"
+        return ""
 
     def _plan(self, steps: Mapping[AttemptId, _Step]) -> dict[AttemptId, Order]:
         """Take what the cache has, and return the orders for the rest: depth first, so few values exist at a time."""
@@ -254,16 +331,25 @@ class _Restoration:
 
     def _find(self, attempt: AttemptId, order: Order) -> bool:
         """Return whether a value needs no call, because an earlier read stored it or the cache has it."""
-        objects, stored = self._calls.objects, restored_id(attempt)
-        was_computed = self._run.restored.get(attempt) not in (None, _FROM_CACHE)
-        if self._may_call and was_computed and ("value", stored) in objects:
+        objects, required = self._calls.objects, self._required.get(attempt, 0)
+        # Generation 0 is looked up again: it may refer to an entry of the cache that is gone.
+        if self._may_call and self._is_restored(attempt) and self._run.restored[attempt] >= max(required, 1):
             return True
         table = self._calls.table(order)
-        hit = None if table.cache is None else Serving(objects, order, table).find_result_of(attempt)
-        if hit is not None:
-            self._store(attempt, hit, _FROM_CACHE)
-            objects.put(("receipt", stored), hit.receipt)  # for the keys of other runs' tasks
+        if required or table.cache is None:
+            return False
+        if (hit := Serving(objects, order, table).find_result_of(attempt)) is not None:
+            self._store(attempt, hit)
+            objects.put(
+                ("receipt", restored_id(self._run.id, attempt)), hit.receipt
+            )  # for the keys of other runs' tasks
         return hit is not None
+
+    def _is_restored(self, attempt: AttemptId) -> bool:
+        return (
+            attempt in self._run.restored
+            and ("value", restored_id(self._run.id, attempt)) in self._calls.objects
+        )
 
     def _change_in(self, order: Order) -> str:
         """Say so if a task's code or globals are known to have changed. Other processes hold copies, which cannot."""
@@ -298,21 +384,13 @@ class _Restoration:
             value = call_here(self._run.backend, order, self._calls.local_call(order))
             if isinstance(value, Workflow):
                 raise Refused(f"{order.id!r} returns a workflow, which only the cluster can run")
-            self._calls.objects.delete(("receipt", restored_id(attempt)))
-            self._store(attempt, Result(value), self._read)
+            self._calls.objects.delete(("receipt", restored_id(self._run.id, attempt)))
+            if self._calls.is_user_call(order):
+                self._run.called_again[attempt] = self._generation
+            self._store(attempt, Result(value))
         except Exception as error:  # raised for the reader of this value; the others are still of use
             self._errors[attempt] = error
 
-    def _store(self, attempt: AttemptId, value: Any, read: object) -> None:
-        self._calls.objects.put(("value", restored_id(attempt)), value)
-        self._run.restored[attempt] = read
-
-
-def _refusal(state: RunState, order: Order, *, may_call: bool) -> str:
-    if state.budget == 0:
-        return "a run with keep= calls nothing again when it is read"
-    # Before disk format 6, the masters knew only of a lean run that none of its freed tasks has cache=False.
-    is_unknown = not (state.rules.reruns_readers or state.is_lean)
-    if is_unknown or order.base + order.call in state.uncached:
-        return f"{order.id!r} may have side effects (cache=False)"
-    return "" if may_call else "only run.result(task) calls a function again (errors='skip' leaves it out)"
+    def _store(self, attempt: AttemptId, value: Any) -> None:
+        self._calls.objects.put(("value", restored_id(self._run.id, attempt)), value)
+        self._run.restored[attempt] = self._required.get(attempt, 0)

@@ -162,11 +162,13 @@ class ResultReader:
         """Those among them that are being recomputed."""
         self._refusal: Exception | None = None
         self._restored: dict[AttemptId, Exception | None] = {}
-        """The freed values that this reader has tried to restore, each with its error, if any."""
+        """The values that this reader has tried to restore, each with its error, if any."""
+        self._has_begun = False
 
     def read(self, at: int) -> Any:
         """Return the value of a settled task, or raise the error that explains why it has none."""
         run, losses = self._run, 0
+        self._begin()
         while True:
             attempt = run.attempts[at]
             try:
@@ -188,9 +190,12 @@ class ResultReader:
     def read_small(self, tasks: Sequence[int]) -> list[Any]:
         """Return the values of the tasks that the store can read together, and `UNREAD` for those that need `read`."""
         run = self._run
+        self._begin()
         with run.changed:
             states, attempts, released = run.states, run.attempts, run.released
             made = [attempts[at] if states[at] == COMPLETED and at not in released else -1 for at in tasks]
+        if self._restored:
+            made = [-1 if each in self._restored else each for each in made]
         return run.backend.calls.objects.get_small(made)
 
     def _read_once(self, at: int) -> Any:
@@ -198,7 +203,7 @@ class ResultReader:
         with run.changed:  # an update sets a task's state before its error
             state, name = run.states[at], run.ids[at]
         if state == COMPLETED:
-            if at in run.released:
+            if at in run.released or run.attempts[at] in self._restored:
                 return self._read_freed(at)
             try:
                 return source.value_of(run.attempts[at])
@@ -263,6 +268,15 @@ class ResultReader:
 
     # --- Freed values ---------------------------------------------------------------------------------------
 
+    def _begin(self) -> None:
+        """Restore the freed values before any other is read, since that may outdate the others."""
+        run, is_first = self._run, not self._has_begun
+        self._has_begun = True
+        if is_first and self._waits and run.released:
+            freed = next((at for at in self._wanted or () if at in run.released), None)
+            if freed is not None and not self._source.is_freed(run.id, run.attempts[freed]):
+                self._restore_wanted(freed)
+
     def _read_freed(self, at: int) -> Any:
         run, source = self._run, self._source
         name, attempt = run.ids[at], run.attempts[at]
@@ -271,8 +285,11 @@ class ResultReader:
                 self._restore_wanted(at)
             if (error := self._restored.get(attempt)) is not None:
                 raise freed_error(run, at, error)
-            if attempt in run.restored and ("value", restored_id(attempt)) in run.backend.calls.objects:
-                return source.value_of(restored_id(attempt))
+            if (
+                attempt in run.restored
+                and ("value", restored_id(run.id, attempt)) in run.backend.calls.objects
+            ):
+                return source.value_of(restored_id(run.id, attempt))
         if self._waits and (why := source.why_no_retry(run.id)):
             raise ObjectLost(f"the value of {name!r} of {run.id} is gone: {why}", key=name)
         raise freed_error(run, at, None)
@@ -281,11 +298,10 @@ class ResultReader:
         """Restore all wanted values together, since they may have the same ancestors."""
         run = self._run
         wanted = range(len(run.ids)) if self._wanted is None else [first, *self._wanted]
-        freed = {at: run.attempts[at] for at in wanted if at in run.released}
+        freed = {run.attempts[at]: None for at in wanted if at in run.released}
         deadline = math.inf if self._deadline is None else self._deadline
         # Asking for whatever a run has is no reason to repeat the side effects of its tasks.
-        errors = restore(run, freed, deadline, may_call=self._wanted is not None)
-        self._restored = {attempt: errors.get(at) for at, attempt in freed.items()}
+        self._restored = {**freed, **restore(run, wanted, deadline, may_call=self._wanted is not None)}
 
     def _secs_left(self) -> float | None:
         return None if self._deadline is None else max(0.0, self._deadline - self._run.backend.clock())

@@ -483,10 +483,12 @@ class RunManager:
         backend = self.backend
         self._check_can_run_again(run)
         order = backend.read(lambda: order_again(backend.plane(), run.id, at))
-        for task, cause in restore(run, [order.base + each for each, _ in order.inputs]).items():
-            raise freed_error(run, task, cause)
+        restored = restore(run, [order.base + each for each, _ in order.inputs])
+        for task, attempt in order.inputs:
+            if (cause := restored.get(attempt)) is not None:
+                raise freed_error(run, order.base + task, cause)
         try:
-            call = backend.calls.local_call(with_restored(order, run.restored))
+            call = backend.calls.local_call(with_restored(order, restored))
         except InputsLost as error:
             lost = [run.ids[task] for task in error.tasks]
             raise ObjectLost(

@@ -72,9 +72,13 @@ class RunProgress:
     retired : set of int
         The tasks that only an earlier execution of their map or returned workflow had.
     restored : dict
-        The attempts whose released values were stored again for a reader, each with a token of that read; see `freed`.
+        The attempts whose values were stored again for a reader, each with the generation of that value; see `freed`.
+    lent : dict
+        The same for the copies of those values that other runs take.
+    called_again : dict
+        The attempts whose functions a reader has called again, each with the generation of the latest call.
     restoring : RLock
-        Held by the reader that writes to `restored`, so that it deletes no value that another is using.
+        Held by the reader that writes to those three, so that it deletes no value that another is using.
     errors : dict of int to TaskFailure
         The error of each failed task, and the reason of each task that skipped itself.
     roots : dict of int to int
@@ -118,7 +122,9 @@ class RunProgress:
         self.version = self.retried_at = 0
         self.released: set[int] = set()
         self.retired: set[int] = set()
-        self.restored: dict[AttemptId, object] = {}
+        self.restored: dict[AttemptId, int] = {}
+        self.lent: dict[AttemptId, int] = {}
+        self.called_again: dict[AttemptId, int] = {}
         self.restoring = free_in_children(threading.RLock())
         self.errors: dict[int, TaskFailure] = {}
         self.roots: dict[int, int] = {}

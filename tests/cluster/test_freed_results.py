@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import dataclasses
+import random
 import uuid
 import warnings
 
@@ -172,6 +173,71 @@ def test_a_value_that_was_computed_for_a_read_never_meets_the_old_readers(sim):
     assert other.retry().result()
 
 
+def executions(item, name, nbytes, inputs):
+    """Return a block that lists this call, and all calls that its inputs were derived from."""
+    return make({((name, item), uuid.uuid4())}.union(*map(total, inputs)), nbytes)
+
+
+def executions_in_a_workflow(*args):
+    inner = af.Workflow("inner")
+    inner.add(executions, *args)
+    return inner
+
+
+@pytest.mark.filterwarnings("ignore::agentflow.cluster.freed.FreedResult")
+@pytest.mark.parametrize("seed", range(30))
+def test_whatever_was_read_before_a_read_has_one_execution_of_each_task(sim, seed):
+    rng, flow, tasks, maps = random.Random(seed), af.Workflow("draws"), [], []
+    has_workflows = seed % 3 == 0
+    for name in "abcdef":
+        function = executions_in_a_workflow if has_workflows and rng.random() < 0.3 else executions
+        inputs = rng.sample(tasks, min(len(tasks), 3))
+        arguments = name, rng.choice([10, 400_000, 400_000, 30_000_000]), inputs
+        maps.append(flow.map(lambda item, f=function, *, a: f(item, *a), range(2), a=arguments, id=name))
+        tasks.extend(maps[-1])
+    flow.add(len, tasks)
+    run = sim.submit(flow).wait()
+    for _ in range(12):
+        task, whole = rng.choice(tasks), rng.choice(maps)
+        try:
+            blocks = run.result(whole) if rng.random() < 0.5 else [run.result(task)]
+        except af.ObjectLost:
+            assert has_workflows
+            continue
+        calls = set().union(*map(total, blocks))
+        assert len(calls) == len(dict(calls))
+    run.release()
+    progress = progress_of(run)
+    assert not any(
+        ("value", restored_id(run.id, each)) in progress.backend.calls.objects for each in progress.restored
+    )
+
+
+@pytest.mark.filterwarnings("ignore::agentflow.cluster.freed.FreedResult")
+def test_runs_that_share_a_freed_result_do_not_replace_each_others_reads(sim):
+    first = sim.submit(pipeline()).wait()
+    second = sim.submit(pipeline(), reuse=first).wait()
+    block = first.result("draw")
+    assert second.result("draw") != block == first.result("draw")
+
+
+def test_a_rerun_gets_inputs_of_one_execution(sim):
+    run = sim.submit(pipeline()).wait()
+    with pytest.warns(FreedResult, match="draw, total"):
+        assert run.rerun("evaluate")
+
+
+@pytest.mark.filterwarnings("ignore::agentflow.cluster.freed.FreedResult")
+def test_a_read_does_not_replace_a_value_that_another_run_has_taken(sim):
+    flow = af.Workflow("split")
+    block = flow.add(draw)
+    flow.add(Block.__eq__, flow.add(double, block, id="train"), flow.add(double, block), id="same")
+    run = sim.submit(flow).wait()
+    other = sim.submit(total, run.output("train")).wait()
+    assert run.rerun("same")
+    assert sim.submit(total, run.output("train")).result() == other.rerun("total") == other.result()
+
+
 def test_a_freed_result_whose_variables_have_changed_is_refused(sim):
     flow, rate = af.Workflow("rates"), 1
     flow.add(total, flow.add(lambda: make(rate), id="block"))
@@ -201,7 +267,7 @@ def test_releasing_a_run_deletes_the_values_that_were_computed_for_reads(sim):
     run.retry(tasks="make1").wait().release()
     progress = progress_of(run)
     assert not any(
-        ("value", restored_id(each)) in progress.backend.calls.objects for each in progress.restored
+        ("value", restored_id(run.id, each)) in progress.backend.calls.objects for each in progress.restored
     )
 
 
@@ -320,7 +386,9 @@ def test_after_closing_a_freed_result_is_recomputed_and_kept_without_its_ancesto
         assert [len(run.result(each)) - size for each in made] == list(range(6))
     assert {each.filename for each in caught} == {__file__}
     assert freed(run) == before
-    assert sum(("value", restored_id(each)) in objects for each in progress_of(run).restored) == len(made)
+    assert sum(("value", restored_id(run.id, each)) in objects for each in progress_of(run).restored) == len(
+        made
+    )
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,12 @@ tasks need their other inputs in turn, and an input that was released has to be 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import graphlib
+from collections.abc import Iterable, Mapping, Sequence
 
-from agentflow.core.control.added_tasks import grafted_tasks
+from agentflow.core.control.added_tasks import grafted_tasks, origin_of
 from agentflow.core.control.runs import RunState, StateCode
+from agentflow.ids import AttemptId
 
 
 class Affected:
@@ -80,3 +82,35 @@ def _has_used_inputs(run: RunState, task: int) -> bool:
     if run.state[task] == StateCode.SKIPPED:
         return task not in run.root
     return run.state[task] in (StateCode.COMPLETED, StateCode.RUNNING)
+
+
+class Ancestry:
+    """What the values of some tasks were derived from, by attempt. It is a snapshot, which any one thread may use."""
+
+    def __init__(self, run: RunState, tasks: Iterable[int]) -> None:
+        caller_of = {graft.attempt: task for task, graft in run.grafts.items()}
+        self._parents: dict[AttemptId, list[AttemptId]] = {}
+        stack = [(run.value[task], task) for task in tasks]
+        while stack:
+            attempt, task = stack.pop()
+            if attempt in self._parents:
+                continue
+            needs = run.dependencies[task]
+            if (
+                attempt in caller_of
+            ):  # the call that returned a workflow did not receive that workflow's results
+                needs = needs[: len(needs) - len(run.grafts[task].ends)]
+            parents = [(run.value[each], each) for each in needs if run.value[each] >= 0]
+            if (maker := origin_of(run, task)[1]) in caller_of:
+                parents.append((maker, caller_of[maker]))
+            self._parents[attempt] = [each for each, _ in parents]
+            stack += parents
+
+    def inherit(self, numbers: Mapping[AttemptId, int]) -> dict[AttemptId, int]:
+        """Return for each attempt the highest of its own number and those of its ancestors. The default is 0."""
+        highest: dict[AttemptId, int] = {}
+        for attempt in graphlib.TopologicalSorter(self._parents).static_order():
+            highest[attempt] = max(
+                [numbers.get(attempt, 0), *map(highest.__getitem__, self._parents[attempt])]
+            )
+        return highest
