@@ -35,6 +35,7 @@ from agentflow.deploy.backend import Backend
 from agentflow.errors import AgentflowError, Closed, ObjectLost, Refused, TimedOut
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.serving import Serving
+from agentflow.execution.call_runner import InputsLost
 from agentflow.execution.compile import ITEMS_SUFFIX
 from agentflow.execution.current_task import CurrentTask, enter
 from agentflow.execution.fingerprint import Fingerprinter
@@ -77,12 +78,19 @@ def restore(
     with run.changed:
         wanted = {at: run.attempts[at] for at in tasks if run.states[at] == StateCode.COMPLETED}
         freed = {attempt for at, attempt in wanted.items() if at in run.released}
+        released_count = len(run.released)
     # Such a folder was deleted with all results, and must not be created again.
     is_deleted = backend.closed and isinstance(objects, DividedStore)
     if not freed or backend.must_await or is_deleted or ("payload", run.key) not in objects:
         return {}
     with run.restoring:
-        return _Restoration(run, wanted, freed, may_call=may_call).execute(deadline)
+        outcomes = _Restoration(run, wanted, freed, may_call=may_call).execute(deadline)
+    lacks_inputs = any(isinstance(each, InputsLost) for each in outcomes.values())
+    if (
+        lacks_inputs and len(run.released) > released_count
+    ):  # the run has freed an input since the plan was made
+        return restore(run, wanted, deadline, may_call=may_call)
+    return outcomes
 
 
 def restore_sources(sources: Mapping[TaskId, tuple[RunProgress, int]]) -> dict[TaskId, AttemptId]:

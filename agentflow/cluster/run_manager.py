@@ -18,7 +18,7 @@ from agentflow._util.garbage import CollectionWatcher
 from agentflow.cluster.cache import Cache
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.freed import call_here, freed_error, restore, restore_sources, with_restored
-from agentflow.cluster.results import COMPLETED
+from agentflow.cluster.results import COMPLETED, wait_for
 from agentflow.cluster.retention import Retention, RunRegistry, delete_stored, exclusive_attempts, side_keys
 from agentflow.cluster.reuse import Reusable, reusable, some_of
 from agentflow.cluster.revision import revise
@@ -216,7 +216,10 @@ class RunManager:
         taken, items, freed = Reusable() if reuse is None else self._reusable(flow, marks, reuse, plan, keep)
         hits = {} if plan is None else plan.hits
         cached = _numbered(hits) if hits else {}
-        taken = {**taken, **cached, **self._restored_sources(flow)}
+        sources = self._sources_of(flow)
+        # An unfinished run may free a result before the masters get this submission.
+        at_risk = [name for name, (source, at) in sources.items() if not _is_freed_or_final(source, at)]
+        taken = {**taken, **cached, **restore_sources(sources)}
         command, table = compile_flow(
             flow,
             key=key,
@@ -235,6 +238,9 @@ class RunManager:
             command = msgspec.structs.replace(command, rules=rules)
         if freed:
             command = msgspec.structs.replace(command, freed=tuple(table.position[task] for task in freed))
+        if at_risk:
+            presumed_stored = tuple(table.position[name] for name in at_risk if name not in taken)
+            command = msgspec.structs.replace(command, presumed_stored=presumed_stored)
         table.about, table.traceparent = (flow, marks), traceparent
         command = self._completed(command, flow, tick)
         if flow.asks_for_cache and self.cache is None and reuse is None:
@@ -269,20 +275,26 @@ class RunManager:
         except Unknown as error:
             error.key = key  # type: ignore[attr-defined]
             raise
+        except Refused as error:
+            if not hasattr(error, "freed"):
+                raise
+            source, at = sources[error.freed]
+            wait_for(source, functools.partial(_is_freed_or_final, source, at), timeout, "its update")
+            return self._submit(flow, key, timeout, keep, reuse, settings, tick, plan, traceparent)
         if submission.earlier is None:
             return run
         self._check_same_work(submission.earlier, table)
         return submission.earlier
 
-    def _restored_sources(self, flow: Workflow) -> dict[TaskId, AttemptId]:
-        """Return the values for those results of other runs that a workflow takes and that were freed."""
+    def _sources_of(self, flow: Workflow) -> dict[TaskId, tuple[RunProgress, int]]:
+        """Return the run and the task for each of a workflow's placeholders."""
         sources = {}
         for name, output in flow.sources.items():
             run = self.registry.progress(output.run)
             if run is None or self.backend.closed or output.task not in run.position:
                 return {}  # the submission is refused
             sources[name] = run, run.position[output.task]
-        return restore_sources(sources) if sources else {}
+        return sources
 
     def _reusable(
         self, flow: Workflow, marks: CodeMarks, run: Run, plan: Plan | None, keep: Keep
@@ -701,6 +713,11 @@ class PendingRun:
 
     def __repr__(self) -> str:
         return "<run being submitted; await it>"
+
+
+def _is_freed_or_final(run: RunProgress, at: int) -> bool:
+    with run.changed:
+        return run.done or at in run.released
 
 
 def _numbered(tasks: Collection[TaskId]) -> dict[TaskId, AttemptId]:

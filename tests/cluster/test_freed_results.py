@@ -221,6 +221,28 @@ def test_runs_that_share_a_freed_result_do_not_replace_each_others_reads(sim):
     assert second.result("draw") != block == first.result("draw")
 
 
+@pytest.mark.filterwarnings("ignore::agentflow.cluster.freed.FreedResult")
+def test_another_run_takes_a_result_that_is_freed_during_its_submission(sim):
+    run = sim.submit(chains(1))
+    sim.run_until(lambda _: sim.plane().runs[run.id].released)
+    assert not progress_of(run).released
+    assert sim.submit(total, run.output("make0")).result() == 0
+    assert len(sim.runs) == 2
+
+
+def test_an_input_may_be_freed_during_a_read(sim):
+    flow = af.Workflow("slow")
+    source = flow.add(make, 3)
+    flow.add(total, flow.add(double, source))
+    flow.add(total, source, duration=100)
+    run = sim.submit(flow)
+    sim.run_until(lambda _: progress_of(run).released)
+    assert "make" not in freed(run)
+    with warnings.catch_warnings(action="always"):
+        warnings.showwarning = lambda *_: run.wait()  # this comes between the plan and its calls
+        assert run.result("double").number == 6
+
+
 def test_a_rerun_gets_inputs_of_one_execution(sim):
     run = sim.submit(pipeline()).wait()
     with pytest.warns(FreedResult, match="draw, total"):

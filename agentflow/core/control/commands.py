@@ -231,11 +231,13 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
         The tasks in `taken` whose values are already released. No task that has yet to run reads them.
     uncached : tuple of int
         The tasks with `cache=False`, and the expanders of such maps. Reading a result never calls them.
+    presumed_stored : tuple of int
+        The placeholders whose values the client has not seen released. If one is, the submission is refused.
 
     Notes
     -----
     Logs of disk format 1 have no `order`, `functions` or `streams`, those before format 4 no `function_names`,
-    those before format 5 no `rules` or `allowance`, and those before format 6 no `freed` or `uncached`.
+    those before format 5 no `rules` or `allowance`, and those before format 6 none of the last three.
     """
 
     key: str
@@ -261,6 +263,7 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
     allowance: int = -1
     freed: tuple[int, ...] = ()
     uncached: tuple[int, ...] = ()
+    presumed_stored: tuple[int, ...] = ()
 
     @cached_property
     def dependents(self) -> tuple[list[int], list[int]]:

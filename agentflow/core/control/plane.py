@@ -257,6 +257,9 @@ class Plane:
 
     def _submit(self, client: NodeId, command: SubmitRun) -> Any:
         tables = self.tables
+        # This comes before a tick is recorded, because the client submits again.
+        if command.presumed_stored and (refusal := self._refuse_freed_source(command)):
+            return refusal
         if command.tick is not None and (refusal := decide_tick(tables, command.tick, command.key)):
             return refusal
         if command.key and command.key in self.run_of_key:
@@ -295,6 +298,18 @@ class Plane:
         if run.done:
             run.finished_at = tables.at
         return run.id
+
+    def _refuse_freed_source(self, command: SubmitRun) -> Denied | None:
+        if command.key in self.run_of_key:
+            return None
+        presumed_stored = set(command.presumed_stored)
+        for task, source_id, name in command.sources:
+            source = self.runs.get(source_id)
+            if task not in presumed_stored or source is None:
+                continue
+            if any(source.ids[each] == name for each in source.released):
+                return Denied("Refused", f"{source_id} has just freed {name!r}", {"freed": command.ids[task]})
+        return None
 
     def _retry(self, command: RetryRun) -> Any:
         run = self.runs.get(command.run)
