@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.control.added_tasks import origin_of
@@ -17,7 +17,6 @@ from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.scheduling import Call, TriggerRule, Workflow
 from agentflow.core.scheduling.handles import find_handles
 from agentflow.core.scheduling.task_options import ids_of
-from agentflow.deploy.backend import Backend
 from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.cache.values import CachedValue, receipt_of
 from agentflow.execution.caller_settings import CallerSettings
@@ -27,9 +26,9 @@ from agentflow.execution.fingerprint import code_digest
 from agentflow.execution.named_files import NamedFiles
 from agentflow.execution.reused_items import item_keys
 from agentflow.execution.unchanged import CodeMarks, unchanged, warn_of_doubts
-from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.ids import AttemptId, TaskId
 
-__all__ = ["Reusable", "reusable", "some_of"]
+__all__ = ["Reusable", "facts_of", "reusable", "some_of"]
 
 _log = logging.getLogger("agentflow")
 
@@ -38,6 +37,9 @@ NAMES_BYTES: Final = 1 << 20
 
 ITEMS_BYTES: Final = 64 << 20
 """The items of a dynamic map are compared if together they are no larger."""
+
+_Facts: TypeAlias = tuple[dict[AttemptId, int], set[TaskId], set[TaskId]]
+"""The size of the value of each attempt of a run, the tasks that returned workflows, and `_with_effects`."""
 
 
 class Reusable(NamedTuple):
@@ -56,6 +58,7 @@ def reusable(
     marks: CodeMarks,
     run: RunProgress,
     made: Mapping[TaskId, AttemptId],
+    facts: _Facts,
     hits: Mapping[TaskId, CachedValue] | None,
     keep: Keep,
 ) -> Reusable:
@@ -74,7 +77,7 @@ def reusable(
     doubts: dict[TaskId, str] = {}
     maps: dict[TaskId, TaskId] = {}
     same = unchanged(run.flow, flow, was=run.marks, now=marks, call_of=call_of, doubts=doubts, maps=maps)
-    results = _Results(run, made)
+    results = _Results(run, made, facts)
 
     def given(task: TaskId) -> list[Any]:
         call = flow.calls[task]
@@ -173,9 +176,9 @@ def _inputs_of(flow: Workflow, task: TaskId) -> list[TaskId]:
 class _Results:
     """The stored values of an earlier run, whose attempts are `made`."""
 
-    def __init__(self, run: RunProgress, made: Mapping[TaskId, AttemptId]) -> None:
+    def __init__(self, run: RunProgress, made: Mapping[TaskId, AttemptId], facts: _Facts) -> None:
         self._run, self._made = run, made
-        self._sizes, self.with_workflows, self.with_effects = _facts_of(run.backend, run.id)
+        self._sizes, self.with_workflows, self.with_effects = facts
         self._files = NamedFiles(run.first_ended or math.inf)
 
     def value(self, task: TaskId, max_bytes: int = NAMES_BYTES) -> Any:
@@ -225,17 +228,12 @@ def _other_settings(was: CallerSettings, now: CallerSettings) -> str:
     return ""
 
 
-def _facts_of(backend: Backend, run_id: RunId) -> tuple[dict[AttemptId, int], set[TaskId], set[TaskId]]:
-    """Return the size of the value of each attempt of a run, the tasks that returned workflows, and `_with_effects`."""
-
-    def read() -> tuple[dict[AttemptId, int], set[TaskId], set[TaskId]]:
-        run = backend.plane().runs.get(run_id)
-        if run is None:
-            return {}, set(), set()
-        sizes = {row.attempt: row.bytes for row in run.history}
-        return sizes, {run.ids[task] for task in run.grafts}, _with_effects(run)
-
-    return backend.read(read)
+def facts_of(run: RunState | None) -> _Facts:
+    """Return what `reusable` needs from the masters' tables. This runs on the loop."""
+    if run is None:
+        return {}, set(), set()
+    sizes = {row.attempt: row.bytes for row in run.history}
+    return sizes, {run.ids[task] for task in run.grafts}, _with_effects(run)
 
 
 def _with_effects(run: RunState) -> set[TaskId]:

@@ -10,7 +10,7 @@ import math
 import secrets
 import threading
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
@@ -20,12 +20,20 @@ from agentflow.cluster.commands import Commands
 from agentflow.cluster.freed import call_here, freed_error, restore, restore_sources, with_restored
 from agentflow.cluster.results import COMPLETED, wait_for
 from agentflow.cluster.retention import Retention, RunRegistry, delete_stored, exclusive_attempts, side_keys
-from agentflow.cluster.reuse import Reusable, reusable, some_of
+from agentflow.cluster.reuse import Reusable, facts_of, reusable, some_of
 from agentflow.cluster.revision import revise
 from agentflow.cluster.run import Cancelled, Run, progress_of
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.cluster.submit import map_flow
-from agentflow.core.control.commands import FIRST_CACHED, CancelRun, ForgetRun, RetryRun, SubmitRun, Tick
+from agentflow.core.control.commands import (
+    FIRST_CACHED,
+    CancelRun,
+    ForgetRun,
+    KeyGet,
+    RetryRun,
+    SubmitRun,
+    Tick,
+)
 from agentflow.core.control.placement import MAX_NESTING
 from agentflow.core.control.runs import RunState
 from agentflow.core.nodes.client import Watch
@@ -70,6 +78,8 @@ __all__ = ["RunManager"]
 
 REGISTER_SECS: Final = 5.0
 """How long `attach` waits for the reply that registers a run that the masters already have."""
+
+_T = TypeVar("_T")
 
 _log = logging.getLogger("agentflow")
 
@@ -213,7 +223,9 @@ class RunManager:
         marks = marks_of(flow, fingerprinter)
         definitions = definitions_in(filter(callable, fingerprinter.hashed_code()))
         del fingerprinter  # it refers to the arguments, and shared ones cost a copy
-        taken, items, freed = Reusable() if reuse is None else self._reusable(flow, marks, reuse, plan, keep)
+        taken, items, freed = (
+            Reusable() if reuse is None else self._reusable(flow, marks, reuse, plan, keep, timeout)
+        )
         hits = {} if plan is None else plan.hits
         cached = _numbered(hits) if hits else {}
         sources = self._sources_of(flow)
@@ -297,7 +309,7 @@ class RunManager:
         return sources
 
     def _reusable(
-        self, flow: Workflow, marks: CodeMarks, run: Run, plan: Plan | None, keep: Keep
+        self, flow: Workflow, marks: CodeMarks, run: Run, plan: Plan | None, keep: Keep, timeout: float | None
     ) -> Reusable:
         if not isinstance(run, Run) or run.id not in self.registry:
             hint = (
@@ -305,7 +317,8 @@ class RunManager:
             )
             raise InvalidConfig(f"reuse={run!r} is not a run of this cluster{hint}", field="reuse")
         kept = {task: each for task, each in run.values_made().items() if not self.is_freed(run.id, each)}
-        return reusable(flow, marks, progress_of(run), kept, None if plan is None else plan.hits, keep)
+        facts = self._read_current(run.id, lambda: facts_of(self.backend.plane().runs.get(run.id)), timeout)
+        return reusable(flow, marks, progress_of(run), kept, facts, None if plan is None else plan.hits, keep)
 
     def _completed(self, command: SubmitRun, flow: Workflow, tick: Tick | None) -> SubmitRun:
         """Add the nesting level and the tick to a command, and check that the cluster can accept it."""
@@ -402,6 +415,25 @@ class RunManager:
     def _is_in_tables(self, run_id: RunId) -> bool:
         return run_id in self.backend.plane().runs
 
+    def _sync_with_leader(self, timeout: float | None = None) -> None:
+        """Do a linearizable read. Afterwards, `read` sees every run that the leader had."""
+        self._commands.send(CLIENT, KeyGet(""), timeout)
+
+    def _read_current(self, run_id: RunId, read: Callable[[], _T], timeout: float | None = None) -> _T:
+        """Call `read` on tables that have all updates of a run. Without a leader, as after a restart, they may lack some."""
+        backend, run = self.backend, self.registry.progress(run_id)
+        version = 0 if run is None else run.version
+
+        def is_behind() -> bool:
+            state = backend.plane().runs.get(run_id)
+            return state is None or len(state.changes) < version
+
+        found, is_stale = backend.read(lambda: (read(), run is not None and is_behind()))
+        if not is_stale:
+            return found
+        self._sync_with_leader(timeout)
+        return backend.read(read)
+
     def _has_calls(self, key: str) -> bool:
         return ("payload", key) in self.backend.calls.objects
 
@@ -463,8 +495,8 @@ class RunManager:
     def _returned_payloads(self, run: RunId) -> list[Key]:
         """List the stored calls of the workflows that the tasks of a run returned."""
         backend = self.backend
-        keys = backend.read(
-            lambda: list(side_keys(backend.plane().runs[run])) if self._is_in_tables(run) else []
+        keys = self._read_current(
+            run, lambda: list(side_keys(backend.plane().runs[run])) if self._is_in_tables(run) else []
         )
         return [key for key in keys if key[0] == "payload" and key in backend.calls.objects]
 
@@ -548,7 +580,7 @@ class RunManager:
             else:
                 self.retention.forget(run)
 
-        stored = backend.read(read)
+        stored = self._read_current(run, read)
         try:
             self._commands.send(CLIENT, ForgetRun(run), on_reply=on_reply)
             self._delete_released()

@@ -20,13 +20,12 @@ from agentflow.cluster.retention import Retention
 from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.run_progress import RunProgress
-from agentflow.core.control.commands import KeyGet
 from agentflow.core.control.runs import RunState
 from agentflow.core.scheduling import MapHandle, Workflow
 from agentflow.errors import AgentflowError, NoSuchTask, ObjectLost, Unpicklable
 from agentflow.execution.compile import CallTable, task_id_of
 from agentflow.execution.stored_flow import unpack_flow
-from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
+from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.objects import ObjectStore
 from agentflow.observe.tables.rows import Source
 from agentflow.remote.backend import RemoteBackend
@@ -57,10 +56,6 @@ class SharedRunManager(RunManager):
         super().__init__(cluster, backend, commands, retention)
         self._discarded: set[AttemptId] = set()
         backend.on_gone = self.abandon_all
-
-    def _sync_with_leader(self) -> None:
-        """Do a linearizable read. Afterwards, `read` sees every run that the leader had."""
-        self._commands.send(CLIENT, KeyGet(""))
 
     # --- The runs of other programs -------------------------------------------------------------------------
 
