@@ -23,6 +23,9 @@ from agentflow.core.scheduling.handles import RunOutput
 from agentflow.core.scheduling.workflow_dict import pack, reference, resolve
 from agentflow.errors import AgentflowError, DuplicateTask, InvalidConfig, MissingDependency
 
+# A random argument of a map may be a list as long as its items.
+pytestmark = pytest.mark.filterwarnings("ignore:.*it does not zip")
+
 Pair = namedtuple("Pair", "left right")
 
 FUNCTIONS = [len, str.upper, os.path.join, json.dumps, sorted]
