@@ -54,3 +54,13 @@ def test_two_threads_that_submit_with_one_key_at_one_moment_hold_one_run(live, m
 
 def test_a_run_that_an_empty_map_takes_is_not_a_final_result(sim):
     assert sim.map(round, [], ndigits=sim.submit(int)).result() == []
+
+
+def test_a_chain_of_maps_over_no_items_gives_an_empty_list(sim):
+    def chain():
+        flow = af.Workflow("empty")
+        flow.map(str, flow.map(abs, []))
+        return flow
+
+    for work in (chain, chain(), af.Workflow.from_dict(chain().to_dict())):
+        assert sim.submit(work).result() == []
