@@ -371,10 +371,15 @@ class RunManager:
 
     def on_update(self, run: Run, update: Any, final: bool) -> None:
         """Pass an update from the client to its run."""
-        if progress_of(run).is_outdated_end(update):  # the reply to a retry overtook it
+        progress = progress_of(run)
+        if progress.is_outdated_end(update):  # the reply to a retry overtook it
             self._follow(run)
-        else:
-            progress_of(run).update(update, final)
+            return
+        # Only once, because workers may find thousands of lost values one by one.
+        if not progress.has_reported_loss and (repeated := progress.replaced_unasked(update)):
+            progress.has_reported_loss = True
+            progress.context.copy().run(_report_repeats, progress, repeated)
+        progress.update(update, final)
 
     def _resume(self, run_id: RunId, version: int, pending: Iterable[int] = ()) -> None:
         """Follow a run again that a retry has brought to `version`."""
@@ -477,8 +482,10 @@ class RunManager:
 
     def _send_retry(self, run: RunProgress, command: RetryRun) -> int:
         """Have the masters run tasks again, and follow their run. Return the number of tasks."""
+        token = object()
 
         def on_reply(reply: Any, final: bool) -> None:
+            run.open_retries.discard(token)
             if not isinstance(reply, BaseException):
                 version, _, pending = reply
                 # The reader of a lost value waits for a new attempt, so its task need not be shown as pending.
@@ -486,6 +493,7 @@ class RunManager:
 
         with run.changed:
             states = bytes(run.states)
+        run.open_retries.add(token)
         _, count, pending = self._commands.send(CLIENT, command, on_reply=on_reply)
         if command.tasks or not command.everything:
             completed = {at for at in pending if at < len(states) and states[at] == COMPLETED}
@@ -758,7 +766,7 @@ def _numbered(tasks: Collection[TaskId]) -> dict[TaskId, AttemptId]:
 
 
 def _report_repeats(run: RunProgress, repeated: set[int]) -> None:
-    """Tell the user which completed tasks a retry runs again although it did not name them."""
+    """Tell the user which completed tasks run again although no retry named them."""
     if repeated:
         _log.warning(
             "%s also runs %s again: a result that is needed and gone is computed again, and so is everything derived "

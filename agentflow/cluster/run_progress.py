@@ -67,6 +67,10 @@ class RunProgress:
         The number of task changes received.
     retried_at : int
         The version that the latest retry gave the run. An end that is reported for an earlier version is out of date.
+    open_retries : set
+        A token for each retry that has no reply yet. Any thread adds or removes one.
+    has_reported_loss : bool
+        Whether the user was told, since the latest retry, of completed tasks that run again unasked.
     released : set of int
         The tasks whose values the masters have released.
     retired : set of int
@@ -120,6 +124,8 @@ class RunProgress:
         self.settled: list[int] = []
         self.left = len(ids)
         self.version = self.retried_at = 0
+        self.open_retries: set[object] = set()
+        self.has_reported_loss = False
         self.released: set[int] = set()
         self.retired: set[int] = set()
         self.restored: dict[AttemptId, int] = {}
@@ -213,6 +219,7 @@ class RunProgress:
             if self.version >= version:
                 return False
             self.retried_at = max(self.retried_at, version)
+            self.has_reported_loss = False
             for task in tasks:
                 if task < len(self.ids):
                     self.left += self.states[task] in SETTLED
@@ -224,6 +231,14 @@ class RunProgress:
         """Return whether an update reports an end of the run that came before the latest retry."""
         is_end = isinstance(message, Progress) and message.done
         return is_end and self.version + len(message.tasks) < self.retried_at
+
+    def replaced_unasked(self, message: Any) -> set[int]:
+        """Return the tasks whose stored values an update replaces, unless a retry of this program may be the cause."""
+        if not isinstance(message, Progress) or self.open_retries or self.version < self.retried_at:
+            return set()
+        attempts, known = self.attempts, len(self.attempts)
+        changes = zip(message.tasks, message.values, strict=True)
+        return {task for task, new in changes if task < known and 0 <= attempts[task] != new} - self.released
 
     def reset(self) -> None:
         """Forget all updates; a simulation that was rewound then repeats those up to its current time."""

@@ -88,6 +88,24 @@ def test_a_file_that_is_gone_is_made_again_and_not_for_ever(tmp_path, executor):
         assert made.read_text() == "xx"
 
 
+def test_a_message_names_the_completed_tasks_that_run_again_for_a_lost_input(tmp_path, caplog):
+    go = threading.Event()
+    with af.Cluster(masters=1, workers=1, objects=str(tmp_path)) as cluster:
+        flow = af.Workflow("lost")
+        value = flow.add(str, "value", id="make")
+        gate = flow.add(lambda: go.wait(SOON), after=flow.add(len, value, id="fit"))
+        flow.add(str.upper, value, after=gate)
+        run = cluster.submit(flow)
+        run.result("fit", timeout=SOON)
+        for file in files(tmp_path):
+            file.unlink()
+        go.set()
+        assert run.result(timeout=SOON) == "VALUE"
+        assert run.retry(failed_only=False).result(timeout=SOON) == "VALUE"
+    [message] = [each for each in caplog.messages if "again" in each]
+    assert "'make', 'fit'" in message
+
+
 class Forgetful(MemoryFileSystem):
     """Loses what says that it fades."""
 
