@@ -136,11 +136,8 @@ class Shipper:
 
     def _calls(self, orders: Sequence[Order], table: CallTable) -> list[Shipped | TemporaryValue]:
         """Ship the calls of these orders. If a function's calls share much data, ship all of them once."""
-        if Shipper not in table.shipped:
-            table.shipped.setdefault(
-                Shipper, _functions_of(table)
-            )  # the slots of all workers share the table
-        functions: list[_Function] = table.shipped[Shipper]
+        shipped = table.shipped
+        functions: list[_Function] = shipped.get(Shipper) or shipped.setdefault(Shipper, _functions_of(table))
         parts: list[Shipped | TemporaryValue] = []
         positions = dict.fromkeys([order.call for order in orders])
         for function in dict.fromkeys(map(functions.__getitem__, positions)):

@@ -608,3 +608,15 @@ def test_one_task_is_named_without_a_list(everywhere):
     assert run.rerun() == [1]
     assert run.explain().cause == "completed"
     assert len(run.frames.attempts()) == 3
+
+
+def test_a_retry_may_clear_the_shipped_calls_while_a_worker_ships_them():
+    class ClearedAtOnce(dict):
+        def setdefault(self, key, default):
+            return default
+
+    with af.Cluster(masters=1, workers=0, executor="processes") as cluster:
+        run = cluster.submit(abs, -1)
+        cluster._backend.calls.objects.get(("payload", run.key)).shipped = ClearedAtOnce()
+        cluster.add_worker(max_tasks=1)
+        assert run.result(timeout=SOON) == 1
