@@ -22,7 +22,7 @@ from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from concurrent.futures import Executor, Future
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
-from agentflow._util.forks import ForkGuard, in_children
+from agentflow._util.forks import ForkGuard, free_in_children, in_children
 from agentflow.cluster.call_window import WindowEntry
 from agentflow.cluster.feeder import Batch, Feeder, common_settings, count_slots
 from agentflow.cluster.run import progress_of
@@ -104,7 +104,8 @@ class ClusterExecutor(Executor):
         self._is_closed = False
         self._last_caller: _Caller | None = None
         _finish_at_exit()
-        _executors.add(self)
+        with _executors_lock:
+            _executors.add(self)
 
     @property
     def _max_workers(self) -> int:
@@ -379,6 +380,8 @@ def _flattened(chunks: Generator[list[T], None, None]) -> Iterator[T]:
 # --- at exit ----------------------------------------------------------------------------------------------
 
 _executors: weakref.WeakSet[ClusterExecutor] = weakref.WeakSet()
+_executors_lock: Final = free_in_children(threading.RLock())
+"""Other threads may create executors while the main thread lists them at exit."""
 _exiting = threading.Event()
 
 in_children(_executors.clear)
@@ -398,9 +401,14 @@ def _finish_at_exit() -> None:
         threading._register_atexit(_finish_all)  # type: ignore[attr-defined]
 
 
+def _all_executors() -> list[ClusterExecutor]:
+    with _executors_lock:
+        return list(_executors)
+
+
 def _finish_all() -> None:
     _exiting.set()
     # A call or a callback may submit more work to another executor.
-    while threads := [thread for each in list(_executors) if (thread := each._wake()) and thread.is_alive()]:
+    while threads := [thread for each in _all_executors() if (thread := each._wake()) and thread.is_alive()]:
         for thread in threads:
             thread.join()

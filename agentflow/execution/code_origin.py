@@ -97,7 +97,10 @@ def _file_of(top: str) -> str | None:
 
 
 _loaded: dict[str, tuple[object, Stamp]] = {}
-"""For each file, its module's spec, which a reload replaces, and the file's stamp when that spec was first seen."""
+"""For each file, its module's spec, which a reload replaces, and the file's stamp when that spec was first seen.
+
+Any thread sets an entry, in one assignment.
+"""
 
 
 def unloaded_edit(namespace: dict[str, Any]) -> Stamp:

@@ -102,7 +102,7 @@ class CallTable:
     code : bytes
         The packed `RunCode` of the program that submitted the run to a home; otherwise empty.
     shipped : dict
-        What was sent of this table to processes and to each engine. It is a cache, and may be cleared.
+        What was sent of this table to processes and to each engine. It is a cache, which any thread may fill or clear.
     snapshot_secs : float
         For a single call, the CPU time that it took to copy its arguments at submission. It is not pickled.
     """

@@ -63,7 +63,7 @@ _ADVICE: Final = (
 
 
 class Incomparable(Exception):
-    """A call can reach something that is not understood, so it has no fingerprint.
+    """A call can reach something that is not understood, so it has no fingerprint. The thread that hashes owns it.
 
     Parameters
     ----------

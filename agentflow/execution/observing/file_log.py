@@ -25,7 +25,10 @@ _FILE_NAME: Final = re.compile(r"[^\n]{1,500}\.[A-Za-z]\w{0,9}")
 _FILE_URL: Final = re.compile(r"file:(?://(?:localhost)?)?(?:/(?=\w:))?([^?]*)")
 
 _memos: Final[dict[str, dict[tuple[Aspect, str], Fact]]] = {}
-"""The inputs of the functions that remember their results. Later calls depend on these without opening them."""
+"""The inputs of the functions that remember their results. Later calls depend on these without opening them.
+
+Any thread adds to it, and readers take a copy.
+"""
 
 
 def local_path(source: Any) -> str:
@@ -68,7 +71,7 @@ def leaves(values: Iterable[Any], depth: int = 2) -> Iterator[Any]:
 
 
 class FileLog:
-    """The inputs and outputs of a call, by absolute path. The call's threads share it.
+    """The inputs and outputs of a call, by absolute path. The call's threads only add to it, without a lock.
 
     Attributes
     ----------

@@ -40,6 +40,7 @@ class _Account:
 
 
 _helpers: Final[weakref.WeakValueDictionary[str, Any]] = weakref.WeakValueDictionary()
+"""Any thread sets or reads an entry; none iterates."""
 _accounts: Final[weakref.WeakKeyDictionary[Any, _Account]] = weakref.WeakKeyDictionary()
 _lock: Final = free_in_children(threading.RLock())
 

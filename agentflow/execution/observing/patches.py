@@ -38,7 +38,10 @@ _PLACEHOLDER: Final = "placeholder"
 _CALL_PLACEHOLDER: Final = compile(f"{_PLACEHOLDER!r}.__call__()", __file__, "eval")
 
 _proxies: Final[dict[int, Proxy]] = {}
-"""By the id of the original. They are kept, so that one that the program still holds works with the next cache too."""
+"""By the id of the original. They are kept, so that one that the program still holds works with the next cache too.
+
+Any thread adds one with `setdefault`, and readers take a copy.
+"""
 
 
 class Hooks:
