@@ -6,6 +6,7 @@ import os
 import threading
 from pathlib import Path
 
+import numpy as np
 import pytest
 from cached import Notebook, cached_tasks, reasons
 from hypothesis import HealthCheck, given, settings
@@ -567,3 +568,12 @@ def test_only_the_environment_variables_that_code_names_count(
         monkeypatch.setenv("WANTED", wanted)
         monkeypatch.setenv("OTHER", other)
         assert (cluster.submit(task, "ED").result(), book.calls()) == (wanted, calls)
+
+
+def test_an_array_from_a_small_entry_is_writable_whichever_arrays_count_as_large(tmp_path, monkeypatch):
+    monkeypatch.setattr("agentflow.objects.value_files.LARGE_BUFFER_BYTES", 64)
+    with af.Cluster(masters=1, workers=1, cache=tmp_path) as cluster:
+        cluster.submit(np.ones, 50).wait(SOON)
+        run = cluster.submit(np.ones, 50).wait(SOON)
+        assert cached_tasks(run)
+        assert run.result().flags.writeable

@@ -79,9 +79,9 @@ class CachedValue(msgspec.Struct, frozen=True, array_like=True):
             return [part.load(attempt) for part in self.parts]
         token = _classes.set(self.classes or {})
         try:
-            return unpack_value(
-                self.packed or folder_at(self.folder).packed_value(self.key, self.receipt.digest)
-            )
+            packed = self.packed or folder_at(self.folder).packed_value(self.key, self.receipt.digest)
+            # It becomes the memory of the value's arrays, which must be writable.
+            return unpack_value(bytearray(packed) if type(packed) is bytes else packed)
         except (Damaged, Unpicklable) as error:
             folder_at(self.folder).remove(self.key)
             raise lost(("value", attempt), f"cannot be read from the cache ({error})") from None
