@@ -126,7 +126,7 @@ def apply_flow(fn: Callable[..., Any], rows: Any, chunksize: int | None, options
 
         layout = _pop_row_options(options)
         items, dtype = read_rows(frame)
-        call = WithRow(fn, frame.columns, dtype)
+        call = WithRow(fn, frame.columns, dtype, rows.attrs if isinstance(rows, pd.DataFrame) else {})
     _check_call(fn, options)
     if chunksize is None and len(items) > MAX_ITEMS:
         chunksize = OVERSIZE_CHUNK_ROWS

@@ -6,6 +6,8 @@ Building a Series takes much longer than most functions of a row. Invariant: any
 
 from __future__ import annotations
 
+import copy
+from collections.abc import Mapping
 from typing import Any, Final
 
 import numpy as np
@@ -24,9 +26,14 @@ _set: Final = object.__setattr__
 class WithRow(LikePandas):
     """Calls a function with a row, given as its values and then its label. Stored runs refer to this class by name."""
 
-    def __init__(self, fn: Any, columns: pd.Index[Any], dtype: Any) -> None:
+    attrs: Mapping[Any, Any] = {}
+    """The frame's metadata. The stored runs of earlier releases have none."""
+
+    def __init__(
+        self, fn: Any, columns: pd.Index[Any], dtype: Any, attrs: Mapping[Any, Any] | None = None
+    ) -> None:
         super().__init__(fn)
-        self.columns, self.dtype = columns, dtype
+        self.columns, self.dtype, self.attrs = columns, dtype, copy.deepcopy(attrs or {})
         self.number = dtype.type if isinstance(dtype, np.dtype) and dtype.kind in "biuf" else None
         is_plain = self.number or dtype == np.dtype(object) or isinstance(dtype, pd.StringDtype)
         labels = columns if is_plain and columns.is_unique else ()
@@ -71,6 +78,8 @@ def _built(row: Any) -> Any:
     form, item = _get(row, "_source")
     values = np.fromiter(item, object if form.number is None else form.dtype, len(item) - 1)
     series = pd.Series(values, form.columns.view(), form.dtype, item[-1], copy=False)
+    if form.attrs:
+        series.attrs = copy.deepcopy(form.attrs)
     _get(row, "__dict__").update(vars(series))
     _set(row, "__class__", pd.Series)
     return row

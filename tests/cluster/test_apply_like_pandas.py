@@ -375,3 +375,12 @@ def test_ordinary_maps_and_unused_columns_get_no_warning(sim):
             sim.map(slice, *pair)
         sim.apply(lambda a, rate=1, col2=0: 0, af.grid(a=[1], date=[1], col1=[1], repeat=[1]))
     assert not caught
+
+
+def test_a_row_has_the_metadata_of_its_frame():
+    def scaled(row):
+        return row.sold * row.attrs.get("scale", 1)
+
+    frame = SALES.copy()
+    frame.attrs["scale"] = 10
+    assert af.Simulation(workers=1).apply(scaled, frame, axis=1).result() == [10, 20, 40]
