@@ -352,9 +352,8 @@ class Workflow(Viewable, SuggestsNames):
             return handle
         column = items_of(items)
         handle = self._map_now(fn, CallColumns(Call(fn, args), [column], (), len(column)), options)
-        if isinstance(items, MapHandle) and not len(
-            items
-        ):  # no dependency shows that it is not a final result
+        # No dependency shows that an empty map is not a final result.
+        if isinstance(items, MapHandle) and not len(items):
             self._own([items])
         keep_index(self, handle.id, [items])
         return handle
