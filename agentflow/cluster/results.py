@@ -118,6 +118,7 @@ class ResultSource(Protocol):
     def why_gone(self, run: RunId, task: TaskId) -> str: ...  # noqa: D102
     def why_no_retry(self, run: RunId) -> str: ...  # noqa: D102
     def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]: ...  # noqa: D102
+    def wait_for_tables(self, run: RunId) -> None: ...  # noqa: D102
     def is_freed(self, run: RunId, attempt: AttemptId) -> bool: ...  # noqa: D102
 
 
@@ -300,6 +301,7 @@ class ResultReader:
         wanted = range(len(run.ids)) if self._wanted is None else [first, *self._wanted]
         freed = {run.attempts[at]: None for at in wanted if at in run.released}
         deadline = math.inf if self._deadline is None else self._deadline
+        self._source.wait_for_tables(run.id)
         # Asking for whatever a run has is no reason to repeat the side effects of its tasks.
         self._restored = {**freed, **restore(run, wanted, deadline, may_call=self._wanted is not None)}
 

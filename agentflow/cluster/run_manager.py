@@ -231,6 +231,8 @@ class RunManager:
         sources = self._sources_of(flow)
         # An unfinished run may free a result before the masters get this submission.
         at_risk = [name for name, (source, at) in sources.items() if not _is_freed_or_final(source, at)]
+        for source_id in {source.id for source, at in sources.values() if at in source.released}:
+            self.wait_for_tables(source_id)
         taken = {**taken, **cached, **restore_sources(sources)}
         command, table = compile_flow(
             flow,
@@ -439,6 +441,11 @@ class RunManager:
         self._sync_with_leader(timeout)
         return backend.read(read)
 
+    def wait_for_tables(self, run: RunId) -> None:
+        """Wait until the tables have all updates of a run, if this thread can."""
+        if not (self.backend.closed or self.backend.must_await):
+            self._read_current(run, lambda: None)
+
     def _has_calls(self, key: str) -> bool:
         return ("payload", key) in self.backend.calls.objects
 
@@ -534,6 +541,7 @@ class RunManager:
         """Return a function that runs a task in the calling thread, with its actual inputs and its locks."""
         backend = self.backend
         self._check_can_run_again(run)
+        self.wait_for_tables(run.id)
         order = backend.read(lambda: order_again(backend.plane(), run.id, at))
         restored = restore(run, [order.base + each for each, _ in order.inputs])
         for task, attempt in order.inputs:

@@ -256,6 +256,7 @@ class _Override:
 
 _lock: Final = free_in_children(threading.Lock())
 _overrides: Final[dict[str, _Override]] = {}
+"""Guarded by `_lock`."""
 
 
 def has_pandas_overrides() -> bool:

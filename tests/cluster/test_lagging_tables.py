@@ -46,3 +46,22 @@ def test_a_retry_gives_a_returned_workflow_the_new_code(sim, tmp_path):
     exec("def price(): return 3", names)
     restart_master(sim)
     assert run.retry().result() == 3
+
+
+@pytest.mark.filterwarnings("ignore::agentflow.cluster.freed.FreedResult")
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda sim, run: len(run.result("upper")),
+        lambda sim, run: run.rerun("len"),
+        lambda sim, run: sim.submit(len, run.output("upper")).result(),
+    ],
+    ids=["result", "rerun", "another run"],
+)
+def test_a_freed_result_is_computed_again(sim, monkeypatch, read):
+    monkeypatch.setattr("agentflow.execution.compile.ALLOWANCE_BYTES", 100)
+    flow = af.Workflow("bytes")
+    flow.add(len, flow.add(bytes.upper, flow.add(bytes, 5000)))
+    run = sim.submit(flow).wait()
+    restart_master(sim)
+    assert read(sim, run) == 5000
