@@ -298,7 +298,8 @@ def charts(w):
         "plt.savefig(f'{HERE}/{n}.raw')\nplt.close()",
     ]
     f = yield from w.function(lines=lines, returns="digest(Path(f'{HERE}/{n}.raw').read_bytes())")
-    draw = f"show(cluster.map({listed(f.name, 'range(3)', f.options)}).result)"
+    # `result` alone would raise at the first failure, while the other tasks still read the settings.
+    draw = f"show(cluster.map({listed(f.name, 'range(3)', f.options)}).wait().result)"
     yield draw
     yield f"with plt.rc_context({{'lines.linewidth': {w.pick(3, 5)}}}):\n    {draw}"
 
