@@ -26,8 +26,8 @@ import msgspec
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.control.added_tasks import origin_of
 from agentflow.core.control.commands import FIRST_CACHED
-from agentflow.core.control.lineage import Affected, Ancestry
-from agentflow.core.control.runs import RunState, StateCode
+from agentflow.core.control.lineage import Affected, Ancestry, descendants
+from agentflow.core.control.runs import SETTLED, RunState, StateCode
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Workflow
@@ -86,9 +86,8 @@ def restore(
     with run.restoring:
         outcomes = _Restoration(run, wanted, freed, may_call=may_call).execute(deadline)
     lacks_inputs = any(isinstance(each, InputsLost) for each in outcomes.values())
-    if (
-        lacks_inputs and len(run.released) > released_count
-    ):  # the run has freed an input since the plan was made
+    has_freed_more = len(run.released) > released_count
+    if lacks_inputs and has_freed_more:
         return restore(run, wanted, deadline, may_call=may_call)
     return outcomes
 
@@ -99,27 +98,33 @@ def restore_sources(sources: Mapping[TaskId, tuple[RunProgress, int]]) -> dict[T
     Nothing is returned if they could meet a result of another execution. The masters then fail those placeholders, with
     the advice to retry their tasks.
     """
-    freed = {name: (run, at) for name, (run, at) in sources.items() if at in run.released}
-    if not freed:
+    if not any(at in run.released for run, at in sources.values()):
         return {}
     taken: dict[RunProgress, set[int]] = {}
     for run, at in sources.values():
         taken.setdefault(run, set()).add(at)
     if next(iter(taken)).backend.read(lambda: _may_mix(taken)):
         return {}
-    if not all(_lend(run, tasks) for run, tasks in taken.items()):
-        return {}
-    return {name: _lent_id(run.id, run.attempts[at]) for name, (run, at) in freed.items()}
+    lent: dict[RunProgress, Collection[AttemptId]] = {}
+    for run, tasks in taken.items():
+        if (attempts := _lend(run, tasks)) is None:
+            return {}
+        lent[run] = attempts
+    return {
+        name: _lent_id(run.id, run.attempts[at])
+        for name, (run, at) in sources.items()
+        if run.attempts[at] in lent[run]
+    }
 
 
-def _lend(run: RunProgress, tasks: set[int]) -> bool:
-    """Store the freed ones of these results under their `_lent_id`. Return whether they all belong together."""
+def _lend(run: RunProgress, tasks: set[int]) -> Collection[AttemptId] | None:
+    """Restore these results under their `_lent_id`. Return the attempts that needed it, or None if it is impossible."""
     objects = run.backend.calls.objects
-    freed = [run.attempts[at] for at in tasks if at in run.released]
     with run.restoring:
-        if restore(run, tasks) != dict.fromkeys(freed):
-            return False
-        for attempt in freed:
+        restored = restore(run, tasks)
+        if any(error is not None for error in restored.values()):
+            return None
+        for attempt in restored:
             source, target = restored_id(run.id, attempt), _lent_id(run.id, attempt)
             # Another run may be using a value that was computed for it, so that one stays.
             if run.lent.get(attempt) and ("value", target) in objects:
@@ -129,18 +134,22 @@ def _lend(run: RunProgress, tasks: set[int]) -> bool:
             if ("receipt", source) in objects:
                 objects.put(("receipt", target), objects.get(("receipt", source)))
             run.lent[attempt] = run.restored[attempt]
-        return len(tasks) == 1 or all(run.lent[each] == run.restored[each] for each in freed)
+        belong_together = len(tasks) == 1 or all(run.lent[each] == run.restored[each] for each in restored)
+        return restored if belong_together else None
 
 
 def _may_mix(taken: Mapping[RunProgress, set[int]]) -> bool:
-    """Return whether a stored one of these results may descend from a value that restoring the others would replace."""
+    """Return whether an unfinished task or another run may hold on to a value that restoring these would replace."""
     for run, tasks in taken.items():
         state = run.backend.plane().runs.get(run.id)
         if state is None:
             return True
         freed = tasks & state.released.keys()
         has_values_of_others = state.borrowed or set(state.value) - state.finished_attempts() - {-1}
-        if (len(taken) > 1 and has_values_of_others) or Affected(state, freed).tasks & (tasks - freed):
+        if len(taken) > 1 and has_values_of_others:
+            return True
+        unfinished = {at for at in tasks if run.states[at] not in SETTLED}
+        if unfinished and unfinished & descendants(state, Affected(state, freed).tasks):
             return True
     return False
 
@@ -163,8 +172,7 @@ def stored_attempts(state: RunState) -> set[AttemptId]:
         freed |= made.difference(state.value)
     may_be_outdated = set(state.value) - {-1} if freed and state.budget else set()
     return made.union(
-        (restored_id(state.id, each) for each in freed | may_be_outdated),
-        (_lent_id(state.id, each) for each in freed),
+        id_of(state.id, each) for each in freed | may_be_outdated for id_of in (restored_id, _lent_id)
     )
 
 

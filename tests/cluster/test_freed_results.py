@@ -165,11 +165,20 @@ def test_a_value_that_was_computed_for_a_read_never_meets_the_old_readers(sim):
     run = sim.submit(pipeline()).wait()
     with pytest.warns(FreedResult):
         assert run.result("draw").number != run.result("fit")
+    with pytest.warns(FreedResult, match="Calling total again"):
+        assert sim.submit(agree, run.output("fit"), run.output("draw")).result()
+    assert sim.submit(pipeline(version=2), reuse=run).result()
+
+
+def test_another_run_cannot_take_a_freed_result_with_an_unfinished_one_that_is_derived_from_it(sim):
+    flow = af.Workflow("slow")
+    flow.add(abs, flow.add(abs, flow.add(total, flow.add(draw)), duration=100), id="fit")
+    run = sim.submit(flow)
+    sim.run_until(lambda _: progress_of(run).released)
     other = sim.submit(agree, run.output("fit"), run.output("draw"))
     with pytest.raises(af.UpstreamFailed, match="retry"):
         other.result()
-    assert sim.submit(pipeline(version=2), reuse=run).result()
-    assert run.retry(tasks="draw").result()
+    assert run.wait().retry(tasks="draw").result()
     assert other.retry().result()
 
 
@@ -206,11 +215,13 @@ def test_whatever_was_read_before_a_read_has_one_execution_of_each_task(sim, see
             continue
         calls = set().union(*map(total, blocks))
         assert len(calls) == len(dict(calls))
+    other = sim.submit(executions, 0, "other", 10, list(map(run.output, rng.sample(tasks, 3)))).wait()
+    if other.ok or not has_workflows:
+        calls = other.result().number
+        assert len(calls) == len(dict(calls))
+    other.release()
     run.release()
-    progress = progress_of(run)
-    assert not any(
-        ("value", restored_id(run.id, each)) in progress.backend.calls.objects for each in progress.restored
-    )
+    assert not len(progress_of(run).backend.calls.objects)
 
 
 @pytest.mark.filterwarnings("ignore::agentflow.cluster.freed.FreedResult")

@@ -84,6 +84,17 @@ def _has_used_inputs(run: RunState, task: int) -> bool:
     return run.state[task] in (StateCode.COMPLETED, StateCode.RUNNING)
 
 
+def descendants(run: RunState, tasks: Iterable[int]) -> set[int]:
+    """Return these tasks and all that depend on them, whatever their states."""
+    found = set(tasks)
+    stack = list(found)
+    while stack:
+        readers = set(run.after(stack.pop())) - found
+        found |= readers
+        stack += readers
+    return found
+
+
 class Ancestry:
     """What the values of some tasks were derived from, by attempt. It is a snapshot, which any one thread may use."""
 
