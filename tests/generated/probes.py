@@ -165,7 +165,11 @@ def may_repeat(loop, function):
     has_read_freed = any(each.category.__name__ == "FreedResult" for each in trial.warned)
     may_have_freed = thresholds.ALLOWANCE in thresholds.originals or function in loop.unkept
     is_recomputed = has_read_freed or (may_have_freed and function in loop.retried)
-    return is_recomputed or loop.lost_worker or function in loop.cancelled
+    # After a result from the cache or from `reuse=`, a retry is the first attempt, on which such a function raises.
+    starts_late = function in loop.counting & loop.retried and (
+        "cache" in loop.settings or function in loop.reused
+    )
+    return is_recomputed or starts_late or loop.lost_worker or function in loop.cancelled
 
 
 def audit_tables(run):

@@ -174,6 +174,8 @@ class Run:
         for name, node in nodes.items():
             task = prefix + name
             self.functions.add(node.function.__name__)
+            if "number" in getattr(getattr(node.function, "__code__", None), "co_names", ()):
+                self.cluster.counting.add(node.function.__name__)
             self.cluster.options.setdefault(node.function.__name__, []).append(node.options)
             if node.is_map:
                 self.evaluate_map(task, node, prefix)
@@ -332,6 +334,8 @@ class Cluster:
         """The names of the functions in runs with `reuse=`, in cancelled runs, and in retried runs."""
         self.may_skip = set()
         """The names of the functions of which a real cluster may not have been asked for every call."""
+        self.counting = set()
+        """The names of the functions that read the number of their attempt."""
         self.unkept = set()
         """The names of the functions in runs that were told to free results."""
         self.lost_worker = False
