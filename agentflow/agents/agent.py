@@ -24,7 +24,7 @@ from agentflow.agents.handlers import MESSAGE_TYPES, Handler, Handlers, as_topic
 from agentflow.agents.live import kernel_bus
 from agentflow.agents.node import AgentNode, HostedAgent
 from agentflow.agents.outbox import Outbox
-from agentflow.agents.requests import Requests
+from agentflow.agents.requests import Requests, type_of_request
 from agentflow.agents.stream import Stream
 from agentflow.core.agents.dead_letters import DeadLetter, Reason
 from agentflow.core.agents.error_replies import refusal
@@ -266,6 +266,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         content: Any = None,
         timeout_ms: float = 5000,
         *,
+        subject: str | None = None,
         msg_type: MessageType | str = MessageType.TASK_REQUEST,
         ttl: float | None = None,
         correlation_id: str | None = None,
@@ -283,6 +284,9 @@ class AgentCommunication(Viewable, SuggestsNames):
             The content of the request.
         timeout_ms : float
             Milliseconds to wait for the reply.
+        subject : str, optional
+            Selects the handler that was registered with `on(subject)`, or with a pattern that matches it. If there is
+            none, the handler for `msg_type` receives the request.
         msg_type : MessageType or str
             The type of the request.
         ttl : float, optional
@@ -325,7 +329,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         'HELLO'
         """
         request = self._requests.prepare(
-            to, content, timeout_ms, msg_type, ttl, correlation_id, patient=patient
+            to, content, timeout_ms, msg_type, ttl, correlation_id, subject=subject, patient=patient
         )
         return self._requests.send(request, self.cancel)
 
@@ -336,6 +340,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         content: Any = None,
         timeout_ms: float = 5000,
         *,
+        subject: str | None = None,
         msg_type: MessageType | str = MessageType.TASK_REQUEST,
         ttl: float | None = None,
         correlation_id: str | None = None,
@@ -348,7 +353,7 @@ class AgentCommunication(Viewable, SuggestsNames):
 
         Parameters
         ----------
-        to, content, msg_type, ttl, correlation_id, patient
+        to, content, subject, msg_type, ttl, correlation_id, patient
             As for `request`.
         timeout_ms : float
             Milliseconds to wait for each part.
@@ -373,7 +378,15 @@ class AgentCommunication(Viewable, SuggestsNames):
         it | was | a | dark | night |
         """
         request = self._requests.prepare(
-            to, content, timeout_ms, msg_type, ttl, correlation_id, patient=patient, window=STREAM_WINDOW
+            to,
+            content,
+            timeout_ms,
+            msg_type,
+            ttl,
+            correlation_id,
+            subject=subject,
+            patient=patient,
+            window=STREAM_WINDOW,
         )
         return self._requests.stream(request, self.cancel, self._read_on)
 
@@ -384,6 +397,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         content: Any = None,
         timeout_ms: float = 5000,
         *,
+        subject: str | None = None,
         msg_type: MessageType | str = MessageType.TASK_REQUEST,
         correlation_id: str | None = None,
     ) -> Call[dict[NodeId, Any]]:
@@ -393,8 +407,8 @@ class AgentCommunication(Viewable, SuggestsNames):
         ----------
         who : str or iterable of str
             A subject, to ask all other agents that are subscribed to it; or the names of the agents.
-        content, timeout_ms, msg_type, correlation_id
-            As for `request`.
+        content, timeout_ms, subject, msg_type, correlation_id
+            As for `request`. If `who` is a subject, it is the default for `subject`.
 
         Returns
         -------
@@ -411,9 +425,9 @@ class AgentCommunication(Viewable, SuggestsNames):
         >>> author.request_all("review.text", "It was a dark night.").result()
         {'ann': 'too long', 'bob': 'fine'}
         """
-        subject = as_subject(who) if isinstance(who, str) else ""
-        if subject:
-            subscribers = self._bus.directory.route(subject, as_type(msg_type))
+        if isinstance(who, str):
+            subject = subject or who
+            subscribers = self._bus.directory.route(as_subject(who), type_of_request(who, msg_type))
             names = tuple(name for name in subscribers if name != self.id)
         else:
             names = tuple(dict.fromkeys(who))

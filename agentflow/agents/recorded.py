@@ -59,13 +59,18 @@ class RecordedAnswers:
                     row.msg_type == "error",
                     "/part/" in row.id,
                 )
-                self._answers.setdefault(_key(question.msg_type, question.content), []).append(answer)
+                subject = (
+                    question.subject if isinstance(question.subject, str) else ""
+                )  # else a missing value
+                self._answers.setdefault(_key(question.msg_type, subject, question.content), []).append(
+                    answer
+                )
         if not self._answers:
             raise InvalidConfig(f"the table has no answers from {agent!r}", field="mail")
 
     async def __call__(self, message: AgentMessage) -> Any:
         """Return or raise the recorded reply to a message."""
-        key = _key(message.msg_type, message.content)
+        key = _key(message.msg_type, message.subject, message.content)
         known = self._answers.get(key)
         if known is None and not message.requires_response:
             return None
@@ -88,5 +93,5 @@ async def _stream_parts(answer: _Answer) -> AsyncGenerator[Any]:
         yield part
 
 
-def _key(msg_type: str, content: Any) -> bytes:
-    return canonical((str(msg_type), content))
+def _key(msg_type: str, subject: str, content: Any) -> bytes:
+    return canonical((str(msg_type), subject, content))

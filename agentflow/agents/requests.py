@@ -15,16 +15,18 @@ import msgspec
 
 from agentflow.agents.call import Call
 from agentflow.agents.consumer import current
+from agentflow.agents.handlers import MESSAGE_TYPES
 from agentflow.agents.node import AgentNode
 from agentflow.agents.outbox import Outbox, milliseconds
 from agentflow.agents.stream import PartBuffer, Stream
 from agentflow.core.agents.handle_messages import Ask, Cancel, Inject, Outcome, Post
 from agentflow.core.agents.machine import AgentMachine
 from agentflow.core.agents.messages import AgentMessage, MessageType, as_type
+from agentflow.core.agents.subjects import as_subject
 from agentflow.errors import Expired, InvalidConfig, MailboxFull, NoResponders, RemoteError, RequestTimeout
 from agentflow.ids import NodeId
 
-__all__ = ["Request", "Requests"]
+__all__ = ["Request", "Requests", "type_of_request"]
 
 _OnReply: TypeAlias = Callable[[AgentMessage | BaseException], None]
 """Receives each reply to a request, or the error that ends it."""
@@ -109,12 +111,18 @@ class Requests:
         *,
         patient: bool = False,
         window: int = 0,
-        subject: str = "",
+        subject: str | None = None,
     ) -> Request:
         """Validate a request. Inside a handler, its timeout is cut to the time that the handler has left."""
         timeout_ms = milliseconds("timeout_ms", timeout_ms)
+        subject = "" if subject is None else str(as_subject(subject))
         draft = AgentMessage(
-            as_type(msg_type), content, to=to, ttl=ttl, correlation_id=correlation_id, part=window
+            type_of_request(subject, msg_type),
+            content,
+            to=to,
+            ttl=ttl,
+            correlation_id=correlation_id,
+            part=window,
         )
         post = self._outbox.prepare(draft, (to,), subject)
         if not isinstance(to, str) or not to:
@@ -242,6 +250,12 @@ class Requests:
             other = host.machine(result.agent)
             return other.explain_timeout(result, self._node.id) if isinstance(other, AgentMachine) else result
         return self._node.translate(result)
+
+
+def type_of_request(subject: str, msg_type: MessageType | str) -> MessageType:
+    """Return a request's type. A subject that names a type replaces the default, since `on` takes it for that type."""
+    given = as_type(msg_type)
+    return as_type(subject) if subject in MESSAGE_TYPES and given is MessageType.TASK_REQUEST else given
 
 
 def _handler_expired() -> Expired:

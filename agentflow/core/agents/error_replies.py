@@ -25,7 +25,7 @@ def failure(kind: str, agent: NodeId, detail: Any = None) -> dict[str, Any]:
     agent : str
         The agent that reports the failure.
     detail : plain data
-        For `failed`, the report of the exception; for `unhandled`, the message's type.
+        For `failed`, the report of the exception; for `unhandled`, the message's subject or type.
     """
     return {"error": kind, "agent": agent, "detail": detail}
 

@@ -586,7 +586,7 @@ class AgentMachine:
         if item.token >= 0:
             result: Any = outcome
             if kind == "unhandled":
-                result = refusal("unhandled", self.id, message.id, message.msg_type)
+                result = refusal("unhandled", self.id, message.id, message.subject or message.msg_type)
             self._effects.append(Answer(item.token, result))
         elif not message.requires_response:
             return
@@ -599,7 +599,9 @@ class AgentMachine:
         elif kind == "failed":
             self._reply(message, MessageType.ERROR, failure("failed", self.id, outcome.value))
         else:
-            self._reply(message, MessageType.ERROR, failure("unhandled", self.id, message.msg_type))
+            self._reply(
+                message, MessageType.ERROR, failure("unhandled", self.id, message.subject or message.msg_type)
+            )
 
     def _send_part(self, part: Part) -> None:
         """Send a part of a reply, or cancel the handler if the requester has left."""

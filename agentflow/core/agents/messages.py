@@ -91,7 +91,7 @@ class AgentMessage(msgspec.Struct, frozen=True, gc=False):
         Milliseconds within which a handler must start. They are counted from the arrival, so that the
         clocks of two nodes are never compared.
     subject : str
-        The subject it was published on; empty for a direct message or a broadcast.
+        The subject that it was published on, or that a request names; otherwise empty.
     in_reply_to : str, optional
         The id of the request that it answers.
     seq : int
@@ -170,8 +170,8 @@ def as_type(value: Any) -> MessageType:
     except ValueError:
         names = ", ".join(MessageType)
         raise InvalidConfig(
-            f"there is no message type {value!r}; use one of {names}. A custom name can be the subject of "
-            "publish(subject, content), or part of the content",
+            f"there is no message type {value!r}; use one of {names}. A custom name is a subject: write "
+            f"request(to, content, subject={value!r}) or publish({value!r}, content)",
             field="msg_type",
         ) from None
 

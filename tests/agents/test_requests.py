@@ -1,0 +1,38 @@
+"""Which handler a request reaches, how long it may take, and what its error shows."""
+
+import pytest
+
+import agentflow as af
+
+
+@pytest.mark.parametrize(
+    ("topic", "subject"),
+    [("summarize", "summarize"), ("text.*", "text.short"), ("resource_query",) * 2, ("$stop", "$stop")],
+)
+def test_every_kind_of_request_reaches_the_handler_of_its_subject(sim, topic, subject):
+    user, writer = sim.agent("user"), sim.agent("writer")
+    writer.on(topic)(lambda message: "named")
+    writer.on("task_request")(lambda message: "general")
+    assert user.request("writer", subject=subject).result() == "named"
+    assert list(user.stream("writer", subject=subject)) == ["named"]
+    assert user.request_all(["writer"], subject=subject).result() == {"writer": "named"}
+    assert user.request("writer").result() == "general"
+
+
+def test_a_subject_that_cannot_be_served_is_named_in_the_error(sim):
+    user = sim.agent("user")
+    with pytest.raises(af.NoResponders, match=r"on\('summarize'\)"):
+        user.request("user", subject="summarize").result()
+    with pytest.raises(af.InvalidConfig, match="subject='summarize'"):
+        user.request("user", msg_type="summarize")
+    with pytest.raises(af.InvalidConfig, match="wildcard"):
+        user.request("user", subject="text.*")
+
+
+def test_recorded_replies_are_told_apart_by_subject(sim):
+    sim.agent("writer").on(lambda message: message.subject)
+    for subject in ("long", None, "short"):
+        sim.agent("user").request("writer", "text", subject=subject).result()
+    again = af.Simulation(masters=0)
+    again.agent("writer").replay(sim.frames.mail())
+    assert again.agent("user").request("writer", "text", subject="short").result() == "short"
