@@ -264,7 +264,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         self,
         to: NodeId,
         content: Any = None,
-        timeout_ms: float = 5000,
+        timeout_ms: float | None = None,
         *,
         subject: str | None = None,
         msg_type: MessageType | str = MessageType.TASK_REQUEST,
@@ -282,8 +282,8 @@ class AgentCommunication(Viewable, SuggestsNames):
             The agent to ask.
         content : plain data
             The content of the request.
-        timeout_ms : float
-            Milliseconds to wait for the reply.
+        timeout_ms : float, optional
+            Milliseconds to wait for the reply. The default is the time left until an inherited deadline, or else 5,000.
         subject : str, optional
             Selects the handler that was registered with `on(subject)`, or with a pattern that matches it. If there is
             none, the handler for `msg_type` receives the request.
@@ -338,7 +338,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         self,
         to: NodeId,
         content: Any = None,
-        timeout_ms: float = 5000,
+        timeout_ms: float | None = None,
         *,
         subject: str | None = None,
         msg_type: MessageType | str = MessageType.TASK_REQUEST,
@@ -355,8 +355,8 @@ class AgentCommunication(Viewable, SuggestsNames):
         ----------
         to, content, subject, msg_type, ttl, correlation_id, patient
             As for `request`.
-        timeout_ms : float
-            Milliseconds to wait for each part.
+        timeout_ms : float, optional
+            Milliseconds to wait for each part, with the same default as for `request`.
 
         Returns
         -------
@@ -395,7 +395,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         self,
         who: str | Iterable[NodeId],
         content: Any = None,
-        timeout_ms: float = 5000,
+        timeout_ms: float | None = None,
         *,
         subject: str | None = None,
         msg_type: MessageType | str = MessageType.TASK_REQUEST,

@@ -31,6 +31,7 @@ __all__ = ["Request", "Requests", "type_of_request"]
 _OnReply: TypeAlias = Callable[[AgentMessage | BaseException], None]
 """Receives each reply to a request, or the error that ends it."""
 
+DEFAULT_TIMEOUT_SECS: Final = 5.0
 FIRST_BACKOFF_SECS: Final = 0.05
 MAX_BACKOFF_SECS: Final = 1.0
 
@@ -104,7 +105,7 @@ class Requests:
         self,
         to: NodeId,
         content: Any,
-        timeout_ms: float,
+        timeout_ms: float | None,
         msg_type: MessageType | str,
         ttl: float | None,
         correlation_id: str | None,
@@ -113,8 +114,8 @@ class Requests:
         window: int = 0,
         subject: str | None = None,
     ) -> Request:
-        """Validate a request. Inside a handler, its timeout is cut to the time that the handler has left."""
-        timeout_ms = milliseconds("timeout_ms", timeout_ms)
+        """Validate a request."""
+        timeout = self._timeout_secs(timeout_ms)
         subject = "" if subject is None else str(as_subject(subject))
         draft = AgentMessage(
             type_of_request(subject, msg_type),
@@ -127,10 +128,15 @@ class Requests:
         post = self._outbox.prepare(draft, (to,), subject)
         if not isinstance(to, str) or not to:
             raise InvalidConfig(f"an agent's name must be a non-empty string, not {to!r}", field="to")
+        return Request(post, timeout, patient)
+
+    def _timeout_secs(self, timeout_ms: float | None) -> float:
+        """Return a request's timeout. The time that the calling handler has left is both its default and its limit."""
         handling = current.get()
-        if handling is not None and handling.expires != math.inf:
-            timeout_ms = min(timeout_ms, (handling.expires - self._bus.now) * 1000)
-        return Request(post, timeout_ms / 1000, patient)
+        left = math.inf if handling is None else handling.expires - self._bus.now
+        if timeout_ms is not None:
+            return min(milliseconds("timeout_ms", timeout_ms) / 1000, left)
+        return DEFAULT_TIMEOUT_SECS if left == math.inf else left
 
     def send(self, request: Request, cancel: Callable[[str], None]) -> Call[Any]:
         """Send a request that gets a single reply."""

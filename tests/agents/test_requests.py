@@ -1,5 +1,7 @@
 """Which handler a request reaches, how long it may take, and what its error shows."""
 
+import asyncio
+
 import pytest
 
 import agentflow as af
@@ -36,3 +38,23 @@ def test_recorded_replies_are_told_apart_by_subject(sim):
     again = af.Simulation(masters=0)
     again.agent("writer").replay(sim.frames.mail())
     assert again.agent("user").request("writer", "text", subject="short").result() == "short"
+
+
+@pytest.mark.parametrize(("inner_ms", "waited_s"), [(None, 40), (2_000, 2), (90_000, 40)])
+def test_a_request_inside_a_handler_inherits_the_deadline(sim, inner_ms, waited_s):
+    user, planner, model = map(sim.agent, ("user", "planner", "model"))
+    model.on(lambda message: asyncio.sleep(1_000))
+    ended = []
+
+    @planner.on
+    async def plan(message):
+        with pytest.raises(af.RequestTimeout):
+            await planner.request("model", timeout_ms=inner_ms)
+        ended.append(round(sim.now))
+
+    user.request("planner", timeout_ms=40_000).ignore()
+    sim.run_for(100)
+    # A notification has no deadline to inherit.
+    user.send_to_agent(af.AgentMessage("notification", to="planner"))
+    sim.run_for(100)
+    assert ended == [waited_s, 100 + (inner_ms or 5_000) / 1_000]
