@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from agentflow._util.cells import with_cell_names
 from agentflow.agents.call import Call
 from agentflow.agents.consumer import current
 from agentflow.agents.handlers import MESSAGE_TYPES
@@ -203,7 +204,7 @@ class Requests:
                     agent=node.id,
                     request=message.id,
                 )
-                result.__cause__ = self._bus.pop_cause(message.id)
+                self._add_origin(result, message.id)
             if isinstance(result, BaseException):
                 call.settle(error=node.translate(result))
             else:
@@ -250,12 +251,19 @@ class Requests:
         if isinstance(result, Cancel):
             return asyncio.CancelledError()
         if isinstance(result, RemoteError):
-            result.__cause__ = self._bus.pop_cause(request_id)
+            self._add_origin(result, request_id)
         host = self._bus.host
         if isinstance(result, RequestTimeout) and result.agent in host.nodes:
             other = host.machine(result.agent)
             return other.explain_timeout(result, self._node.id) if isinstance(other, AgentMachine) else result
         return self._node.translate(result)
+
+    def _add_origin(self, error: RemoteError, request_id: str) -> None:
+        """Attach the handler's exception, and its traceback as text, since the handler may be in another program."""
+        error.__cause__ = self._bus.pop_cause(request_id)
+        # A handler that replies with an error message of its own chooses the report.
+        if isinstance(error.report, dict) and (traceback := error.report.get("traceback")):
+            error.add_note(f"\nIn the handler:\n{with_cell_names(str(traceback)).rstrip()}")
 
 
 def type_of_request(subject: str, msg_type: MessageType | str) -> MessageType:

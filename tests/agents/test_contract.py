@@ -487,6 +487,7 @@ def test_a_handler_that_raises_answers_with_an_error_and_the_agent_goes_on(home)
         a.request("b", 0).result(60)
     assert isinstance(caught.value.__cause__, ZeroDivisionError if home.is_one_process else type(None))
     assert "fragile" in caught.value.report["traceback"]
+    assert "in fragile" in caught.value.__notes__[0]
     assert caught.value.agent == "b"
     assert a.request("b", 4).result(60) == 0.25
     assert (b.stats().handled, b.stats().failed) == (1, 1)

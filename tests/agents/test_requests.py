@@ -1,6 +1,7 @@
 """Which handler a request reaches, how long it may take, and what its error shows."""
 
 import asyncio
+import traceback
 
 import pytest
 
@@ -58,3 +59,17 @@ def test_a_request_inside_a_handler_inherits_the_deadline(sim, inner_ms, waited_
     user.send_to_agent(af.AgentMessage("notification", to="planner"))
     sim.run_for(100)
     assert ended == [waited_s, 100 + (inner_ms or 5_000) / 1_000]
+
+
+def test_an_error_shows_the_line_of_each_handler_that_it_passed(sim):
+    user, planner, clerk = map(sim.agent, ("user", "planner", "clerk"))
+    clerk.on(lambda message: int(message.content))
+
+    @planner.on
+    async def plan(message):
+        return await planner.request("clerk", "x")
+
+    with pytest.raises(af.RemoteError) as caught:
+        user.request("planner").result()
+    shown = "".join(traceback.format_exception_only(caught.value))
+    assert shown.count("int(message.content)") == shown.count('planner.request("clerk", "x")') == 1
