@@ -9,7 +9,7 @@ The protocol is the pure state machine in `agentflow.core.agents`. This package 
   (`stream`).
 - `handlers`: `Handlers` maps message types and subjects to functions. `recorded` serves recorded replies.
 - `consumer`: `Consumer` runs the handlers, the synchronous ones in a `HandlerThread` (`thread`).
-- `activities`: `Activities` runs the background coroutines of `start`.
+- `activities`: `Activities` runs the background coroutines of `start`. `definition` recognises an edited one.
 
 A `Bus` (`bus`) carries the messages: `LiveBus` (`live`) in real time, `VirtualBus` in a simulation.
 

@@ -1,7 +1,7 @@
 """Runs an agent's background coroutines, which `AgentCommunication.start` adds.
 
-Invariant: an activity lasts until it returns or the agent is closed. A crash cancels it, and a restart runs it again
-from the beginning, like a restarted program.
+Invariant: an activity lasts until it returns, a new version of its function starts, or the agent is closed. A crash
+cancels it, and a restart runs it again from the beginning, like a restarted program.
 """
 
 from __future__ import annotations
@@ -10,10 +10,12 @@ import asyncio
 import functools
 import logging
 from collections.abc import Callable, Coroutine
+from types import CodeType
 from typing import Any, TypeVar
 
 from agentflow.agents.call import Call
 from agentflow.agents.consumer import current
+from agentflow.agents.definition import Definition
 from agentflow.agents.node import AgentNode, Serials
 from agentflow.errors import Closed
 
@@ -27,10 +29,16 @@ _log = logging.getLogger("agentflow")
 class _Activity:
     """A coroutine function, its current task, and the call that receives its result."""
 
-    __slots__ = ("call", "make", "name", "task")
+    __slots__ = ("call", "definition", "make", "name", "task")
 
-    def __init__(self, name: str, make: Callable[[], Coroutine[Any, Any, Any]], call: Call[Any]) -> None:
-        self.name, self.make, self.call = name, make, call
+    def __init__(
+        self,
+        name: str,
+        make: Callable[[], Coroutine[Any, Any, Any]],
+        call: Call[Any],
+        definition: Definition | None,
+    ) -> None:
+        self.name, self.make, self.call, self.definition = name, make, call, definition
         self.task: asyncio.Task[None] | None = None
 
 
@@ -42,21 +50,29 @@ class Activities:
         self._bus = node.bus
         self._by_number: dict[int, _Activity] = {}
         self._numbers = Serials(1)
+        self._latest: dict[str, CodeType] = {}
+        """The code that was last started under each qualified name."""
 
     def names(self) -> list[str]:
         """Return the function names of the unfinished activities."""
         return [activity.name for activity in list(self._by_number.values())]
 
     def start(
-        self, name: str, make: Callable[[], Coroutine[Any, Any, T]], cancel: Callable[[int], None]
+        self,
+        name: str,
+        make: Callable[[], Coroutine[Any, Any, T]],
+        cancel: Callable[[int], None],
+        definition: Definition | None = None,
     ) -> Call[T]:
         """Start an activity. If the returned call is cancelled, `cancel` is called with the activity's number."""
         error = self._node.unavailable()
         if error is not None:
             return Call.failed(self._bus, error)
+        if definition is not None:
+            self._cancel_replaced(definition)
         number = next(self._numbers)
         call: Call[T] = Call(self._bus, forget=lambda: cancel(number))
-        self._by_number[number] = _Activity(name, make, call)
+        self._by_number[number] = _Activity(name, make, call, definition)
         self._bus.soon(functools.partial(self._launch, number))
         return call
 
@@ -86,6 +102,16 @@ class Activities:
             activity.call.settle(
                 error=Closed(f"agent {self._node.id!r} was closed while {activity.name} ran")
             )
+
+    def _cancel_replaced(self, definition: Definition) -> None:
+        """Cancel the activities that run another version of a function."""
+        code = definition.code
+        if self._latest.get(code.co_qualname) is code:
+            return  # done at its first start, so that starting many takes linear time
+        self._latest[code.co_qualname] = code
+        for activity in list(self._by_number.values()):
+            if activity.definition is not None and definition.replaces(activity.definition):
+                activity.call.cancel()
 
     def _launch(self, number: int) -> None:
         """Create an activity's task on the loop, unless it was cancelled or launched in the meantime."""

@@ -20,6 +20,7 @@ from agentflow.agents.activities import Activities
 from agentflow.agents.bus import Bus, journaled
 from agentflow.agents.call import Call
 from agentflow.agents.consumer import Consumer
+from agentflow.agents.definition import definition_of
 from agentflow.agents.handlers import MESSAGE_TYPES, Handler, Handlers, as_topic
 from agentflow.agents.live import kernel_bus
 from agentflow.agents.node import AgentNode, HostedAgent
@@ -640,6 +641,9 @@ class AgentCommunication(Viewable, SuggestsNames):
         agent goes down, the coroutine is cancelled; it runs again from the beginning when the agent restarts. If it
         raises while nothing awaits it, the exception is logged.
 
+        One function may run several times at once. Starting a function that was defined again, as by an edited cell,
+        cancels this agent's coroutines of the earlier definition.
+
         Parameters
         ----------
         fn : coroutine function
@@ -678,7 +682,7 @@ class AgentCommunication(Viewable, SuggestsNames):
                 field="fn",
             )
         name = getattr(fn, "__name__", type(fn).__name__)
-        return self._activities.start(name, lambda: fn(*args, **kwargs), self._end)
+        return self._activities.start(name, lambda: fn(*args, **kwargs), self._end, definition_of(fn))
 
     @journaled
     def _end(self, activity: int) -> None:

@@ -1,6 +1,7 @@
 """Agents that act of their own accord, wherever they live."""
 
 import asyncio
+import functools
 
 import pytest
 
@@ -161,3 +162,43 @@ def print_nothing(message):
 def test_what_is_no_coroutine_function_is_refused_with_the_way_to_write_it(sim, wrong):
     with pytest.raises(af.InvalidConfig, match="the function itself"):
         sim.agent("a").start(wrong)
+
+
+@pytest.mark.parametrize("wrap", [lambda fn: fn, functools.partial])
+def test_starting_an_edited_function_cancels_its_earlier_version_also_in_a_replay(sim, wrap):
+    a, other = sim.agent("a"), sim.agent("other")
+    seen = []
+
+    def define(version):
+        cell = {"asyncio": asyncio, "seen": seen}
+        exec(f"async def watch(what):\n await asyncio.sleep(10)\n seen.append(({version}, what))", cell)
+        return wrap(cell["watch"])
+
+    old, new = define(1), define(2)
+    replaced = a.start(old, "pump")
+    other.start(old, "door")
+    sim.run_for(1)
+    a.start(new, "pump")
+    a.start(new, "valve")
+    sim.run_for(20)
+    with pytest.raises(asyncio.CancelledError):
+        replaced.result()
+    sim.rewind(to=15)
+    assert sorted(seen) == sorted(2 * [(1, "door"), (2, "pump"), (2, "valve")])
+
+
+def test_closures_and_namesakes_in_one_file_do_not_replace_each_other(sim):
+    def make(number):
+        if number:
+
+            async def work():
+                return await asyncio.sleep(1, number)
+        else:
+
+            async def work():
+                return await asyncio.sleep(1, "none")
+
+        return work
+
+    calls = [sim.agent("a").start(make(number)) for number in range(3)]
+    assert [call.result() for call in calls] == ["none", 1, 2]
