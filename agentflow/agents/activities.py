@@ -14,7 +14,7 @@ from types import CodeType
 from typing import Any, TypeVar
 
 from agentflow.agents.call import Call
-from agentflow.agents.consumer import current
+from agentflow.agents.consumer import current, current_agent
 from agentflow.agents.definition import Definition
 from agentflow.agents.node import AgentNode, Serials
 from agentflow.errors import Closed
@@ -120,6 +120,7 @@ class Activities:
             return
         context = self._bus.context()
         context.run(current.set, None)  # it is part of no conversation, even if a handler started it
+        context.run(current_agent.set, self._node.id)
         name = f"agentflow-agent-{self._node.id}-{activity.name}"
         activity.task = self._bus.loop.create_task(self._run(number, activity), name=name, context=context)
 

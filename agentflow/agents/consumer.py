@@ -32,7 +32,7 @@ from agentflow.errors import Closed, RequestTimeout
 from agentflow.execution.failures import report_of
 from agentflow.execution.tracing import spans_here
 
-__all__ = ["Consumer", "Handling", "current"]
+__all__ = ["Consumer", "Handling", "current", "current_agent"]
 
 READER_TIMEOUT_SECS: Final = 600.0
 """A streaming handler fails if its reader asks for no more parts for this many seconds."""
@@ -65,6 +65,9 @@ class Handling(msgspec.Struct, frozen=True):
 
 
 current: contextvars.ContextVar[Handling | None] = contextvars.ContextVar("agentflow.handling", default=None)
+
+current_agent: contextvars.ContextVar[str | None] = contextvars.ContextVar("agentflow.agent", default=None)
+"""The name of the agent whose handler or activity is running."""
 
 
 class _Window:
@@ -235,6 +238,7 @@ class Consumer:
     # --- reading ----------------------------------------------------------------------------------------------
 
     async def _read(self) -> None:
+        current_agent.set(self._id)
         loop = self._bus.loop
         while not self._stopped:
             mail, self._mail = self._mail, None

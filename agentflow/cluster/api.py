@@ -497,12 +497,15 @@ class ClusterAPI(Watchable, SuggestsNames):
         ...     print("only one program at a time gets here")
         only one program at a time gets here
         """
+        from agentflow.agents.consumer import current_agent
+
         self._backend.check_open()
         if self._backend.locks is None:
             raise InvalidConfig(f"no lock {key!r}: {NO_LOCKS}", field="key", value=key)
         task = current_task()
+        owner = current_agent.get() if task is None else task.worker
         return self._backend.locks.hold(
-            CLIENT if task is None else task.worker,
+            owner or CLIENT,
             key,
             metadata,
             backend=self._backend,

@@ -357,3 +357,28 @@ def test_a_coroutine_of_an_agent_submits_work_and_takes_locks_and_is_told_where_
             customer.request("clerk", msg_type="resource_query", timeout_ms=60_000).result(60)
         with pytest.raises(af.RemoteError, match="to_thread"):
             customer.request("clerk", msg_type="collaboration_request", timeout_ms=60_000).result(60)
+
+
+def test_a_lock_is_listed_under_the_agent_that_holds_it():
+    with af.Cluster(masters=1, workers=0) as cluster:
+        clerk = cluster.agent("clerk")
+
+        def owners():
+            return list(cluster.frames.locks().owner)
+
+        @clerk.on("plain")
+        def hold(message=None):
+            with cluster.lock("ledger"):
+                return owners()
+
+        @clerk.on("async")
+        async def hold_async(message=None):
+            async with cluster.lock("ledger"):
+                return await asyncio.to_thread(owners)
+
+        for subject in ("plain", "async"):
+            assert cluster.agent("user").request("clerk", timeout_ms=60_000, subject=subject).result() == [
+                "clerk"
+            ]
+        assert clerk.start(hold_async).result(60) == ["clerk"]
+        assert hold() == ["notebook"]
