@@ -59,12 +59,10 @@ class RecordedAnswers:
                     row.msg_type == "error",
                     "/part/" in row.id,
                 )
-                subject = (
-                    question.subject if isinstance(question.subject, str) else ""
-                )  # else a missing value
-                self._answers.setdefault(_key(question.msg_type, subject, question.content), []).append(
-                    answer
-                )
+                # The table has a missing value for an empty subject.
+                subject = question.subject if isinstance(question.subject, str) else ""
+                key = _key(question.msg_type, subject, question.content)
+                self._answers.setdefault(key, []).append(answer)
         if not self._answers:
             raise InvalidConfig(f"the table has no answers from {agent!r}", field="mail")
 
