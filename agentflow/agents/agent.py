@@ -329,6 +329,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         >>> client.request("server", "hello").result()
         'HELLO'
         """
+        msg_type = type_of_request(subject, msg_type)
         request = self._requests.prepare(
             to, content, timeout_ms, msg_type, ttl, correlation_id, subject=subject, patient=patient
         )
@@ -378,6 +379,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         ...     print(word, end=" | ")
         it | was | a | dark | night |
         """
+        msg_type = type_of_request(subject, msg_type)
         request = self._requests.prepare(
             to,
             content,
@@ -409,7 +411,7 @@ class AgentCommunication(Viewable, SuggestsNames):
         who : str or iterable of str
             A subject, to ask all other agents that are subscribed to it; or the names of the agents.
         content, timeout_ms, subject, msg_type, correlation_id
-            As for `request`. If `who` is a subject, it is the default for `subject`.
+            As for `request`. Without `subject`, a subject in `who` is sent along, but does not set the type.
 
         Returns
         -------
@@ -426,9 +428,10 @@ class AgentCommunication(Viewable, SuggestsNames):
         >>> author.request_all("review.text", "It was a dark night.").result()
         {'ann': 'too long', 'bob': 'fine'}
         """
+        msg_type = type_of_request(subject, msg_type)
         if isinstance(who, str):
             subject = subject or who
-            subscribers = self._bus.directory.route(as_subject(who), type_of_request(who, msg_type))
+            subscribers = self._bus.directory.route(as_subject(who), msg_type)
             names = tuple(name for name in subscribers if name != self.id)
         else:
             names = tuple(dict.fromkeys(who))

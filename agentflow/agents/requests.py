@@ -117,14 +117,9 @@ class Requests:
     ) -> Request:
         """Validate a request."""
         timeout = self._timeout_secs(timeout_ms)
-        subject = "" if subject is None else str(as_subject(subject))
+        subject = "" if subject is None else as_subject(subject)
         draft = AgentMessage(
-            type_of_request(subject, msg_type),
-            content,
-            to=to,
-            ttl=ttl,
-            correlation_id=correlation_id,
-            part=window,
+            as_type(msg_type), content, to=to, ttl=ttl, correlation_id=correlation_id, part=window
         )
         post = self._outbox.prepare(draft, (to,), subject)
         if not isinstance(to, str) or not to:
@@ -266,10 +261,11 @@ class Requests:
             error.add_note(f"\nIn the handler:\n{with_cell_names(str(traceback)).rstrip()}")
 
 
-def type_of_request(subject: str, msg_type: MessageType | str) -> MessageType:
+def type_of_request(subject: str | None, msg_type: MessageType | str) -> MessageType:
     """Return a request's type. A subject that names a type replaces the default, since `on` takes it for that type."""
     given = as_type(msg_type)
-    return as_type(subject) if subject in MESSAGE_TYPES and given is MessageType.TASK_REQUEST else given
+    names_a_type = isinstance(subject, str) and subject in MESSAGE_TYPES
+    return as_type(subject) if names_a_type and given is MessageType.TASK_REQUEST else given
 
 
 def _handler_expired() -> Expired:

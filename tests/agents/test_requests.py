@@ -1,6 +1,7 @@
 """Which handler a request reaches, how long it may take, and what its error shows."""
 
 import asyncio
+import enum
 import traceback
 
 import pytest
@@ -73,3 +74,16 @@ def test_an_error_shows_the_line_of_each_handler_that_it_passed(sim):
         user.request("planner").result()
     shown = "".join(traceback.format_exception_only(caught.value))
     assert shown.count("int(message.content)") == shown.count('planner.request("clerk", "x")') == 1
+
+
+def test_the_subject_that_selects_the_agents_does_not_change_the_type_of_the_request(sim):
+    worker = sim.agent("worker")
+    worker.subscribe(["status_update", "task_request"])
+    worker.on("task_request")(lambda message: message.type)
+    assert sim.agent("user").request_all("status_update").result() == {"worker": "task_request"}
+
+
+def test_a_subject_may_be_a_member_of_an_enum_of_strings(sim):
+    topics = enum.Enum("Topics", {"REVIEW": "review"}, type=str)
+    sim.agent("critic").on("review")(lambda message: "fine")
+    assert sim.agent("user").request_all(topics.REVIEW).result() == {"critic": "fine"}
