@@ -9,7 +9,7 @@ from typing import Final
 
 from agentflow._util.bytecode import instructions, nested_code, string_literals
 
-__all__ = ["assigned_globals", "global_names", "quoted_names"]
+__all__ = ["assigned_globals", "global_names"]
 
 _EVALUATING_BUILTINS: Final = frozenset({"eval", "exec", "globals"})
 _QUERY_METHODS: Final = frozenset({"query", "eval"})
@@ -19,7 +19,7 @@ _QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@([^\W\d]\w*)")
 
 @functools.lru_cache(maxsize=1024)
 def global_names(code: types.CodeType) -> tuple[str, ...]:
-    """Return the globals and builtins that code reads, inner functions and `quoted_names` included.
+    """Return the globals and builtins that code reads, also in inner functions, class bodies and strings.
 
     `co_names` would not do: it has attributes too, and `file.read()` is not about a global `read`.
 
@@ -28,7 +28,7 @@ def global_names(code: types.CodeType) -> tuple[str, ...]:
     >>> global_names((lambda table: len(table.query("amount > @LEAST"))).__code__)
     ('len', 'LEAST')
     """
-    return tuple(dict.fromkeys([*_names_in(code, "LOAD_GLOBAL"), *quoted_names(code)]))
+    return tuple(dict.fromkeys([*_names_in(code, "LOAD_GLOBAL"), *_quoted_names(code)]))
 
 
 @functools.lru_cache(maxsize=1024)
@@ -37,8 +37,7 @@ def assigned_globals(code: types.CodeType) -> tuple[str, ...]:
     return tuple(_names_in(code, "STORE_GLOBAL"))
 
 
-@functools.lru_cache(maxsize=1024)
-def quoted_names(code: types.CodeType) -> tuple[str, ...]:
+def _quoted_names(code: types.CodeType) -> tuple[str, ...]:
     """Return the names that code may look up through its string literals.
 
     These are the `@name`s of code that calls `DataFrame.query` or `eval`, and all words of code that uses the builtins

@@ -26,7 +26,7 @@ from typing import Any, TypeAlias
 from agentflow._util.cells import cell_lines, register_cell
 from agentflow._util.garbage import gc_paused
 from agentflow._util.global_generators import global_generator, module_of_generator
-from agentflow._util.global_names import quoted_names
+from agentflow._util.global_names import global_names
 from agentflow._util.late_annotations import cloud_pickler
 from agentflow._util.memoized import MEMOIZED
 from agentflow._util.patching import BORROWED
@@ -148,7 +148,7 @@ def _pickler() -> Any:
                 return reduce_class(obj, reduced, _version_of)
             match reduced[2]:  # with another layout, a quoted name raises a NameError that says what to do
                 case (_, {"__globals__": dict(sent)}):
-                    sent.update(_quoted_globals(obj))
+                    sent.update(_other_globals(obj, sent))
             return reduced
 
     return functools.reduce(_with, _reducers, Pickler)
@@ -164,17 +164,17 @@ def _load_lazy_module(name: str) -> None:
         getattr(sys.modules[package], module, None)
 
 
-def _quoted_globals(function: types.FunctionType) -> dict[str, Any]:
-    """Return the globals that a function refers to only in strings, as in `df.query("@limit")`.
+def _other_globals(function: types.FunctionType, sent: dict[str, Any]) -> dict[str, Any]:
+    """Return the globals that cloudpickle misses: those of class bodies, and of strings as in `df.query("@limit")`.
 
-    A word may match a global by coincidence, so values that cannot be pickled are skipped.
+    Such a name may match a global by coincidence, so values that cannot be pickled are skipped.
     """
-    names = quoted_names(function.__code__)
+    known = function.__globals__
+    names = [name for name in global_names(function.__code__) if name in known and name not in sent]
     if not names or _is_probed.get():
         return {}
-    known = function.__globals__
     with _setting(_is_probed, True):
-        return {name: known[name] for name in names if name in known and is_picklable(known[name])}
+        return {name: known[name] for name in names if is_picklable(known[name])}
 
 
 _is_probed: ContextVar[bool] = ContextVar("agentflow_is_probed", default=False)

@@ -100,6 +100,22 @@ def test_a_function_and_a_method_share_their_globals(place):
     assert [cluster.submit(with_vat, rate).result(timeout=SOON) for rate in (2, 3, 4)] == [20, 30, 40]
 
 
+def test_a_class_that_a_function_defines_reads_globals_in_its_body(place):
+    notebook = cell(
+        """
+import dataclasses, decimal
+VAT = 3
+def price(net):
+    @dataclasses.dataclass
+    class Bill:
+        net: decimal.Decimal
+        vat: int = VAT
+    return dataclasses.astuple(Bill(net))
+"""
+    )
+    assert place[1].submit(notebook["price"], 10).result(timeout=SOON) == notebook["price"](10) == (10, 3)
+
+
 def test_a_later_run_at_a_home_does_not_change_the_class_of_one_that_runs(place, tmp_path):
     kind, cluster = place
     notebook = cell(
