@@ -189,6 +189,22 @@ def task(path):
         assert len(cluster.outdated(cluster.map, names["task"], paths)) == 3
 
 
+@pytest.mark.parametrize("has_cache", [True, False])
+@pytest.mark.parametrize("path", ["given", "'data/2.dat'"], ids=["argument", "constant"])
+def test_a_named_file_that_native_code_did_not_find_counts_once_it_is_there(book, path, has_cache):
+    source = f"import ctypes, os\ndef task(given): return ctypes.CDLL(None).open(os.fsencode({path}), 0) >= 0"
+    argument = "data/2.dat" if path == "given" else None
+    with book.cluster(**({} if has_cache else {"cache": None})) as cluster:
+        run, found, computed = None, [], []
+        for is_there in (False, False, True):
+            if is_there:
+                Path("data/2.dat").write_text("1")
+            run = cluster.submit(book.restart(source)["task"], argument, reuse=None if has_cache else run)
+            found.append(run.result(timeout=SOON))
+            computed.append(len(run.wait(SOON).frames.attempts()))
+    assert (found, computed) == ([False, False, True], [1, 0, 1])
+
+
 def test_an_image_that_opencv_did_not_find_counts_once_it_is_there(book):
     cv2 = pytest.importorskip("cv2")
     task = book.restart("import cv2\ndef task(n): return cv2.imread(f'data/{n}.png') is not None")["task"]

@@ -193,7 +193,7 @@ class FileLog:
             LOADS.record(lambda path: _aspect_of(path) if _data_path(path) else None, hashes=self._hashes)
         if window is not None and (edited := self._resolve_watched(window)):
             return [], f"{shown(edited)} changed after it was read"
-        self._resolve_named()
+        self._resolve_named(is_native=window is not None)
         # A memo's fact comes last: what it remembers may be older than what this call has seen of the same file.
         inputs = self._inputs | {
             key: fact or self._look(*key)
@@ -224,7 +224,7 @@ class FileLog:
         is_read = (Aspect.CONTENTS, path) in self._inputs or (Aspect.DATABASE, path) in self._inputs
         return is_read or path in self.logs or is_within(path, self._outputs)
 
-    def _resolve_named(self) -> None:
+    def _resolve_named(self, *, is_native: bool) -> None:
         """Count a named file as an output if it has changed, and otherwise as an input."""
         for path, before in self._named.copy().items():
             if before == FOLDER or (before != ABSENT and self._is_known(path)) or path in self.logs:
@@ -236,6 +236,8 @@ class FileLog:
                 self._outputs.add(path)
             elif before != ABSENT:
                 self.read(_aspect_of(path), path)
+            elif is_native:  # no event reports a file that is not found
+                self.read(Aspect.EXISTENCE, path)
 
     def _resolve_watched(self, window: Window) -> str:
         """Count the files of a window. Return one that was edited after it had been read, or ""."""
