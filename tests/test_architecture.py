@@ -123,3 +123,14 @@ def test_the_layers_are_kept():
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_what_the_benchmarks_import_from_this_project_exists():
+    """Nothing else runs them, so a move would break them unnoticed."""
+    checked = 0
+    for path in sorted((PACKAGE.parent / "tests" / "benchmarks").glob("*.py")):
+        for node in ast.walk(ast.parse(path.read_text("utf-8"))):
+            if isinstance(node, ast.ImportFrom) and node.module.partition(".")[0] in ("agentflow", "tests"):
+                exec(ast.unparse(node), {})
+                checked += 1
+    assert checked

@@ -19,9 +19,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from tests.external.nats_server import NatsServer
-
 import agentflow as af
+from tests.support.nats_server import NatsServer
 
 CONTENT = {"action": "get_status", "n": 7}
 SHORT = "ping"

@@ -49,7 +49,7 @@ QUANTITIES = {
     "commits 1": Quantity("commits/s, one at a time", aims={"PySyncObj": 10.0}),
     "commits many": Quantity("commits/s, many at a time", aims={"PySyncObj": 30.0}),
     "masters": Quantity("messages/s between simulated masters"),
-    "own": Quantity("messages/s between simulated nodes of one's own"),
+    "own": Quantity("messages/s between simulated custom nodes"),
     "idle": Quantity("idle cluster, % of a core", more=False, limit=0.5),
 }
 

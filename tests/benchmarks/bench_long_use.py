@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import io
 import itertools
 import os
 import subprocess
@@ -60,7 +61,8 @@ def run_singles(cluster: af.Cluster) -> int:
 
 
 def run_failures(cluster: af.Cluster) -> int:
-    assert not cluster.map(print_and_fail, range(20)).wait().ok
+    with contextlib.redirect_stderr(io.StringIO()):  # the tasks' lines would bury the progress
+        assert not cluster.map(print_and_fail, range(20)).wait().ok
     return 20
 
 

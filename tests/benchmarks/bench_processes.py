@@ -59,7 +59,8 @@ def nats(requests: int) -> Iterator[Measures]:
     needs("nats")
     server_path = program("nats-server")
     import nats as client
-    from tests.external.nats_server import NatsServer
+
+    from tests.support.nats_server import NatsServer
 
     async def ask(url: str) -> list[float]:
         connection = await client.connect(url)

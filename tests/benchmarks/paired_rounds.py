@@ -22,8 +22,8 @@ Side = Callable[[], AbstractContextManager[Measures]]
 """Starts a side for as long as the `with`."""
 
 
-PROGRAMS = "/usr/local/bin:/usr/bin:/usr/sbin:/sbin:/bin"
-"""Where servers are looked for: an environment's folder may hold something else of that name."""
+PROGRAMS = os.pathsep.join(["/usr/local/bin:/usr/bin:/usr/sbin:/sbin:/bin", *os.get_exec_path()])
+"""Where servers are looked for. The system comes first, since an environment may hold something else of that name."""
 
 
 ENOUGH = 25.0
