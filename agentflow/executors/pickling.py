@@ -146,7 +146,7 @@ def _pickler() -> Any:
                 return reduced
             if isinstance(obj, type):
                 return reduce_class(obj, reduced, _version_of)
-            match reduced[2]:  # with another layout, a quoted name raises a NameError that says what to do
+            match reduced[2]:  # with another layout, reading one of `_other_globals` raises NameError
                 case (_, {"__globals__": dict(sent)}):
                     sent.update(_other_globals(obj, sent))
             return reduced

@@ -56,10 +56,8 @@ def _supervise(home: Home, nodes: Sequence[NodeId], starting: int) -> None:
         node_id, backoff = alive.pop(process)
         if status:
             why = cause_of(os.waitstatus_to_exitcode(status))
-            alive[_fork(partial(_restart, home, node_id, process, backoff.next_pause_secs(), why))] = (
-                node_id,
-                backoff,
-            )
+            restart = partial(_restart, home, node_id, process, backoff.next_pause_secs(), why)
+            alive[_fork(restart)] = node_id, backoff
 
 
 def _start(home: Home, node_id: NodeId, starting: int) -> None:

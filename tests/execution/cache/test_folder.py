@@ -81,9 +81,8 @@ def test_damaged_entries_are_computed_again_and_repaired(book, cluster, size):
     def calls():
         run = cluster.submit(book.restart(BLOCKS, SIZE=f"SIZE = {size}")["flow"])
         assert (run.result(timeout=SOON), run.result("block[1]", SOON)) == ([1, 2], b"\2" * size)
-        run.wait(
-            SOON
-        )  # a damaged value is computed again when it is read, and then so is what was derived from it
+        # A damaged value is computed again when it is read, and then so is what was derived from it.
+        run.wait(SOON)
         return book.calls()
 
     everything = calls()

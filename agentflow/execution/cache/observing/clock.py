@@ -227,10 +227,8 @@ class _Flow:
         code, own = value.code, value.code.steps[value.at].opname
         if own == "RAISE_VARARGS":  # it is in the message of an error, and a call that fails is not stored
             return []
-        if own == "RERAISE" or value.at + 1 == len(
-            code.steps
-        ):  # the trail has led into code that only cleans up
-            return None
+        if own == "RERAISE" or value.at + 1 == len(code.steps):
+            return None  # the trail has led into code that only cleans up
         after = code.steps[value.at + 1]
         if after.opname == "POP_TOP":  # a date may have gone into the name of a file
             return [] if is_timer else None

@@ -121,11 +121,15 @@ def _argument(at: int, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     )
 
 
+def _mode(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    return args[1] if len(args) > 1 else kwargs.get("mode", "r")
+
+
 # --- Python's files ---------------------------------------------------------------------------------------------
 
 
 def _open(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
-    mode = args[1] if len(args) > 1 else kwargs.get("mode", "r")
+    mode = _mode(args, kwargs)
     if kwargs.get("opener"):  # it decides which file is meant, and calls `os.open`
         return
     for path, by in _paths(seen, _argument(0, args, kwargs)):
@@ -295,8 +299,8 @@ def _watched(hook: Hook) -> Hook:
 
 
 def _reads_or_writes(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
-    mode = args[1] if len(args) > 1 else kwargs.get("mode", "r")
-    (_writes if str(mode).startswith("w") else _reads)(0)(seen, *args, **kwargs)
+    hook = _writes(0) if str(_mode(args, kwargs)).startswith("w") else _reads(0)
+    hook(seen, *args, **kwargs)
 
 
 def _declare(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
