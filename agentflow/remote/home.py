@@ -410,6 +410,18 @@ class Home:
         """Return whether a node is to be restarted if its process dies."""
         return os.path.exists(f"{self.folder}/nodes/{node_id}.supervised") and not self.is_stopped(node_id)
 
+    def mark_working(self, node_id: NodeId) -> None:
+        """Record that a worker's process has been given a task."""
+        (self.folder / "nodes" / f"{node_id}.working").touch(mode=0o600)
+
+    def pop_working(self, node_id: NodeId) -> bool:
+        """Undo `mark_working`, and return whether there was a mark to remove."""
+        try:
+            retry_in_use((self.folder / "nodes" / f"{node_id}.working").unlink)
+        except OSError:  # a mark that cannot be removed says nothing about the latest process
+            return False
+        return True
+
     def lock_file(self, node_id: NodeId) -> str:
         """Return the path of a node's lock file."""
         return f"{self.folder}/nodes/{node_id}.lock"  # a hot path, where `Path` is too slow

@@ -49,7 +49,7 @@ def _fork(work: Callable[[], None]) -> int:
 def _supervise(home: Home, nodes: Sequence[NodeId], starting: int) -> None:
     """Start the nodes and restart those that crash, until all have exited normally."""
     _redirect_output(os.devnull)
-    alive = {_fork(partial(_start, home, each, starting)): (each, Backoff()) for each in nodes}
+    alive = {_fork(partial(_start, home, each, starting)): (each, Backoff(home, each)) for each in nodes}
     os.close(starting)
     while alive:
         process, status = os.wait()

@@ -95,6 +95,8 @@ def worker_launcher(
     runner_for(executor, name=name, slots=slots).close(0.0)
 
     def make(worker: NodeId) -> tuple[Runner, bool]:
+        if home is not None:
+            _mark_working(home, worker)
         runner = runner_for(executor, name=worker, slots=slots, clock=clock, processes=processes)
         if projects is not None and isinstance(runner, ProcessRunner):
             runner.setup = projects.pool_setup
@@ -132,6 +134,14 @@ def worker_launcher(
         gate = AdmissionGate(adapts=lambda _: home is not None and slots == MAX_TASKS, sharers=sharers)
         return RunnerLauncher(call_runner, make, locks, report_wait, projects, board, gate)
     return _ThreadedLauncher(call_runner, make, locks, report_wait, projects, board)
+
+
+def _mark_working(home: Home, name: NodeId) -> None:
+    """Tell the supervisor that a crash from here on is no failure to start. A runner is made for the first task."""
+    try:
+        home.mark_working(name)
+    except OSError as error:
+        _log.warning("%s may be restarted slowly if a task crashes it: %s", name, error)
 
 
 def _output_folder(home: Home, name: NodeId) -> str:

@@ -17,7 +17,7 @@ from agentflow.remote.home import Home
 __all__ = ["Backoff", "await_restart", "cause_of", "claim", "is_wanted"]
 
 PAUSE_SECS: Final = 0.25
-"""The delay before the first restart. It doubles with each crash, and resets after `STEADY_SECS`."""
+"""The delay before the first restart. It doubles with each further failure to start."""
 
 PAUSE_SECS_MAX: Final = 30.0
 
@@ -26,16 +26,22 @@ STEADY_SECS: Final = 60.0
 
 
 class Backoff:
-    """The delays between the restarts of one node. Create it when the node is first started."""
+    """The delays between the restarts of one node. Create it when the node is first started.
 
-    def __init__(self) -> None:
+    A worker that was given a task has started. If tasks crash it, the masters limit how often each one is tried.
+    """
+
+    def __init__(self, home: Home, node_id: NodeId) -> None:
+        self._home = home
+        self._node_id = node_id
         self._began = time.monotonic()
         self._pause_secs = PAUSE_SECS
 
     def next_pause_secs(self) -> float:
         """Return the delay before the next restart. Call it once for each crash."""
         now = time.monotonic()
-        pause = PAUSE_SECS if now - self._began > STEADY_SECS else self._pause_secs
+        has_started = self._home.pop_working(self._node_id) or now - self._began > STEADY_SECS
+        pause = PAUSE_SECS if has_started else self._pause_secs
         self._began, self._pause_secs = now, min(2 * pause, PAUSE_SECS_MAX)
         return pause
 

@@ -51,7 +51,7 @@ def _start_node(home: Home, node_id: NodeId, why: str) -> subprocess.Popen[bytes
 
 def _keep_alive(home: Home, node_id: NodeId) -> None:
     """Run a node, and restart it after a crash for as long as it is wanted."""
-    backoff, why = Backoff(), ""
+    backoff, why = Backoff(home, node_id), ""
     while code := (process := _start_node(home, node_id, why)).wait():
         if not await_restart(home, node_id, process.pid, backoff.next_pause_secs()):
             return

@@ -14,6 +14,7 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.cli.stop import run_stop
+from agentflow.remote.home import Home
 from agentflow.remote.node_lock import holder
 from agentflow.server.restarts import PAUSE_SECS_MAX, Backoff, await_restart, is_wanted
 
@@ -110,8 +111,15 @@ def test_nodes_that_are_new_interpreters_are_guarded_and_ended_alike(cluster, tm
     assert "worker-1 has ended: it received a signal" in log
 
 
-def test_the_pause_doubles_up_to_a_limit_and_is_short_again_after_a_steady_life(monkeypatch):
-    backoff = Backoff()
+def test_the_crash_of_a_worker_that_got_a_task_is_no_failure_to_start(cluster):
+    backoff = Backoff(cluster.home, "worker-1")
+    assert [backoff.next_pause_secs() for _ in range(3)] == [0.25, 0.5, 1]
+    cluster.submit(int).wait(SOON)
+    assert [backoff.next_pause_secs() for _ in range(3)] == [0.25, 0.5, 1]
+
+
+def test_the_pause_doubles_up_to_a_limit_and_is_short_again_after_a_steady_life(monkeypatch, tmp_path):
+    backoff = Backoff(Home(tmp_path), "worker-1")
     assert [backoff.next_pause_secs() for _ in range(9)] == [0.25, 0.5, 1, 2, 4, 8, 16, 30, 30]
     monkeypatch.setattr("agentflow.server.restarts.STEADY_SECS", -1.0)
     assert backoff.next_pause_secs() == 0.25
