@@ -191,11 +191,17 @@ class HomeNodes(RemoteNodes):
         up = [each for each in masters if self.home.is_alive(each) and not self.home.is_stopped(each)]
         return len(up) >= majority(masters)
 
-    def ensure_majority(self) -> bool:
-        """If no majority of masters is up, start or resume all nodes; return whether that was needed."""
+    def ensure_running(self) -> bool:
+        """Start the nodes that have crashed, since their supervisor may be gone too.
+
+        If no majority of masters is up, start or resume all nodes, and return True.
+        """
+        down = [each for each in self.ids if not self.home.is_alive(each)]
         if self.has_majority:
+            if crashed := list(filter(self.home.is_supervised, down)):
+                self.start(*crashed)
             return False
-        self.start(*(each for each in self.ids if not self.home.is_alive(each)))
+        self.start(*down)
         for node_id in self.ids:
             if self.home.is_stopped(node_id):
                 self.resume(node_id)

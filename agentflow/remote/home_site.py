@@ -223,7 +223,7 @@ class HomeSite(Site):
         if self._observe_only:
             self._await_leader(OBSERVE_SECS)
         else:
-            self._await_leader(START_SECS if self._nodes.ensure_majority() else ELECTION_SECS)
+            self._await_leader(START_SECS if self._nodes.ensure_running() else ELECTION_SECS)
 
     def change_settings(self, fields: Sequence[str], change: Callable[[HomeSettings], HomeSettings]) -> None:
         """Store new settings and stop the nodes, which read them only at startup. Raise if a run is unfinished."""

@@ -60,8 +60,9 @@ def run_node(home: Home, node_id: NodeId, lock: int, why: str = "") -> NoReturn:
             status = _run(home, node_id, settings, lock)
         finally:
             # A master that fails by itself, as on a damaged disk, would fail again. `diagnose` shows its error.
+            stays_down = is_master or status == 0
             # If its home was deleted, the files at that path belong to another cluster.
-            if is_master and os.fstat(lock).st_nlink:
+            if stays_down and os.fstat(lock).st_nlink:
                 home.end_supervision(node_id)
     except BaseException:
         traceback.print_exc()

@@ -1,5 +1,6 @@
 """Nodes of a home that die come back by themselves, unless somebody wants them down."""
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -87,6 +88,21 @@ def test_a_master_that_is_ended_between_its_crash_and_its_restart_stays_down(tmp
             supervisor.resume()
         until(lambda: has_exited(supervisor))
         assert (home.living(), home.node("master-1").life) == ([], 1)
+
+
+def test_opening_a_home_starts_the_nodes_that_died_with_their_supervisor_and_no_others(tmp_path):
+    with af.Cluster(masters=1, workers=3, home=tmp_path) as cluster, contextlib.ExitStack() as stack:
+        stack.callback(cluster.shutdown)
+        home = cluster.home
+        until(lambda: all(home.address_of(f"worker-{each}") for each in (1, 2, 3)))
+        psutil.Process(holder(home.lock_file("master-1"))).parent().kill()
+        home.signal("worker-1", signal.SIGKILL)
+        home.signal("worker-2", signal.SIGTERM)
+        cluster.kill("worker-3")
+        until(lambda: home.living() == ["master-1"])
+        with af.Cluster(home=tmp_path) as again:
+            assert again.submit(abs, -1).result(timeout=SOON) == 1
+        assert home.living() == ["master-1", "worker-1"]
 
 
 def has_exited(process):
