@@ -42,7 +42,7 @@ from agentflow.core.scheduling import HealthCheckConfig, Workflow
 from agentflow.deploy.checks import checked_timeout, checked_type
 from agentflow.deploy.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
 from agentflow.deploy.realtime_backend import LeftRunning, RealtimeBackend
-from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS
+from agentflow.deploy.worker_spec import MASTERS, MAX_TASKS, SEED, WORKERS
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.initializer import initializer_of
@@ -173,7 +173,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
 
     def __init__(
         self,
-        masters: int = 3,
+        masters: int = MASTERS,
         workers: int | dict[str, Any] = WORKERS,
         *,
         max_tasks: int = MAX_TASKS,
@@ -185,7 +185,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         name: str | None = None,
         health: HealthCheckConfig | None = None,
         network: Network | None = None,
-        seed: int = 0,
+        seed: int = SEED,
         trace_limit: int | None = 250_000,
         speed: float = 1.0,
         max_result_bytes: int | None = None,

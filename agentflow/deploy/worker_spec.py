@@ -14,7 +14,7 @@ from agentflow.ids import NodeId
 
 
 class Default(int):
-    """An integer that is a default and not the user's choice, so it may be adjusted to the machine."""
+    """An integer that is a default and not the user's choice, so it yields to the machine or to a home's setting."""
 
 
 MAX_TASKS: Final = Default(4)
@@ -22,6 +22,9 @@ MAX_TASKS: Final = Default(4)
 
 WORKERS: Final = Default(4)
 """The default number of workers."""
+
+MASTERS: Final = Default(3)
+SEED: Final = Default(0)
 
 
 @dataclasses.dataclass(frozen=True)

@@ -25,7 +25,7 @@ from agentflow.execution.locks import ClusterLocks
 from agentflow.remote.defaults import HEALTH, raft_config
 from agentflow.remote.home import FORMAT, HomeSettings, WorkerSettings, new_cluster_id
 
-__all__ = ["changed_settings", "new_settings", "settings_of", "spec_of"]
+__all__ = ["changed_settings", "check_fixed", "given_arguments", "new_settings", "settings_of", "spec_of"]
 
 LINGER_SECS: Final = 86_400.0
 """The default time for which a cluster keeps running without a client or an active run."""
@@ -74,9 +74,9 @@ def new_settings(
         began=time.time(),
         asked={
             "masters": masters,
-            "workers": dict(workers) if isinstance(workers, Mapping) else _plain(workers),
+            "workers": dict(workers) if isinstance(workers, Mapping) else len(specs),
             "executor": executor,
-            "max_tasks": _plain(max_tasks),
+            "max_tasks": _slots_of(specs, max_tasks),
         },
         raft={**{each: getattr(raft, each) for each in raft.__dataclass_fields__}, "peers": names},
         health={each: getattr(health_check, each) for each in health_check.__dataclass_fields__},
@@ -94,8 +94,28 @@ def new_settings(
     )
 
 
-def _plain(number: Any) -> Any:
-    return int(number) if isinstance(number, Default) else number
+def _slots_of(specs: list[WorkerSpec], max_tasks: int) -> int | list[int]:
+    """Return the slots of every worker, or of each if the default has divided the cores unevenly."""
+    slots = [int(spec.max_tasks) for spec in specs] or [int(max_tasks)]
+    return slots[0] if len(set(slots)) == 1 else slots
+
+
+def given_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the arguments of `Cluster` that the user has chosen. For the others, a home keeps its settings."""
+    return {name: value for name, value in arguments.items() if not isinstance(value, Default | None)}
+
+
+def check_fixed(home: os.PathLike[str], current: HomeSettings, given: Mapping[str, Any]) -> None:
+    """Raise `InvalidConfig` if a given argument would change a setting that is fixed at creation."""
+    made = _arguments_of(current)
+    for field, alternative in FIXED.items():
+        if field in given and given[field] != made[field]:
+            alias = ", and also max_workers=" if field in ("workers", "max_tasks") else ""
+            raise InvalidConfig(
+                f"{os.fspath(home)} has a cluster that was made with {field}={made[field]!r}, not {given[field]!r}. "
+                f"Leave {field}= out to open it{alias}; {alternative}. Or name another home",
+                field=field,
+            )
 
 
 def changed_settings(
@@ -117,16 +137,10 @@ def changed_settings(
     InvalidConfig
         If an argument would change a setting that is fixed at creation.
     """
+    check_fixed(home, current, given)
     made, asked = _arguments_of(current), _arguments_of(wanted)
     fields = tuple(field for field in given if field in made and made[field] != asked[field])
     for field in fields:
-        if field in FIXED:
-            alias = ", and also max_workers=" if field in ("workers", "max_tasks") else ""
-            raise InvalidConfig(
-                f"{os.fspath(home)} has a cluster that was made with {field}={made[field]!r}, not {given[field]!r}. "
-                f"Leave {field}= out to open it{alias}; {FIXED[field]}. Or name another home",
-                field=field,
-            )
         if field == "config":
             changes: dict[str, Any] = {"raft": {**wanted.raft, "peers": current.raft["peers"]}}
         elif field == "executor":

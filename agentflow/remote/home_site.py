@@ -17,7 +17,6 @@ from agentflow.core.raft.quorum import majority
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.checks import check_setting_types, checked_masters
 from agentflow.deploy.masters import master_config
-from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS
 from agentflow.errors import Closed, InvalidConfig, Refused, TimedOut
 from agentflow.execution.compile import CallTable
 from agentflow.execution.locks import ClusterLocks
@@ -33,7 +32,7 @@ from agentflow.remote.home import Home, HomeSettings
 from agentflow.remote.home_clients import registered
 from agentflow.remote.home_nodes import HomeDeployment, HomeNodes
 from agentflow.remote.home_repair import certify, repair_settings
-from agentflow.remote.home_settings import changed_settings, new_settings
+from agentflow.remote.home_settings import changed_settings, given_arguments, new_settings
 from agentflow.remote.resources import write_error
 from agentflow.remote.values import home_locks, home_values
 from agentflow.transport.certificates import Role
@@ -54,9 +53,6 @@ ELECTION_SECS: Final = 10.0
 
 OBSERVE_SECS: Final = 5.0
 """How long an observer waits for a leader, in case an election is in progress."""
-
-NOT_GIVEN: Final[dict[str, Any]] = {"masters": 3, "workers": WORKERS, "max_tasks": MAX_TASKS, "seed": 0}
-"""The argument values that mean "keep the home's setting". For arguments not listed here, that value is None."""
 
 NEW_HOME: Final[dict[str, Any]] = {"executor": "threads", "lock_ttl_secs": 10.0}
 """The defaults that apply only to a new home."""
@@ -84,10 +80,9 @@ def open_home(
     """Create or open a home, start its nodes if necessary, and wait for a leader. The parameters are those of `Cluster`."""
     if requested["executor"] is not None:
         check_executor(requested["executor"])
-    requested["masters"] = checked_masters(requested["masters"])
+    given, masters = given_arguments(requested), checked_masters(requested["masters"])
     check_setting_types(config=requested["config"], health=requested["health"], network=network, name=name)
-    given = {field: value for field, value in requested.items() if value != NOT_GIVEN.get(field)}
-    wanted = new_settings(**{**requested, **NEW_HOME, **given})
+    wanted = new_settings(**{**requested, **NEW_HOME, **given, "masters": masters})
     home, observe_only = Home(folder), isinstance(folder, ObservedFolder)
     repair_settings(home, wanted)
     settings, is_new = home.found(lambda: wanted)

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 import agentflow as af
+from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS
 from agentflow.remote import node_lock
 from agentflow.remote.home import Home
 from agentflow.remote.home_settings import changed_settings, new_settings
@@ -78,6 +79,23 @@ def test_a_home_refuses_another_setting_than_its_cluster_has(tmp_path, field, va
     Home(tmp_path).found(lambda: new_settings(**USUAL))
     with pytest.raises(af.InvalidConfig, match=f"made with {field}=.* Leave {field}= out to open it"):
         af.Cluster(home=tmp_path, **{field: value})
+
+
+@pytest.mark.parametrize("name", [None, "open already"])
+def test_a_number_that_equals_the_default_is_refused_like_any_other(tmp_path, name):
+    made = {"masters": 1, "workers": 0, "max_tasks": 1, "seed": 1}
+    Home(tmp_path).found(lambda: new_settings(**{**USUAL, **made}))
+    with af.Cluster(home=tmp_path, name=name) as cluster, ExitStack() as stack:
+        stack.callback(cluster.shutdown)
+        for field in made:
+            with pytest.raises(af.InvalidConfig, match=f"made with {field}={made[field]}, not"):
+                af.Cluster(home=tmp_path, name=name, **{field: USUAL[field]})
+
+
+def test_a_home_records_the_numbers_that_the_defaults_came_to(monkeypatch):
+    monkeypatch.setattr("agentflow.deploy.checks.core_count", lambda: 2)
+    made = new_settings(**{**USUAL, "executor": "processes", "workers": WORKERS, "max_tasks": MAX_TASKS})
+    assert (made.asked["workers"], made.asked["max_tasks"]) == (2, 1)
 
 
 @pytest.mark.parametrize(
