@@ -55,6 +55,7 @@ from agentflow.objects.bulk_copies import Layout
 from agentflow.objects.copying import IMMUTABLE, CopyContext
 from agentflow.objects.engine_values import ON_ENGINE, Part, joined
 from agentflow.objects.lending import Loan, Result, StoredValue, combine
+from agentflow.objects.shared_files import SharedFiles
 from agentflow.objects.shared_memory import MANY_READERS
 from agentflow.objects.sizes import size_bytes
 from agentflow.objects.temporary_values import TemporaryValue
@@ -180,6 +181,15 @@ class CallRunner:
         self._last_single: Callable[[], Workflow | None] = lambda: None
         """A weak reference to the latest workflow of one call whose arguments were slow to copy."""
         self._latest = _ReadTable()
+
+    def is_same_cluster(self, other: object) -> bool:
+        """Return whether another runner serves the same cluster, as when a task opens the home that it runs at."""
+        if other is self:
+            return True
+        own, its = self.objects, other.objects if isinstance(other, CallRunner) else None
+        if not (isinstance(own, SharedFiles) and isinstance(its, SharedFiles)):
+            return False
+        return own.folder.resolve() == its.folder.resolve()
 
     def perform(
         self, order: Order, given: HeldInputs | None = None, context: BatchContext = _NO_WORKER

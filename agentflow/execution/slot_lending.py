@@ -23,6 +23,7 @@ from agentflow.ids import AttemptId, RunId
 __all__ = [
     "LEND_AFTER_SECS",
     "Lender",
+    "capped_attempt_here",
     "follow_threads",
     "is_in_task",
     "lending",
@@ -38,12 +39,15 @@ LEND_AFTER_SECS = 0.002
 class Lender(Protocol):
     """The object that runs a task, and can reuse its slot while it waits."""
 
+    lends: bool
+    """Whether it tells the masters about waits. With a user's executor, a task keeps its slot."""
+
     def lend(self, attempt: AttemptId, run: RunId) -> None:
         """Free the slot of an attempt that is waiting for a run."""
         ...
 
-    def take_back(self, attempt: AttemptId) -> None:
-        """Resume an attempt whose wait has ended."""
+    def take_back(self, attempt: AttemptId, run: RunId) -> None:
+        """End an attempt's wait for a run. It resumes unless it has other waits."""
         ...
 
     def is_of(self, calls: object) -> bool:
@@ -102,6 +106,15 @@ def order_here(calls: object) -> Order | None:
     return None if slot is None or not slot[0].is_of(calls) else slot[1]
 
 
+def capped_attempt_here(calls: object) -> AttemptId | None:
+    """Return the current attempt if it belongs to this cluster, and gives up its place under `max_running=` to wait."""
+    slot = _current_slot()
+    if slot is None:
+        return None
+    lender, order = slot
+    return order.attempt if order.is_capped and lender.lends and lender.is_of(calls) else None
+
+
 def level_here() -> int:
     """Return the nesting level for a run that is submitted from here: 0 outside tasks."""
     slot = _current_slot()
@@ -117,9 +130,10 @@ def lending(calls: object, run: RunId) -> Iterator[None]:
             yield
         return
     lender, order = slot
-    lender.lend(order.attempt, run if lender.is_of(calls) else f"{run} of another cluster")
+    awaited = run if lender.is_of(calls) else f"{run} of another cluster"
+    lender.lend(order.attempt, awaited)
     try:
         with lending_turn():
             yield
     finally:
-        lender.take_back(order.attempt)
+        lender.take_back(order.attempt, awaited)

@@ -377,19 +377,18 @@ class WorkerRunner:
 
     def is_of(self, calls: object) -> bool:
         """Return whether this worker belongs to the cluster with this `CallRunner`."""
-        return calls is self._calls
+        return self._calls.is_same_cluster(calls)
 
-    def take_back(self, attempt: AttemptId) -> None:
-        """Resume an attempt. It runs alongside any task that has taken its slot in the meantime."""
+    def take_back(self, attempt: AttemptId, run: RunId) -> None:
+        """End a wait. After its last one, an attempt runs alongside any task that has taken its slot in the meantime."""
         with self._waits_lock:
             waits = self.waits[attempt]
-            waits.pop()
-            if waits:
-                return
-            del self.waits[attempt]
-        if self.lends and attempt in self.orders:
-            assert self._notify is not None, "implied by self.lends"
-            self._notify(Wait(attempt))
+            waits.remove(run)
+            if not waits:
+                del self.waits[attempt]
+            if self.lends and attempt in self.orders:
+                assert self._notify is not None, "implied by self.lends"
+                self._notify(Wait(attempt, *waits[:1]))
 
     # --- locks --------------------------------------------------------------------------------------------
 
