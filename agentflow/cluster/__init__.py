@@ -38,6 +38,7 @@ The other modules:
 - `apply_inputs`, `apply_calls`, `lazy_row`: reading rows and groups, and passing them to a function as pandas does.
 - `feeder`, `call_window`: submitting a job as a series of runs, for `imap`, `as_executor` and `as_joblib`.
 - `task_errors`, `root_causes`: the error that a reader gets for a task without a result, and the failure behind it.
+- `task_waits`: a task's wait for a part of a run, and for its place under `max_running=` afterwards.
 - `task_output`: showing what tasks print to the code that waits for them.
 - `unattended`: dropped calls, unread failures, and the runs that an error or an interrupt leaves behind.
 - `run_items`: which tasks of a run its readers report.

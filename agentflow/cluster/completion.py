@@ -19,13 +19,13 @@ from agentflow.cluster.run import Run, cluster_of, exception_among, note_interru
 from agentflow.cluster.run_items import is_in_chunks, only_map
 from agentflow.cluster.suggestions import ARGUMENTS_OF_AS_COMPLETED, OF_AS_COMPLETED
 from agentflow.cluster.task_output import TaskOutput, wait_showing
+from agentflow.cluster.task_waits import waiting_for_part
 from agentflow.cluster.unattended import SHOWN_RUNS
 from agentflow.core.control.runs import SETTLED
 from agentflow.core.scheduling.handles import RunOutput
 from agentflow.deploy.backend import Backend
 from agentflow.deploy.checks import checked_timeout
 from agentflow.errors import InvalidConfig, TimedOut
-from agentflow.execution.slot_lending import lending
 from agentflow.ids import TaskId
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.waiting import JobCounts, Watcher
@@ -232,7 +232,7 @@ class _FinishedRuns(SuggestsNames, Iterator[Run[T]]):
         if self._shows_progress:
             waiter = self._watcher = self._watcher or Watcher(run, oldest, job=self._counts)
             waiter.turn_to(run, oldest)
-        with lending(run.backend.calls, run.id):
+        with waiting_for_part(run.backend, run.id, lambda: run.done, left):
             wait = functools.partial(
                 waiter.wait, self._changed, lambda: bool(self._finished) or not self._unread
             )

@@ -21,6 +21,7 @@ from agentflow.cluster.results import ResultReader, raised_by
 from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.task_output import OutputLimit, TaskOutput, wait_showing
+from agentflow.cluster.task_waits import waiting_for_part
 from agentflow.core.control.runs import SETTLED
 from agentflow.core.scheduling.task_options import OPTIONS, GivenOptions
 from agentflow.deploy.backend import Backend
@@ -35,7 +36,6 @@ from agentflow.errors import (
     TimedOut,
     Unknown,
 )
-from agentflow.execution.slot_lending import lending
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.waiting import JobCounts, Watcher
 from agentflow.runtime.wait import InterruptSafeCondition
@@ -217,7 +217,7 @@ class Feeder(Generic[T]):
             waiter = self._watcher = self._watcher or Watcher(oldest.progress, oldest.run, job=self._counts)
             waiter.turn_to(oldest.progress, oldest.run)
         wait = functools.partial(waiter.wait, self.changed, is_over)
-        with lending(backend.calls, run):
+        with waiting_for_part(backend, run, lambda: oldest is None or oldest.progress.done, timeout):
             # Only a simulation returns early, when no event is left that could end the wait.
             if not wait_showing(backend, wait, timeout, self.outputs) and timeout is None:
                 raise TimedOut(f"{run} will not finish {what}. {diagnose_run(backend, run)}", run=run)

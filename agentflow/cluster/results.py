@@ -16,6 +16,7 @@ from agentflow.cluster.root_causes import RootCauses, recorded_root
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.cluster.task_errors import ErrorSource, TaskErrors
 from agentflow.cluster.task_output import wait_showing
+from agentflow.cluster.task_waits import waiting_for_part
 from agentflow.core.control.rules import RULES
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.deploy.checks import checked_timeout
@@ -28,7 +29,7 @@ from agentflow.errors import (
     Unknown,
 )
 from agentflow.errors.tracebacks import detached
-from agentflow.execution.slot_lending import LEND_AFTER_SECS, is_in_task, lending
+from agentflow.execution.slot_lending import LEND_AFTER_SECS, is_in_task
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.waiting import Watcher
@@ -98,8 +99,9 @@ def _wait(
     brief = LEND_AFTER_SECS if timeout is None else min(timeout, LEND_AFTER_SECS)
     if backend.wait(run.changed, done, brief):
         return True
-    with lending(backend.calls, run.id):
-        return backend.wait(run.changed, done, None if timeout is None else timeout - brief)
+    left = None if timeout is None else timeout - brief
+    with waiting_for_part(backend, run.id, lambda: run.done, left):
+        return backend.wait(run.changed, done, left)
 
 
 class ResultSource(ErrorSource, Protocol):

@@ -31,6 +31,7 @@ from agentflow.cluster.run_progress import RunProgress
 from agentflow.cluster.suggestions import OF_RUN
 from agentflow.cluster.table import table_of
 from agentflow.cluster.task_output import showing_on_loop
+from agentflow.cluster.task_waits import awaiting_part
 from agentflow.cluster.unattended import Runs, note_other_calls, on_interrupt, still_running_note
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.origin import Origin
@@ -373,8 +374,9 @@ class Run(HasOutput, Watchable, SuggestsNames, Generic[Result_co]):
                 if backend.moves_time and not backend.is_moving:
                     self._wait_for_more(seen, None, watcher)
                 else:
-                    with lending(backend.calls, self.id), showing_on_loop(run.output):
-                        await watcher.wait_async(run.when_changed(seen))
+                    async with awaiting_part(backend, self.id, lambda: run.done):
+                        with showing_on_loop(run.output):
+                            await watcher.wait_async(run.when_changed(seen))
         self._raise_if_lost()
 
     def _wait_for_more(self, seen: int, timeout: float | None, watcher: Watcher | None) -> None:

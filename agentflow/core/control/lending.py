@@ -11,14 +11,23 @@ finishes. Locks are never lent. A shared slot is lent only while all its attempt
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from agentflow.core.control.commands import Waits
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId, RunId
 
-__all__ = ["lend_slots", "lent_levels", "reclaim_slots"]
+__all__ = ["has_new_waits", "lend_slots", "reclaim_slots"]
+
+
+def has_new_waits(tables: Tables, worker: WorkerState, waits: Collection[tuple[AttemptId, RunId]]) -> bool:
+    """Return whether a worker's list of waiting attempts differs from what the plane knows."""
+    if not (waits or tables.caps.waits or worker.lent):
+        return False
+    known = {each for each in tables.caps.waits.items() if each[0] in worker.running}
+    reported = {each for each in waits if each[0] in worker.running}
+    return known != reported or lent_levels(tables, worker, waits) != worker.lent
 
 
 def lent_levels(
@@ -44,6 +53,8 @@ def lend_slots(tables: Tables, waits: Waits) -> None:
     worker = tables.workers.get(waits.worker)
     if worker is None or worker.epoch != waits.epoch or not worker.alive:
         return
+    others = {attempt: run for attempt, run in tables.caps.waits.items() if attempt not in worker.running}
+    tables.caps.waits = others | {attempt: run for attempt, run in waits.runs if attempt in worker.running}
     levels = lent_levels(tables, worker, waits.runs)
     reclaim_slots(tables, worker, [attempt for attempt in worker.lent if attempt not in levels])
     for attempt in [each for each in levels if each not in worker.lent]:

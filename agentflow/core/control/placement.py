@@ -314,6 +314,21 @@ class Lane(msgspec.Struct):
             is_pooled = each.task == POOLED
             yield msgspec.structs.replace(each, task=next(pools[each.run.id])[1]) if is_pooled else each
 
+    def take(self, run: RunState) -> Waiting | None:
+        """Remove the first position of a run and return it, if it has one. The search is that of `remove`."""
+        tasks = self.tasks
+        earlier = bisect_left(tasks, run.submitted_at, key=_AT)
+        tasks.rotate(-earlier)
+        passed = next((at for at, each in enumerate(tasks) if each.run is run), None)
+        tasks.rotate(earlier)
+        if passed is None:
+            return None
+        ahead = (earlier + passed) % len(tasks)
+        tasks.rotate(-ahead)
+        first = self.pop()
+        tasks.rotate(ahead)
+        return first
+
     def remove(self, run: RunState, most: int) -> int:
         """Drop the positions of a run that has `most` in all lanes, and return their number.
 
@@ -487,6 +502,14 @@ class ReadyQueue:
         first = lane.pop()
         assert first.order == waiting.order, "a lane is served from its head"
         self.depth[lane.priority] -= 1
+
+    def take(self, run: RunState, demand: Demand) -> Waiting | None:
+        """Remove a run's first task with this demand, ahead of other runs, and return it if there is one."""
+        for _, lane in sorted(self._lanes.get(demand, {}).items(), reverse=True):
+            if (first := lane.take(run)) is not None:
+                self.depth[lane.priority] -= 1
+                return first
+        return None
 
     def remove(self, run: RunState) -> None:
         """Drop all tasks of a run. Call this while they are still READY."""

@@ -16,7 +16,7 @@ import math
 from collections.abc import Sequence
 from typing import Any, TypeAlias
 
-from agentflow.core.control import lending, poison, sharing, task_life
+from agentflow.core.control import handover, lending, poison, sharing, task_life
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.batching import BatchPlan, cost_of
 from agentflow.core.control.commands import (
@@ -527,6 +527,7 @@ class Plane:
         tables = self.tables
         queue = self.queue
         demands = queue.demands()
+        vacant = handover.count_handovers(tables) if self.caps.waits or self.caps.handed_over else []
         if not demands and tables.probe is None:
             return
         open_workers = [
@@ -538,6 +539,8 @@ class Plane:
             open_workers = poison.run_probe(tables, tables.probe, open_workers)
         if not demands or not open_workers:
             return
+        if vacant:
+            handover.fill_places(tables, vacant, open_workers, self.admitted)
         demands = self.admitted(demands)
         if len(demands) == 1 and not ((only := demands[0])[1] or only[3] or any(only[5:])):
             self._place_uniform(only, open_workers)

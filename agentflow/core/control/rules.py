@@ -77,6 +77,8 @@ class Rules(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     workers_time_calls: bool = False
     """Whether timeouts are left to the workers. Otherwise the plane also counts them, from the assignment."""
+    hands_over_places: bool = False
+    """Whether a call with a cap gives its place to the calls of its function that it waits for; see `handover`."""
     reserve_after_secs: float = 2.0
     """After a task has waited this long for resources, they are reserved for it as they become free."""
     ask_again_secs: float = 0.5
@@ -111,6 +113,11 @@ class Rules(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 RULES: Final = Rules(
-    minimum_secs=0.05, open_stretch=10, may_skip_ahead=False, workers_time_calls=True, reruns_readers=True
+    minimum_secs=0.05,
+    open_stretch=10,
+    may_skip_ahead=False,
+    workers_time_calls=True,
+    reruns_readers=True,
+    hands_over_places=True,
 )
 """The rules of new runs."""

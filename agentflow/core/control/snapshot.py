@@ -14,6 +14,7 @@ from agentflow.core.control.attempts import Live
 from agentflow.core.control.caps import Caps
 from agentflow.core.control.commands import decode
 from agentflow.core.control.gate import HeldUp
+from agentflow.core.control.handover import count_handovers
 from agentflow.core.control.identity import ClusterIdentity
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
@@ -30,7 +31,7 @@ VERSION = 7
 READABLE = (2, 3, 4, 5, 6, VERSION)
 """The snapshot formats that can be loaded. Missing fields get their defaults.
 
-Format 6 lacks outdated attempts, retired workflows and uncached tasks.
+Format 6 lacks outdated attempts, retired workflows, uncached tasks, waits and the programs of runs.
 Format 5 also lacks rules, allowances, caps and ranges; format 4 also lacks rate limits, shared slots, function names and peak
 memory; format 3 also lacks the identity, steps and ticks; format 2 also lacks
 orders, costs and batches.
@@ -63,6 +64,7 @@ class PlaneImage(msgspec.Struct, frozen=True):
     ticks: dict[str, list[tuple[float, str]]] = {}
     meters: list[Meter] = []
     given_up: dict[AttemptId, tuple[str, NodeId]] = {}
+    waits: list[tuple[AttemptId, RunId]] = []
 
 
 class _Version(msgspec.Struct, frozen=True):
@@ -116,6 +118,7 @@ def save(plane: Plane) -> bytes:
             ticks=tables.ticks,
             meters=list(tables.rates.meters.values()),
             given_up=tables.caps.given_up,
+            waits=sorted(tables.caps.waits.items()),
         )
     )
 
@@ -181,6 +184,8 @@ def load(data: bytes) -> Plane:
         tables.gate.enter(live.run.option(live.task).locks, attempt)
         if cap := live.run.option(live.task).cap:
             tables.caps.enter(cap.function)
+    tables.caps.waits = dict(image.waits)
+    count_handovers(tables)
     return Plane(tables)
 
 

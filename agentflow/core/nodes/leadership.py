@@ -27,7 +27,7 @@ from agentflow.core.control.commands import (
     WorkerLost,
 )
 from agentflow.core.control.identity import BeginEra, DiskSeen
-from agentflow.core.control.lending import lent_levels
+from agentflow.core.control.lending import has_new_waits
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.poison import STILL_CONNECTED
@@ -268,7 +268,7 @@ class Leadership:
             if ended := sorted(each for each in absent if self._sent.get(each, -math.inf) <= sent_before):
                 ops.append(CallsEnded(tuple(ended)))
         self._reconcile(plane, message, source, now=now, sent_before=sent_before)
-        if (worker.lent or message.waits) and lent_levels(plane.tables, worker, message.waits) != worker.lent:
+        if has_new_waits(plane.tables, worker, message.waits):
             waits = Waits(source, message.epoch, message.waits)
             if waits not in ops:
                 ops.append(waits)

@@ -186,8 +186,8 @@ class Moment:
             is_closed = is_present and not plane.gate.is_open(locks, plane.at)
             found[Cause(Reason.LOCK, ", ".join(locks))] = is_closed or not self._locked.isdisjoint(locks)
         if cap := options.cap:
-            calls = plane.caps.counts if is_present else self._capped
-            found[Cause(Reason.MAX_RUNNING, _short(cap.function))] = calls[cap.function] >= cap.count
+            calls = plane.caps.taken(cap.function) if is_present else self._capped[cap.function]
+            found[Cause(Reason.MAX_RUNNING, _short(cap.function))] = calls >= cap.count
         if rate := options.rate:
             found[Cause(Reason.RATE_LIMIT, _short(rate.function))] = is_present and not plane.rates.is_open(
                 rate
