@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import linecache
+import os
 import re
 import sys
 from typing import Any, Final
@@ -15,6 +16,7 @@ __all__ = [
     "current_kernel",
     "is_marimo",
     "is_notebook",
+    "program_path",
     "register_cell",
     "variable_of",
     "with_cell_names",
@@ -43,6 +45,15 @@ def is_marimo() -> bool:
     """Whether the code runs in a marimo notebook, which has no IPython shell."""
     module = sys.modules.get("marimo")
     return module is not None and bool(module.running_in_notebook())
+
+
+def program_path() -> str:
+    """Return the path of this script or notebook, which is the same after a restart; or else the working folder."""
+    main = vars(sys.modules["__main__"])
+    # A script that a notebook starts inherits Jupyter's variable, and `%run` sets `__file__` in a notebook.
+    if current_kernel() is None and (script := main.get("__file__")):
+        return os.path.realpath(script)
+    return os.environ.get("JPY_SESSION_NAME") or main.get("__vsc_ipynb_file__") or os.getcwd()
 
 
 def variable_of(value: object, default: str = "") -> str:

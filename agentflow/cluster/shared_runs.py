@@ -12,6 +12,9 @@ from collections.abc import Collection, Mapping
 from itertools import takewhile
 from typing import Final
 
+import msgspec
+
+from agentflow._util.cells import program_path
 from agentflow._util.text import plural
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.pruning import Pruner
@@ -19,10 +22,13 @@ from agentflow.cluster.retention import Retention
 from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.run_progress import RunProgress
+from agentflow.core.control.commands import SubmitRun, Tick
 from agentflow.core.control.runs import RunState
+from agentflow.core.nodes.messages import sendable
 from agentflow.core.scheduling import MapHandle, Workflow
 from agentflow.errors import AgentflowError, NoSuchTask, ObjectLost, Unpicklable
 from agentflow.execution.compile import CallTable, task_id_of
+from agentflow.execution.slot_lending import order_here
 from agentflow.execution.stored_flow import unpack_flow
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.objects import ObjectStore
@@ -54,7 +60,20 @@ class SharedRunManager(RunManager):
         retention = Retention(backend, keep_bytes if stored is None else stored, keep_runs)
         super().__init__(cluster, backend, commands, retention)
         self._discarded: set[AttemptId] = set()
+        self._program = sendable(program_path())
         backend.on_gone = self.abandon_all
+
+    def _completed(self, command: SubmitRun, flow: Workflow, tick: Tick | None) -> SubmitRun:
+        return super()._completed(msgspec.structs.replace(command, program=self._program_here()), flow, tick)
+
+    def _program_here(self) -> str:
+        """Return the program for which the caller works: in a task of this cluster, that of the task's run."""
+        backend = self.backend
+        if (order := order_here(backend.calls)) is None:
+            return self._program
+        self._sync_with_leader()
+        run = backend.read(lambda: backend.plane().runs.get(order.run))
+        return self._program if run is None else run.program
 
     # --- The runs of other programs -------------------------------------------------------------------------
 

@@ -13,13 +13,12 @@ from __future__ import annotations
 import functools
 import inspect
 import math
-import os
-import sys
 import threading
 import weakref
 from collections.abc import Callable, Hashable
 from typing import Any, Final, Generic, ParamSpec, TypeAlias, TypeVar
 
+from agentflow._util.cells import program_path
 from agentflow._util.forks import free_in_children
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import InvalidConfig
@@ -316,5 +315,4 @@ def _cache_key(fn: Callable[..., Any], mark: bytes) -> Name:
     if module != "__main__":
         return (module, name)
     # Workers at a home may serve several notebooks, each with a `model` of its own.
-    file = os.environ.get("JPY_SESSION_NAME") or getattr(sys.modules["__main__"], "__file__", None)
-    return (module, name, file or os.getcwd())
+    return (module, name, program_path())

@@ -6,6 +6,7 @@ import http.client
 import http.server
 import inspect
 import os
+import subprocess
 import sys
 import threading
 import time
@@ -427,4 +428,35 @@ def test_a_home_remembers_the_calls_of_another_program_through_a_restart(homed):
         run = other.submit(abs, -2, rate_limit="1/h")
         until(lambda: "rate_limit" in run.explain("abs").causes)
         assert 3000 < run.explain("abs").next_s < 3700
+        run.cancel()
+
+
+PROGRAM = """
+import sys, agentflow as af, json
+
+def fetch(): ...
+
+def later():
+    flow = af.Workflow("later")
+    flow.add(fetch, **limits)
+    return flow
+
+limits = dict(max_running=1, rate_limit="1/s", group="nobody")
+with af.Cluster(home=sys.argv[1]) as cluster:
+    cluster.submit(fetch, **limits)
+    cluster.submit(later)
+    cluster.submit(json.loads, "1", **{**limits, "max_running": af.Option(1), "rate_limit": af.Option("1/s")})
+"""
+
+
+def test_scripts_share_the_limits_of_a_module_and_of_their_own_file_but_not_of_a_name(homed, tmp_path):
+    for name in ("a.py", "b.py", "a.py"):
+        (tmp_path / name).write_text(PROGRAM)
+        subprocess.run([sys.executable, name, homed.home.folder], cwd=tmp_path, check=True, timeout=SOON)
+    queue = lambda: homed._backend.plane().queue  # noqa: E731
+    until(lambda: homed.read(lambda: sum(queue().depth)) == 9)
+    expected = {"json.loads", *(f"__main__({tmp_path.resolve() / name}).fetch" for name in ("a.py", "b.py"))}
+    for limits in homed.read(lambda: (queue().caps(), queue().rates())):
+        assert {each.function for each in limits} == expected
+    for run in homed.runs.values():
         run.cancel()

@@ -32,7 +32,7 @@ The path of a task:
 Other modules: `rules` (the scheduler's constants), `ranges` (the records of a map's items as columns),
 `attempts` (the running ones),
 `gate` (tasks that need locks), `rates` (rate limits), `caps` and `handover` (`max_running=`),
-`sharing` (tasks that share a slot), `graph` (dependents and ranks), `added_tasks` (tasks added during a run), `retry` (rerunning settled tasks), `lineage` (what
+`programs` (whose limit it is), `sharing` (tasks that share a slot), `graph` (dependents and ranks), `added_tasks` (tasks added during a run), `retry` (rerunning settled tasks), `lineage` (what
 must rerun with them), `retention` (releasing values), `ticks` (scheduled runs), `identity` (telling histories apart),
 `snapshot` (serialization) and `prefetch` (only for replaying logs of disk format 1).
 """

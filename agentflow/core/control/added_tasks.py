@@ -16,6 +16,7 @@ import msgspec
 
 from agentflow.core.control.commands import Grown, TaskKind
 from agentflow.core.control.graph import ranks
+from agentflow.core.control.programs import of_program
 from agentflow.core.control.retention import drop_needs, keep_value, note_need
 from agentflow.core.control.runs import (
     SETTLED,
@@ -235,7 +236,7 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
         return [], f"{stem!r} returned a workflow, but a task {min(clash)!r} already exists"
     needs = [tuple(base + each for each in dependencies) for dependencies in grown.dependencies]
     offset = len(run.options)
-    run.options = extended(run.options, grown.options)
+    run.options = extended(run.options, of_program(grown.options, run.program))
     added = _extend(run, ids, needs)
     option_of = [offset + each for each in grown.option_of or [0] * len(ids)]
     run.option_of = extended(run.option_of, option_of)

@@ -233,11 +233,13 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
         The tasks with `cache=False`, and the expanders of such maps. Reading a result never calls them.
     presumed_stored : tuple of int
         The placeholders whose values the client has not seen released. If one is, the submission is refused.
+    program : str
+        The script or notebook that submits it to a shared cluster; see `programs`.
 
     Notes
     -----
     Logs of disk format 1 have no `order`, `functions` or `streams`, those before format 4 no `function_names`,
-    those before format 5 no `rules` or `allowance`, and those before format 6 none of the last three.
+    those before format 5 no `rules` or `allowance`, and those before format 6 none of the last four.
     """
 
     key: str
@@ -264,6 +266,7 @@ class SubmitRun(msgspec.Struct, frozen=True, tag="submit", array_like=True, dict
     freed: tuple[int, ...] = ()
     uncached: tuple[int, ...] = ()
     presumed_stored: tuple[int, ...] = ()
+    program: str = ""
 
     @cached_property
     def dependents(self) -> tuple[list[int], list[int]]:

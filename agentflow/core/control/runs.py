@@ -29,6 +29,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
     TaskWarning,
 )
+from agentflow.core.control.programs import of_program
 from agentflow.core.control.ranges import Interleaved
 from agentflow.core.control.rules import Rules
 from agentflow.core.origin import Origin
@@ -272,6 +273,7 @@ class RunState(msgspec.Struct, dict=True):
     outdated: dict[int, AttemptId] = {}
     largest: list[tuple[int, int]] = []
     uncached: dict[int, None] = {}
+    program: str = ""
 
     @property
     def history(self) -> Sequence[AttemptRow]:
@@ -443,7 +445,7 @@ def start_run(run_id: RunId, command: SubmitRun, client: NodeId, at: float) -> R
     """Create the tables of a new run, with all tasks PENDING."""
     size = len(command.ids)
     offsets, targets = command.dependents
-    options = command.options
+    options = of_program(command.options, command.program)
     counts = NO_COUNTS.copy()
     counts[StateCode.PENDING] = size
     run = RunState(
@@ -480,6 +482,7 @@ def start_run(run_id: RunId, command: SubmitRun, client: NodeId, at: float) -> R
         allowance=command.allowance,
         released=dict.fromkeys(command.freed),
         uncached=dict.fromkeys(command.uncached),
+        program=command.program,
     )
     for gather, expander in command.streams:
         run.streams.setdefault(gather, []).append(expander)

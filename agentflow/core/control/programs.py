@@ -1,0 +1,38 @@
+"""Tells apart the functions of scripts and notebooks, all of which have the module name `__main__`.
+
+The plane does this, and not the client, because a run's tasks can add further tasks from a worker's process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from agentflow.core.control.commands import TaskOptions
+
+__all__ = ["of_program"]
+
+
+def of_program(options: Sequence[TaskOptions], program: str) -> Sequence[TaskOptions]:
+    """Return options whose limits on functions of `__main__` apply to those of one program.
+
+    Examples
+    --------
+    >>> from agentflow.core.control.commands import Cap
+    >>> options = [TaskOptions(cap=Cap(each, 1)) for each in ("__main__.fetch", "service.fetch")]
+    >>> [each.cap.function for each in of_program(options, "/etl/load.py")]
+    ['__main__(/etl/load.py).fetch', 'service.fetch']
+    """
+    if not program or not any(each.rate or each.share or each.cap for each in options):
+        return options
+    return tuple(_qualified(each, program) for each in options)
+
+
+def _qualified(options: TaskOptions, program: str) -> TaskOptions:
+    changes = {}
+    for field, limit in {"rate": options.rate, "share": options.share, "cap": options.cap}.items():
+        if limit is not None and limit.function.startswith("__main__."):
+            function = limit.function.replace("__main__", f"__main__({program})", 1)
+            changes[field] = msgspec.structs.replace(limit, function=function)
+    return msgspec.structs.replace(options, **changes)
