@@ -1,7 +1,8 @@
 """Detects that the tasks of a worker process leak memory, so that the process can be replaced between calls.
 
 As with loky, growth is measured from the end of the first call. A new process must import and load everything again,
-so memory that is meant to stay does not count.
+so memory that is meant to stay does not count. A cache that is filling looks like a leak until it is full, so each new
+process may grow further than the one that it replaces; see `next_allowance`.
 """
 
 from __future__ import annotations
@@ -12,10 +13,23 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
-__all__ = ["LeakDetector", "detector"]
+from agentflow._util import cgroups
+
+__all__ = ["LeakDetector", "detector", "next_allowance"]
 
 LEAK_BYTES: Final = 300_000_000
 CHECK_SECS: Final = 0.05
+
+MEMORY_SHARE: Final = 0.25
+"""The fraction of the memory up to which the allowances of all worker processes together are raised."""
+
+
+def next_allowance(leaked_bytes: int, processes: int) -> int:
+    """Return by how much the successor of a process that has grown by `leaked_bytes` may grow."""
+    import psutil
+
+    memory = min([psutil.virtual_memory().total, *cgroups.memory_limits().values()])
+    return min(2 * leaked_bytes, int(MEMORY_SHARE * memory / processes))
 
 
 def _private_bytes() -> int:
@@ -27,9 +41,16 @@ def _private_bytes() -> int:
 
 
 class LeakDetector:
-    """Follows the memory of a process, as returned by `measure`, at most every `every_secs`."""
+    """Follows the memory of a process, as returned by `measure`, at most every `every_secs`.
+
+    Attributes
+    ----------
+    allowance : int
+        The bytes by which the process may grow, if that is more than the default.
+    """
 
     def __init__(self, measure: Callable[[], int] = _private_bytes, every_secs: float = CHECK_SECS) -> None:
+        self.allowance = 0
         self._measure = measure
         self._every_secs = every_secs
         self._check_at = 0.0
@@ -54,7 +75,9 @@ class LeakDetector:
 
     def _is_excessive(self, size: int) -> bool:
         # The more a process has loaded, the more it costs to replace.
-        return size - self._baseline - self._largest_step > max(LEAK_BYTES, self._baseline // 4)
+        return size - self._baseline - self._largest_step > max(
+            LEAK_BYTES, self._baseline // 4, self.allowance
+        )
 
     @contextlib.contextmanager
     def exempt(self) -> Iterator[None]:

@@ -21,6 +21,7 @@ from agentflow._util.forks import in_children
 from agentflow.errors import PeerDown, TaskCancelled
 from agentflow.executors import captured_output
 from agentflow.executors.base import Call, CallOutcome, Clock, Done
+from agentflow.executors.leaks import next_allowance
 from agentflow.executors.own_modules import Reloads
 from agentflow.executors.packing import pack
 from agentflow.executors.remote import unpack_outcome
@@ -94,6 +95,8 @@ class ProcessRunner:
         self._idle: list[WorkerProcess] = []
         self._reloads = Reloads()
         self._jobs: dict[int, _Job] = {}
+        self._allowance = 0
+        """The bytes by which a process may grow, once one has been replaced for that."""
         self._is_closed = False
         _runners.add(self)
 
@@ -193,12 +196,12 @@ class ProcessRunner:
                     raise self._cancelled()
                 job.process = process
             is_reusable = False  # unless its outcome is read to the end
-            packed = process.run(data, self._capture, receive, self.setup() if self.setup else None)
+            packed = process.run(
+                data, self._capture, receive, self.setup() if self.setup else None, self._allowance
+            )
             is_reusable = not process.leaked_bytes
             if not is_reusable:
-                log.info(
-                    "%s replaces a process that has grown by %d MB", self.name, process.leaked_bytes / 1e6
-                )
+                self._note_leak(process.leaked_bytes)
         except ProcessDied as death:
             if job.is_killed:
                 raise self._cancelled() from None
@@ -214,6 +217,20 @@ class ProcessRunner:
             if process is not None and not is_reusable:
                 process.stop()
         return unpack_outcome(*packed)
+
+    def _note_leak(self, leaked_bytes: int) -> None:
+        """Report that a process is replaced, with a warning the first time, and let later ones grow further."""
+        allowance = next_allowance(leaked_bytes, self._processes)
+        with self._lock:
+            is_first = not self._allowance
+            self._allowance = max(self._allowance, allowance)
+        log.log(
+            logging.WARNING if is_first else logging.INFO,
+            "%s replaces a process whose tasks have kept %d MB, as if they leaked memory. No task is repeated, but the "
+            "next process loads everything again. Data that is meant to stay does not count if @af.once_per_process loads it",
+            self.name,
+            leaked_bytes / 1e6,
+        )
 
     def _cancelled(self) -> TaskCancelled:
         return TaskCancelled(f"the process of {self.name} that ran this was killed")

@@ -106,16 +106,19 @@ class WorkerProcess:
         capture: int,
         receive: Callable[[Any], None] | None,
         setup: Callable[[], None] | None,
+        allowance: int,
     ) -> Packed:
         """Run `setup` and then a pickled call. Return the outcome, or raise `ProcessDied`.
 
         Meanwhile, log records go to this program's handlers, and messages from `send_to_program` go to
-        `receive`.
+        `receive`. For `allowance`, see `LeakDetector`.
         """
         before, self._variables = self._variables, variables_here()
         changes = changes_between(before, self._variables)
         try:
-            self._connection.send_bytes(pickle.dumps((call, capture, dumps(settings()), setup, changes)))
+            self._connection.send_bytes(
+                pickle.dumps((call, capture, dumps(settings()), setup, changes, allowance))
+            )
         except OSError:
             raise self._death() from None
         while True:
@@ -255,8 +258,10 @@ def _run_call(
     program: bytes,
     setup: Callable[[], None] | None,
     changes: Changes,
+    allowance: int,
 ) -> bytes:
     """Unpack a call, run it, and return its pickled outcome."""
+    detector.allowance = allowance
 
     def work() -> Any:
         apply_changes(changes)

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import agentflow as af
-from agentflow.executors.leaks import LeakDetector
+from agentflow.executors.leaks import LeakDetector, next_allowance
 
 
 @pytest.mark.parametrize(
@@ -33,6 +33,28 @@ def test_what_clearing_the_caches_frees_is_no_leak():
     for _ in range(10):
         assert not detector.leaked_bytes(0, cache.clear)
         cache.append(200_000_000)
+
+
+def test_a_real_leak_is_allowed_only_a_share_of_the_memory(monkeypatch):
+    monkeypatch.setattr("agentflow._util.cgroups.memory_limits", lambda: {"container": 800})
+    assert [next_allowance(size, processes=2) for size in (20, 40, 80, 160)] == [40, 80, 100, 100]
+
+
+def test_memoized_models_are_taken_for_a_leak_only_once_and_with_a_warning(runners, ends, caplog):
+    def predict(name):
+        from agentflow.executors import leaks
+
+        leaks.LEAK_BYTES, leaks.detector._every_secs = 30_000_000, 0
+        models = vars(sys).setdefault("models", {})
+        if name not in models:
+            models[name] = b"x" * 20_000_000
+        return os.getpid()
+
+    runner = runners("processes", 1)
+    for key in range(16):
+        runner.start(key, lambda key=key: predict(key % 4), ends)
+    assert len({each.value for each in ends.take(16).values()}) == 2
+    assert [each.levelname for each in caplog.records if "replaces a process" in each.message] == ["WARNING"]
 
 
 def test_a_process_keeps_its_models_and_is_replaced_for_a_leak(runners, ends):
