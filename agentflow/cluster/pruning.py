@@ -17,7 +17,7 @@ from agentflow.core.control.runs import RunState
 from agentflow.ids import CLIENT, RunId
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.backend import RemoteBackend
-from agentflow.remote.home_clients import open_clients
+from agentflow.remote.home_clients import AttachedRuns, open_clients
 
 __all__ = ["Pruner"]
 
@@ -30,7 +30,7 @@ class Pruner:
         self._commands = Commands(backend)
 
     def candidates(self) -> list[RunState]:
-        """Return the finished runs, latest first, except those of other open programs and the sources of unfinished runs."""
+        """Return the finished runs, latest first, except those that other open programs or unfinished runs use."""
         backend, home = self._backend, self._backend.site.home
 
         def finished() -> list[RunState]:
@@ -44,9 +44,12 @@ class Pruner:
 
         self._sync()
         runs = sorted(backend.read(finished), key=lambda run: -run.finished_at)
+        if home is None:
+            return runs
         # After the runs were read: a program that opens the home later has none of them.
-        others = set() if home is None else open_clients(home) - {backend.process}
-        return [run for run in runs if _program_of(run) not in others]
+        others = open_clients(home) - {backend.process}
+        attached = AttachedRuns(home, backend.process).of_others()
+        return [run for run in runs if _program_of(run) not in others and run.id not in attached]
 
     def count_within(self, runs: Sequence[RunState], max_bytes: float) -> int:
         """Return how many of the first runs fit into `max_bytes` with their values, arguments and records."""

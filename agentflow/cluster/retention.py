@@ -1,6 +1,6 @@
 """Keeps the runs of a cluster, and frees the results of those that the program no longer references.
 
-An unfinished run is never freed. A finished run keeps its values while the program holds its `Run`, or while another run
+An unfinished run is never freed. A finished run keeps its values while a program holds its `Run`, or while another run
 that reuses them is unfinished. The remaining runs share one budget, `keep_bytes`. The records of their tasks take up to
 half of it, and their values and arguments take the rest. The oldest go first. A run can lose its values and keep its
 records; when it loses its records, the masters forget it.
@@ -18,7 +18,7 @@ import weakref
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from itertools import chain, islice
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from agentflow._util.forks import free_in_children
 from agentflow._util.garbage import CyclicGarbage
@@ -42,6 +42,9 @@ from agentflow.errors import InvalidConfig
 from agentflow.ids import CLIENT, AttemptId, RunId
 from agentflow.objects.base import Key, ObjectStore
 from agentflow.objects.sizes import size_bytes
+
+if TYPE_CHECKING:
+    from agentflow.remote.home_clients import AttachedRuns
 
 __all__ = [
     "KEPT_BYTES",
@@ -264,6 +267,8 @@ class Retention:
         The cluster.
     max_bytes, max_runs : int
         The `keep_bytes` and `keep_runs` of `Cluster`.
+    attached : AttachedRuns, optional
+        At a home, the runs that programs hold without having submitted them.
 
     Attributes
     ----------
@@ -273,8 +278,13 @@ class Retention:
         Whether any run has lost its records.
     """
 
-    def __init__(self, backend: RealtimeBackend, max_bytes: int, max_runs: int) -> None:
+    def __init__(
+        self, backend: RealtimeBackend, max_bytes: int, max_runs: int, attached: AttachedRuns | None = None
+    ) -> None:
         self.registry = RunRegistry(self._on_drop)
+        self._attached = attached
+        self._spared: set[RunId] = set()
+        """The runs that were due to be freed while another program held them."""
         self.max_bytes = max_bytes
         self.max_runs = max_runs
         self.has_dropped_tables = False
@@ -311,6 +321,17 @@ class Retention:
     def exempt(self, run_id: RunId) -> None:
         """Never free a run. It was submitted by another program, which may still hold it."""
         self._foreign.add(run_id)
+
+    def publish_attached(self) -> None:
+        """Tell the other programs which of their runs this one holds."""
+        if self._attached is not None:
+            self._attached.publish(set(filter(self.registry.is_held, self._foreign)))
+
+    def _attached_elsewhere(self) -> set[RunId]:
+        try:
+            return set() if self._attached is None else self._attached.of_others()
+        except OSError:  # as when the process is out of descriptors; a later sweep looks again
+            return set(self.registry)
 
     def add_cached(self, run_id: RunId, attempts: Iterable[AttemptId], size: int) -> None:
         """Count the values that a run took from a cache as its own."""
@@ -394,16 +415,26 @@ class Retention:
         while self._released:
             self._return_taken_values(self._released.popleft())
         needed = self._needed
+        attached = functools.cache(self._attached_elsewhere)  # few sweeps need it
+        if self._spared:
+            self._dropped.extend(self._spared - attached())
+            self._spared &= attached()
         self._account_for_dropped(needed)
+
+        def is_in_use(run_id: RunId) -> bool:
+            if run_id in attached():
+                self._spared.add(run_id)
+            return run_id in needed or run_id in self._spared
+
         # A run that is in use again is skipped. It is counted anew when that use ends.
-        if surplus := [each for each in self._records.pop_surplus() if each not in needed]:
+        if surplus := [each for each in self._records.pop_surplus() if not is_in_use(each)]:
             self._drop_tables(surplus)
         room = self.max_bytes - min(self._records.total, self.max_bytes // 2)
         while self._values.total > room:
             run_id = next(iter(self._values.runs))
             self._values.discard(run_id)
             run = self.registry.progress(run_id)
-            if run is not None and not self.registry.is_held(run_id) and run_id not in needed:
+            if run is not None and not self.registry.is_held(run_id) and not is_in_use(run_id):
                 self._free_values(run)
                 state = self._tables.get(run_id)
                 if (state is not None and state.within) or _calls_size(run.flow) > SMALL_CALLS_BYTES:
@@ -413,9 +444,10 @@ class Retention:
         self._garbage.collect_if_due()
 
     def _account_for_dropped(self, needed: Container[RunId]) -> None:
-        postponed, unreferenced = [], []
+        postponed, unreferenced, has_foreign = [], [], False
         while self._dropped:
             run_id = self._dropped.popleft()
+            has_foreign |= run_id in self._foreign
             run, state = self.registry.progress(run_id), self._tables.get(run_id)
             if run is None:
                 self._stop_counting(run_id)
@@ -426,6 +458,8 @@ class Retention:
                 postponed.append(run_id)
             else:
                 unreferenced.append((run, state))
+        if has_foreign:
+            self.publish_attached()
         # Sorted, because a list of runs drops its last item first.
         for run, state in sorted(unreferenced, key=lambda each: each[1].submitted_at):
             if run.id not in self._records:

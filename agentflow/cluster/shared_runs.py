@@ -34,6 +34,7 @@ from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.objects import ObjectStore
 from agentflow.observe.tables.rows import Source
 from agentflow.remote.backend import RemoteBackend
+from agentflow.remote.home_clients import AttachedRuns
 from agentflow.runtime.wait import wait_until
 
 __all__ = ["SharedRunManager", "read_run"]
@@ -56,8 +57,9 @@ class SharedRunManager(RunManager):
     def __init__(
         self, cluster: Source, backend: RemoteBackend, commands: Commands, keep_bytes: int, keep_runs: int
     ) -> None:
-        stored = backend.site.keep_bytes
-        retention = Retention(backend, keep_bytes if stored is None else stored, keep_runs)
+        stored, home = backend.site.keep_bytes, backend.site.home
+        attached = None if home is None else AttachedRuns(home, backend.process)
+        retention = Retention(backend, keep_bytes if stored is None else stored, keep_runs, attached)
         super().__init__(cluster, backend, commands, retention)
         self._discarded: set[AttemptId] = set()
         self._program = sendable(program_path())
@@ -88,6 +90,7 @@ class SharedRunManager(RunManager):
                     self._sync_with_leader()
                     self._load(run_id)
         run = super().attach(run_id)
+        self._publish_attached()
         self._await_updates([progress_of(run)])
         return run
 
@@ -99,7 +102,13 @@ class SharedRunManager(RunManager):
             if new:
                 self._load(*new)
                 self._await_updates([run for run in map(self.registry.progress, new) if run is not None])
-        return super().all()
+        runs = super().all()
+        self._publish_attached()
+        return runs
+
+    def _publish_attached(self) -> None:
+        if not self.backend.closed:
+            self.backend.driver.call(self.retention.publish_attached)
 
     def count(self) -> int:  # noqa: D102
         return super().count() if self.backend.closed else len({*self.registry, *self.backend.plane().runs})

@@ -63,6 +63,34 @@ def test_held_runs_and_those_of_open_programs_and_the_latest_stay(home):
         assert contents(home) == ([theirs.id, held[1].id], 2)
 
 
+def test_a_run_stays_for_as_long_as_another_program_has_it_attached(home):
+    first = night(home, (os.urandom, MB))
+    with af.Cluster(home=home) as reader:
+        attached = reader.attach(first)
+        latest = night(home, keep_bytes=1_500_000)
+        assert len(attached.result()) == MB
+        assert contents(home) == ([first, latest], 2)
+        del attached
+        until(lambda: contents(home) == ([latest], 1))
+
+
+def test_an_open_program_does_not_free_its_run_while_another_has_it_attached(home):
+    with af.Cluster(home=home, keep_bytes=0) as owner:
+
+        def has_freed(run_id):
+            owner.submit(int).wait(SOON)  # dropping it starts a sweep
+            return owner._runs.retention.has_freed(run_id)
+
+        with af.Cluster(home=home) as reader:
+            runs = [owner.submit(os.urandom, MB).wait(SOON) for _ in range(2)]
+            expected, (wanted, other) = runs[0].result(), [run.id for run in runs]
+            attached = reader.attach(wanted)
+            del runs
+            until(lambda: has_freed(other))
+            assert attached.result() == expected
+        until(lambda: has_freed(wanted))
+
+
 def test_an_idempotency_key_outlives_the_values_of_its_run(home):
     runs = [night(home, key=key, keep_bytes=1_500_000) for key in ("monday", "tuesday")]
     assert contents(home) == (runs, 1)
