@@ -373,6 +373,7 @@ class Plane:
         self.tables.heirs.update({each: None for each in self.takers.pop(run_id, ()) if each in self.runs})
         self.tables.heirs.pop(run_id, None)
         del self.runs[run_id]
+        self.tables.tasks_forgotten += len(run.ids)
         self.run_of_key.pop(run.key, None)
         return None
 

@@ -103,6 +103,8 @@ class Tables:
         reuse, that their source took, or whose run is forgotten. It is only an index for `sharers`, and changes no decision.
     delayed, timeouts : list
         Heaps of the tasks that are backing off and of the attempts' deadlines. Both may hold stale entries.
+    tasks_forgotten : int
+        The tasks of the runs that were forgotten since these tables were made or loaded. It changes no decision.
     settled_sources : deque
         Settled tasks whose outcomes have yet to be forwarded to other runs.
     """
@@ -129,6 +131,7 @@ class Tables:
         self.ticks: dict[str, list[tuple[float, str]]] = {}
         self.takers: dict[RunId, dict[RunId, None]] = {}
         self.heirs: dict[RunId, None] = {}
+        self.tasks_forgotten = 0
         self.runs_made = 0
         self.attempts_made = 0
         self.delayed: list[tuple[float, int, RunState, int]] = []

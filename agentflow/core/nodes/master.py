@@ -323,8 +323,9 @@ class Master:
         since, after, last = self.compaction, self.config.compact_after, entries[-1].index
         since.add(entries)
         if since.is_due(after):  # counting the tasks after every entry would take too long
-            since.expect(sum([len(run.ids) for run in self.plane.runs.values()]))
-        if since.is_due(after):
+            since.expect(self._count_tasks())
+        forgotten = self.plane.tables.tasks_forgotten
+        if since.is_due(after) or since.is_mostly_forgotten(forgotten, self._count_tasks):
             keep = since.keep(after)
         elif (
             self.config.saves_members
@@ -336,8 +337,11 @@ class Master:
             return
         image = save(self.plane)
         self.raft.handle(Compact(last, image, keep), self._now)
-        self.compaction = Compaction(len(image))
+        self.compaction = Compaction(len(image), forgotten)
         self._effects.append(Note("compact", (last, len(image))))
+
+    def _count_tasks(self) -> int:
+        return sum([len(run.ids) for run in self.plane.runs.values()])
 
     def catch_up(self, most: int | None = None) -> None:
         """Apply the deferred entries, or the first `most` of them. Call this before reading a follower's plane."""

@@ -29,3 +29,13 @@ def test_the_log_that_a_restart_applies_again_is_bounded(image_bytes, entry_byte
 def test_a_log_of_few_entries_is_not_replaced_by_a_larger_snapshot():
     assert entries_until_due(0, MIB, tasks=MIB // 4) == 32
     assert entries_until_due(0, 100, tasks=MIB // 4) == 5000
+
+
+@pytest.mark.parametrize(
+    ("image_bytes", "forgotten", "left", "is_due"),
+    [(0, 100, 0, False), (0, 20_000, 0, True), (0, 20_000, 50_000, False), (100 * MIB, 20_000, 0, False)],
+    ids=["few", "most", "a minority", "little beside the keys"],
+)
+def test_a_snapshot_is_due_once_most_of_the_tables_are_forgotten(image_bytes, forgotten, left, is_due):
+    since = Compaction(image_bytes, tasks_forgotten=MIB)
+    assert since.is_mostly_forgotten(MIB + forgotten, lambda: left) == is_due
