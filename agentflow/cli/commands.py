@@ -532,9 +532,9 @@ def prune(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="List the runs, and delete nothing.")] = False,
     tls: Annotated[Path | None, _TLS] = None,
 ) -> int:
-    """Delete old finished runs of a running cluster, with their results.
+    """Delete old finished runs, with their results.
 
-    At a home, the runs of programs that still have it open are kept.
+    At a home, the runs that open programs have submitted or attached are kept. A stopped home stays stopped.
     """
     from agentflow.cli.prune import run_prune
 

@@ -2,22 +2,34 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import re
+import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 from agentflow._util.text import plural, visible
 from agentflow.cli.operate import with_cluster
+from agentflow.cli.stop import open_home, running_nodes
 from agentflow.cluster.api import backend_of
-from agentflow.cluster.cluster import Cluster
+from agentflow.cluster.cluster import Cluster, observe_home
 from agentflow.cluster.pruning import Pruner
-from agentflow.errors import InvalidConfig
+from agentflow.errors import InvalidConfig, Refused, StorageFailed
+from agentflow.ids import NodeId
 from agentflow.objects.memory_limit import bytes_in
+from agentflow.observe.status import cluster_status
 from agentflow.remote.backend import RemoteBackend
+from agentflow.remote.home import FORMAT, Home
+from agentflow.remote.home_clients import open_clients
+from agentflow.runtime.wait import wait_until
+from agentflow.storage.sqlite import SqliteDisk
 
 __all__ = ["run_prune"]
+
+CATCH_UP_SECS: Final = 5.0
 
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 
@@ -67,7 +79,48 @@ def run_prune(
         )
         return 0
 
-    return with_cluster(place, tls, prune)
+    if tls is not None or running_nodes(home := open_home(place)):
+        return with_cluster(place, tls, prune)
+    if is_dry and home.settings().format < FORMAT:
+        raise Refused(
+            f"{home.folder} was made by an older agentflow, and reading its runs would upgrade it; nothing was changed. "
+            "Open it once, or leave out --dry-run"
+        )
+    with _masters_running(home) as cluster:
+        return prune(cluster)
+
+
+@contextlib.contextmanager
+def _masters_running(home: Home) -> Iterator[Cluster]:
+    """Run the masters of a stopped home, but no task. Then stop them and shrink their disks, unless a program has opened it."""
+    waiting = open_clients(home)
+    with observe_home(home.folder, starts_masters=True) as cluster:
+        try:
+            yield cluster
+            # A follower drops the deleted runs from its disk once it has applied their deletion.
+            wait_until(None, lambda: _have_caught_up(cluster), CATCH_UP_SECS)
+        finally:
+            with home.alone():  # a program that opens the home now waits, and then finds it stopped
+                settings = home.settings()
+                if open_clients(home) <= waiting and not any(map(home.is_alive, settings.workers)):
+                    cluster.shutdown()
+                    for master in settings.masters:
+                        _shrink(home, master)
+
+
+def _have_caught_up(cluster: Cluster) -> bool:
+    return (
+        len({each.commit for each in cluster_status(backend_of(cluster)).masters if each.state == "up"}) == 1
+    )
+
+
+def _shrink(home: Home, master: NodeId) -> None:
+    if (path := home.disk_of(master)).exists():
+        try:
+            with contextlib.closing(SqliteDisk(path, master)) as disk:
+                disk.shrink()
+        except StorageFailed as error:
+            print(f"the disk of {master} keeps its size: {error}", file=sys.stderr)
 
 
 def _seconds_in(age: str) -> float:

@@ -790,11 +790,11 @@ def reach(masters: str, tls: str | os.PathLike[str]) -> Cluster:
     return Cluster(home=contact)
 
 
-def observe_home(folder: str | os.PathLike[str]) -> Cluster:
-    """Open a home as it is, without starting the nodes that are down."""
+def observe_home(folder: str | os.PathLike[str], *, starts_masters: bool = False) -> Cluster:
+    """Open a home as it is, without starting the nodes that are down; or start only its masters."""
     from agentflow.remote.home_site import ObservedFolder
 
-    return Cluster(home=ObservedFolder(folder))
+    return Cluster(home=ObservedFolder(folder, starts_masters))
 
 
 def _open_remote(location: Any, linger_secs: float | None, settings: dict[str, Any]) -> RemoteBackend:

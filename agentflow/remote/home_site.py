@@ -60,9 +60,10 @@ NEW_HOME: Final[dict[str, Any]] = {"executor": "threads", "lock_ttl_secs": 10.0}
 
 @dataclasses.dataclass(frozen=True)
 class ObservedFolder:
-    """The path of a home that is to be opened without starting any node."""
+    """The path of a home that is to be opened without starting any node, or with `starts_masters` only those."""
 
     path: str | os.PathLike[str]
+    starts_masters: bool = False
 
     def __fspath__(self) -> str:
         return os.fspath(self.path)
@@ -113,7 +114,10 @@ def open_home(
             site.on_close.enter_context(registered(home, backend.process))
         if changes and not observe_only:
             site.change_settings(changes, lambda stored: changed_settings(home, stored, wanted, given)[0])
-        site.ensure_running()
+        if isinstance(folder, ObservedFolder) and folder.starts_masters:
+            site.start_masters()
+        else:
+            site.ensure_running()
         if keep_bytes not in (None, settings.keep_bytes):  # clients apply it, so no node needs a restart
             with home.writing():
                 home.change(lambda stored: msgspec.structs.replace(stored, keep_bytes=keep_bytes))
@@ -219,6 +223,16 @@ class HomeSite(Site):
             self._await_leader(OBSERVE_SECS)
         else:
             self._await_leader(START_SECS if self._nodes.ensure_running() else ELECTION_SECS)
+
+    def start_masters(self) -> None:
+        """Start the masters of a stopped home. The workers count as crashed, so a program that opens it starts them."""
+        settings = self._nodes.settings
+        with self._home.writing():
+            for worker in settings.workers:
+                self._home.mark_stopped(worker, False)
+                self._home.supervise(worker)
+        self._nodes.start(*settings.masters)
+        self._await_leader(START_SECS)
 
     def change_settings(self, fields: Sequence[str], change: Callable[[HomeSettings], HomeSettings]) -> None:
         """Store new settings and stop the nodes, which read them only at startup. Raise if a run is unfinished."""

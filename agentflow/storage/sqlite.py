@@ -176,6 +176,16 @@ class SqliteDisk:
                 self._undo(connection, error)
                 raise
 
+    def shrink(self) -> None:
+        """Return the file's unused pages to the file system. It rewrites the whole file, atomically."""
+        with self._lock:
+            connection = self._usable()
+            try:
+                connection.execute("VACUUM")
+            except BaseException as error:
+                self._undo(connection, error)
+                raise
+
     def close(self) -> None:
         """Close the file. Idempotent."""
         with self._lock:

@@ -1,5 +1,6 @@
 """The runs that ended programs leave at a home: they can be read, and are deleted only on request."""
 
+import contextlib
 import gzip
 import os
 import sys
@@ -10,6 +11,7 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.cli.prune import run_prune
+from agentflow.cluster.pruning import Pruner
 from agentflow.server import log_rotation
 
 MB = 1_000_000
@@ -121,6 +123,34 @@ def test_the_command_deletes_what_exceeds_any_limit(home, capsys):
     assert contents(home) == (runs[1:], 2)
     prune(home, older_than="0s")
     assert contents(home) == ([], 0)
+
+
+def test_the_command_prunes_a_stopped_home_and_shrinks_its_disks_without_running_a_task(tmp_path):
+    with af.Cluster(masters=3, workers=1, home=tmp_path) as cluster:
+        home = cluster.home
+        cluster.map(abs, range(20_000)).wait(SOON)
+        cluster.submit(bytes, MB).wait(SOON)
+        cluster.kill("worker-1")
+        unfinished = cluster.submit(abs, -1).id
+        cluster.shutdown()
+    before = sum(each.stat().st_size for each in tmp_path.glob("disks/*"))
+    prune(home, keep_runs=0)
+    assert (home.living(), home.node("worker-1").life) == ([], 1)
+    assert sum(each.stat().st_size for each in tmp_path.glob("disks/*")) < before / 10
+    with af.Cluster(home=home) as cluster, contextlib.ExitStack() as stack:
+        stack.callback(cluster.shutdown)
+        assert contents(home) == ([unfinished], 0)
+        assert cluster.attach(unfinished).result(timeout=SOON) == 1
+
+
+def test_a_program_that_opens_a_stopped_home_while_it_is_pruned_keeps_it_running(tmp_path, monkeypatch):
+    af.Cluster(masters=1, workers=1, home=tmp_path).shutdown()
+    opened = []
+    monkeypatch.setattr(Pruner, "release", lambda *_: opened.append(af.Cluster(home=tmp_path)))
+    prune(tmp_path, keep_runs=0)
+    with contextlib.ExitStack() as stack:
+        stack.callback(opened[0].shutdown)
+        assert opened[0].submit(abs, -1).result(timeout=SOON) == 1
 
 
 @pytest.mark.parametrize("limits", [{}, {"older_than": "30"}, {"keep_bytes": "lots"}])
