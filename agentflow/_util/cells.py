@@ -52,7 +52,7 @@ def program_path() -> str:
     main = vars(sys.modules["__main__"])
     # A script that a notebook starts inherits Jupyter's variable, and `%run` sets `__file__` in a notebook.
     if current_kernel() is None and (script := main.get("__file__")):
-        return os.path.realpath(script)
+        return os.path.realpath(str(script))
     return os.environ.get("JPY_SESSION_NAME") or main.get("__vsc_ipynb_file__") or os.getcwd()
 
 
