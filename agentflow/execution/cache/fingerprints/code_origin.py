@@ -14,9 +14,11 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
+from agentflow._util.packages import version_in_use
 from agentflow.errors.user_code import is_library
 from agentflow.execution.cache.fingerprints.files import Stamp, stamp_of
 from agentflow.execution.cache.observing.patches import original_of
+from agentflow.executors.own_modules import module_attribute
 
 __all__ = ["installed_name", "is_installed_package", "is_local", "unloaded_edit", "version_of"]
 
@@ -80,14 +82,25 @@ def version_of(module: str) -> str:
     return f"{module} {_version(module.partition('.')[0])}"
 
 
-@functools.lru_cache(4096)
+_imported_versions: dict[str, tuple[object, str]] = {}
+"""The version of each imported package, with its spec, which a reload replaces. Any thread sets an entry."""
+
+
 def _version(top: str) -> str:
     if top in sys.stdlib_module_names:
         return ""
     if top == "agentflow":
         return ""  # an upgrade keeps the results of tasks that use it; see `cache.keys.KEY_VERSION`
+    if (spec := module_attribute(sys.modules.get(top), "__spec__")) is None:
+        return _read_version(top)  # a task would import what is installed by then
+    if (known := _imported_versions.get(top)) is None or known[0] is not spec:
+        known = _imported_versions[top] = spec, _read_version(top)
+    return known[1]
+
+
+def _read_version(top: str) -> str:
     try:
-        return metadata.version(top)
+        return version_in_use(top) or metadata.version(top)
     except (metadata.PackageNotFoundError, ValueError):
         # The distribution has a different name, as with `sklearn`. Searching all of them takes seconds, so
         # use the file's stamp.
