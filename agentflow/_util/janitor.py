@@ -28,6 +28,7 @@ from collections.abc import Collection, Sequence
 from typing import Any, Final, TypeAlias
 
 __all__ = [
+    "MARK_VARIABLE",
     "carry_mark",
     "kill_detached",
     "kill_marked",
@@ -44,7 +45,7 @@ Item: TypeAlias = int | str
 KILL_SECS: Final = 5.0
 """How long `kill_marked` waits for killed processes to exit. A process blocked on a device may never exit."""
 
-_VARIABLE: Final = "AGENTFLOW_PROCESS_MARK"
+MARK_VARIABLE: Final = "AGENTFLOW_PROCESS_MARK"
 _RLIMIT_LOCKS: Final = 10
 
 
@@ -86,7 +87,7 @@ class _Janitor:
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 cwd=os.path.abspath(os.sep),
-                env={name: value for name, value in os.environ.items() if name != _VARIABLE},
+                env={name: value for name, value in os.environ.items() if name != MARK_VARIABLE},
                 bufsize=0,
             )
         assert self._process.stdin is not None
@@ -171,9 +172,9 @@ def carry_mark(mark: int | None) -> None:
             resource.setrlimit(_RLIMIT_LOCKS, (mark or resource.RLIM_INFINITY, resource.RLIM_INFINITY))
             return
     if mark is None:
-        os.environ.pop(_VARIABLE, None)
+        os.environ.pop(MARK_VARIABLE, None)
     else:
-        os.environ[_VARIABLE] = str(mark)
+        os.environ[MARK_VARIABLE] = str(mark)
 
 
 def kill_marked(marks: Collection[int]) -> None:
@@ -206,7 +207,7 @@ def _mark_of(pid: int) -> int | None:
             return soft
     import psutil
 
-    mark = psutil.Process(pid).environ().get(_VARIABLE, "")
+    mark = psutil.Process(pid).environ().get(MARK_VARIABLE, "")
     return int(mark) if mark.isdecimal() else None
 
 

@@ -19,6 +19,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.errors import InvalidConfig
 from agentflow.observe.explaining.findings import some
 from agentflow.remote.home import Home
+from agentflow.remote.run_variables import VARIABLES
 from agentflow.transport.tcp.addresses import read_addresses
 
 __all__ = ["run_backup", "run_recover", "run_restore"]
@@ -55,6 +56,11 @@ def run_restore(file: Path, target: Path, *, masters: str | None, objects: str |
     if masters is None and objects is None:
         backup = restore_home(file, Home(target))
         next_step = f"af.Cluster(home={str(target)!r}) starts it."
+        if not all(run.done for run in backup.plane.runs.values()):
+            next_step = (
+                "A backup has no environment variables: unfinished runs get those of the program that starts the home, unless "
+                f"you first copy the folder `{VARIABLES}` of the old home into it.\n{next_step}"
+            )
     elif masters is None or objects is None:
         raise InvalidConfig(
             "a cluster on several machines needs both --masters and --objects, a home neither",

@@ -33,8 +33,8 @@ Running:
 - `shipping` packs calls and values for a worker process, and `process_batch` runs a batch there.
 - The package `global_state` keeps the seeds and the figures of concurrent calls apart.
 - `shared_slots` implements `concurrency=`. `async_objects` finds the calls that need the common event loop.
-- `engine_calls` packs an attempt for Dask or Ray, `engine_job` runs it there, and `sent_modules` imports the user's
-  modules there.
+- `engine_calls` packs an attempt for Dask or Ray, `engine_job` runs it there, and `sent_modules` lets programs with
+  different modules take turns there. `importer` imports the user's modules in every worker that outlives a program.
 - `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it
   waits.
 - `live_output` collects the output and progress of running attempts, `tqdm_bars` takes progress from tqdm, and

@@ -1,6 +1,6 @@
-"""Records the code of a run at a home: its program's import path, and the source of the user's modules.
+"""Records the code of a run: its program's import path, the source of the user's modules, and at a home its `Origin`.
 
-The record is stored at the start of the run's payload, so it is synced, backed up and deleted with the calls,
+At a home, the record is stored at the start of the run's payload, so it is synced, backed up and deleted with the calls,
 and a worker can read it before importing anything for the run.
 """
 
@@ -14,18 +14,20 @@ import pickletools
 import sys
 import threading
 import zlib
-from importlib.machinery import SourceFileLoader
-from types import CodeType
-from typing import IO, Final, NamedTuple
+from typing import IO, Final
 
 import msgspec
 
+from agentflow._util.packages import Release, packages_in_use
 from agentflow._util.versions import python_here
 from agentflow.errors.user_code import is_installed
+from agentflow.execution.importer import IMPORTER, Source
+from agentflow.executors.log_records import process_id
 from agentflow.executors.own_modules import OwnModules, module_attribute
+from agentflow.executors.variables import working_folder
 from agentflow.objects.value_files import seek_pickle
 
-__all__ = ["CodeRecorder", "RunCode", "Source", "SourceLoader", "code_in", "unpack_code"]
+__all__ = ["CodeRecorder", "Origin", "RunCode", "code_in", "unpack_code"]
 
 SOURCE_BYTES: Final = 1 << 18
 """The most source code that is stored with a run. The most recently edited modules take priority."""
@@ -34,22 +36,26 @@ _READER: Final = "_read_table_with_code"
 """The function that the pickle of a `CallTable` with code begins with. The code is its first argument."""
 
 
-class Source(NamedTuple):
-    """The path and contents of a module's file."""
+class Origin(msgspec.Struct, frozen=True, array_like=True):
+    """Where a program submitted a run to a home.
 
-    file: str
-    text: bytes
+    Attributes
+    ----------
+    folder : str
+        Its working folder; empty if that was deleted.
+    variables : str
+        The name under which its environment variables are stored; see `remote.run_variables`.
+    executable, prefix : str
+        Its interpreter and environment, as in `sys`.
+    packages : dict
+        Its `packages_in_use`.
+    """
 
-
-class SourceLoader(SourceFileLoader):
-    """Compiles a given source. Cached bytecode is not used: it misses an edit of the same size in the same second."""
-
-    def __init__(self, name: str, source: Source) -> None:
-        super().__init__(name, source.file)
-        self.source = source
-
-    def get_code(self, fullname: str) -> CodeType:  # noqa: D102
-        return compile(self.source.text, self.path, "exec", dont_inherit=True)
+    folder: str
+    variables: str
+    executable: str
+    prefix: str
+    packages: dict[str, Release]
 
 
 class RunCode(msgspec.Struct, frozen=True, array_like=True):
@@ -65,12 +71,19 @@ class RunCode(msgspec.Struct, frozen=True, array_like=True):
         The entries of `path` that belong to its Python installation.
     sources : dict
         The user's imported modules by name, as their files were at submission.
+    program : str
+        Its id. The calls that a task on Dask or Ray submits have the id of that task's program, and `is_nested`.
+    origin : Origin or None
+        None on Dask and Ray, and for the runs of earlier releases, which have no `program` either.
     """
 
     python: str
     path: tuple[str, ...]
     installed: tuple[str, ...]
     sources: dict[str, Source]
+    program: str = ""
+    is_nested: bool = False
+    origin: Origin | None = None
 
 
 class CodeRecorder:
@@ -83,8 +96,8 @@ class CodeRecorder:
         self._state: object = None
         self._packed = b""
 
-    def pack(self) -> bytes:
-        """Return the current `RunCode`, serialized and compressed."""
+    def pack(self, variables: str = "") -> bytes:
+        """Return the current `RunCode`, serialized and compressed. Given the name of `variables`, it has an `Origin`."""
         with self._lock:
             files = []
             for name, file in self._own.files().items():
@@ -92,15 +105,20 @@ class CodeRecorder:
                     if module_attribute(module := sys.modules.get(name), "__name__") == name:  # not an alias
                         status = os.stat(file := module_attribute(module, "__file__") or file)
                         files.append((status.st_mtime_ns, status.st_ctime_ns, status.st_size, name, file))
-            folder = ""
-            with contextlib.suppress(OSError):  # it was deleted
-                folder = os.getcwd()
-            if (state := (files, folder, list(sys.path))) != self._state:
+            folder, origin = working_folder(), None
+            if variables:
+                origin = Origin(folder, variables, sys.executable, sys.prefix, dict(packages_in_use()))
+            # A task passes on the sources of its run, whose files may be edited, or on another machine.
+            inherited, parent = IMPORTER.sources, IMPORTER.program
+            if parent:
+                IMPORTER.has_submitted = True
+            program = parent or repr(process_id())
+            if (state := (files, folder, list(sys.path), origin, inherited, program)) != self._state:
                 entries = [os.path.join(folder, each) for each in sys.path if isinstance(each, str)]
                 path = tuple(dict.fromkeys(os.path.normpath(each) for each in entries if os.path.isabs(each)))
-                code = RunCode(
-                    python_here(), path, tuple(filter(is_installed, path)), _read(files, self._limit_bytes)
-                )
+                sources = {**_read(files, self._limit_bytes), **inherited}
+                installed = tuple(filter(is_installed, path))
+                code = RunCode(python_here(), path, installed, sources, program, bool(parent), origin)
                 self._state, self._packed = state, zlib.compress(msgspec.msgpack.encode(code))
             return self._packed
 

@@ -5,17 +5,14 @@ Installed packages and agentflow itself are not tracked.
 
 from __future__ import annotations
 
-import importlib
 import os
 import sys
-import threading
-import time
 from collections.abc import Mapping
 from typing import Any, Final
 
 from agentflow.errors.user_code import is_user_source
 
-__all__ = ["EditedModules", "OwnModules", "Reloads", "module_attribute"]
+__all__ = ["OwnModules", "Reloads", "module_attribute"]
 
 _NO_MODULES: Final = ("__main__", "__mp_main__")
 
@@ -103,46 +100,3 @@ def _edited_at(file: str) -> float:
         return os.stat(file).st_mtime
     except OSError:
         return 0.0  # it was deleted, or is inside an archive
-
-
-class EditedModules:
-    """Unloads the user's modules after an edit, so that they are imported again. It is thread-safe."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._own = OwnModules()
-        self._versions: dict[str, tuple[int, int]] = {}
-        self._looked = time.time_ns()
-
-    def forget(self) -> list[str]:
-        """If any file has changed since its import, remove all the user's modules from `sys.modules`.
-
-        Return the names of the edited modules. Existing functions keep using the module in which they were
-        defined.
-        """
-        with self._lock:
-            files = self._own.files()
-            own = {name: module for name in files if (module := sys.modules.get(name)) is not None}
-            if any(
-                getattr(module_attribute(module, "__spec__"), "_initializing", False)
-                for module in own.values()
-            ):
-                return []  # another thread is importing one; check again on the next call
-            before, self._looked = self._looked, time.time_ns()
-            edited = [name for name in own if self._is_edited(name, files[name], before)]
-            if edited:
-                for name in own:
-                    sys.modules.pop(name, None)
-                self._own = OwnModules()
-                importlib.invalidate_caches()
-            return edited
-
-    def _is_edited(self, name: str, file: str, before: int) -> bool:
-        try:
-            status = os.stat(file)
-        except OSError:
-            return False  # a deleted file does not count as edited
-        version = status.st_mtime_ns, status.st_size
-        known, self._versions[name] = self._versions.get(name), version
-        # A module that was imported after the last check may also have been edited after its import.
-        return known != version if known else version[0] > before

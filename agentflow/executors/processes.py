@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import multiprocessing.process
-import os
 import sys
 import threading
 import time
@@ -26,7 +25,7 @@ from agentflow.executors.own_modules import Reloads
 from agentflow.executors.packing import pack
 from agentflow.executors.remote import unpack_outcome
 from agentflow.executors.threads import ThreadRunner
-from agentflow.executors.variables import variables_here
+from agentflow.executors.variables import variables_here, working_folder
 from agentflow.executors.worker_process import ProcessDied, WorkerProcess
 
 log = logging.getLogger("agentflow.executors")
@@ -265,10 +264,7 @@ class ProcessRunner:
 
     def _environment(self) -> tuple[int, tuple[str, ...], str]:
         """Return what a new process would inherit: the reload count, `sys.path` and the working directory."""
-        folder = ""
-        with contextlib.suppress(OSError):  # it has been deleted
-            folder = os.getcwd()
-        return self._reloads.count(), tuple(sys.path), folder
+        return self._reloads.count(), tuple(sys.path), working_folder()
 
 
 def _report(done: Done, key: int, outer: CallOutcome) -> None:

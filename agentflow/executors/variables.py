@@ -6,11 +6,12 @@ because importing some libraries sets a variable, and the process may have loade
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Mapping
 from typing import TypeAlias
 
-__all__ = ["Changes", "apply_changes", "changes_between", "variables_here"]
+__all__ = ["Changes", "apply_changes", "changes_between", "variables_here", "working_folder"]
 
 Changes: TypeAlias = dict[str, str | None]
 """The new value of each variable, or None if it was deleted."""
@@ -19,6 +20,13 @@ Changes: TypeAlias = dict[str, str | None]
 def variables_here() -> dict[str, str]:
     """Return this process's variables. Unlike `os.environ.copy`, it works while another thread deletes one."""
     return {name: value for name in os.environ if (value := os.environ.get(name)) is not None}
+
+
+def working_folder() -> str:
+    """Return this process's working folder, or "" if it was deleted."""
+    with contextlib.suppress(OSError):
+        return os.getcwd()
+    return ""
 
 
 def changes_between(before: Mapping[str, str], after: Mapping[str, str]) -> Changes:

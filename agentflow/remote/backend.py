@@ -181,7 +181,6 @@ class RemoteBackend(RealtimeBackend):
         self.process = f"{credentials.name}.{secrets.token_hex(4)}"
         self.on_gone: Callable[[], None] = lambda: None
         self._reopening = reopening
-        self._versions = WorkerVersions(versions_here())
         self._has_submitted = False
         calls = CallRunner(values, max_result_bytes, clock=lambda: self.driver.now)
         network = Network() if network is None else network
@@ -223,6 +222,8 @@ class RemoteBackend(RealtimeBackend):
             self._refreshing = self._refresh_in_background()
 
         driver.call(connect)
+        # A home runs each program's tasks with that program's own interpreter and packages.
+        self._versions = WorkerVersions(versions_here() if self.site.home is None else {})
         self._telemetry = RemoteTelemetry(
             self.mirrors,
             self.site.home,

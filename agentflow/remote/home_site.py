@@ -34,6 +34,7 @@ from agentflow.remote.home_nodes import HomeDeployment, HomeNodes
 from agentflow.remote.home_repair import certify, repair_settings
 from agentflow.remote.home_settings import changed_settings, given_arguments, new_settings
 from agentflow.remote.resources import write_error
+from agentflow.remote.run_variables import VariableWriter, delete_unused_variables
 from agentflow.remote.values import home_locks, home_values
 from agentflow.transport.certificates import Role
 from agentflow.transport.network import Network
@@ -148,6 +149,7 @@ class HomeSite(Site):
         self._observe_only = observe_only
         self.on_close = contextlib.ExitStack()
         self._code = CodeRecorder()
+        self._variables = VariableWriter(home, backend.process)
         self._nodes = backend.host.processes = HomeNodes(home, settings, backend.links, backend.mirrors)
         self._deployment = HomeDeployment(backend.host, self._nodes, backend.merged)
 
@@ -183,7 +185,7 @@ class HomeSite(Site):
         await refresh_mirrors()
 
     def prepare_calls(self, table: CallTable) -> None:  # noqa: D102
-        table.code = self._code.pack()
+        table.code = self._code.pack(self._variables.store())
 
     def diagnostics(self, common: dict[str, Any]) -> dict[str, Any]:  # noqa: D102
         machines = self._machines(common["machines"])
@@ -262,6 +264,7 @@ class HomeSite(Site):
     def close(self) -> None:  # noqa: D102
         self.on_close.close()
         self._nodes.reap()
+        delete_unused_variables(self._home)
 
     def _await_leader(self, timeout: float) -> None:
         backend = self._backend

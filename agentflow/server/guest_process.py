@@ -1,4 +1,4 @@
-"""An additional process of a worker, for runs whose modules conflict with those that the worker has imported.
+"""An additional process of a worker, for runs whose modules or surroundings conflict with the worker's.
 
 A guest is part of its worker and exits with it. If the guest dies while it has tasks, the worker exits too,
 so that the masters retry the tasks and count the crash as they would for any worker.
@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from queue import Empty, SimpleQueue
 from typing import IO, Any, Final, NoReturn
 
+import agentflow
 from agentflow._util import janitor
 from agentflow._util.forks import in_children
 from agentflow.core.control.commands import Completion, Settlement
@@ -33,6 +34,7 @@ from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId, NodeId
 from agentflow.monitoring.traces import end_traces
 from agentflow.runtime.ports import ReportEnds
+from agentflow.server.surroundings import Surroundings
 
 __all__ = ["GuestProcess", "serve"]
 
@@ -48,7 +50,15 @@ FROZEN_SECS: Final = 1.0
 CLOSE_SECS: Final = 1.0
 """How long a guest waits for running tasks when it closes."""
 
-_PROGRAM: Final = "import json, sys; sys.path[:] = json.loads(sys.argv.pop()); from agentflow.server.guest_process import serve; serve()"
+_PROGRAM: Final = """\
+import importlib.machinery, importlib.util, json, sys
+beside, sys.path[:] = json.loads(sys.argv.pop())
+spec = importlib.machinery.PathFinder.find_spec("agentflow", [beside])
+sys.modules["agentflow"] = importlib.util.module_from_spec(spec)
+spec.loader.exec_module(sys.modules["agentflow"])
+from agentflow.server.guest_process import serve
+serve()"""
+"""Imports the worker's agentflow, although the guest's environment may have another."""
 
 _log = logging.getLogger("agentflow")
 
@@ -60,18 +70,21 @@ class GuestProcess:
     ----------
     make : callable
         Creates the launcher in the guest, as `make(clock=, report_wait=)`. Must be picklable.
-    path : sequence of str
-        The import path on which the guest finds agentflow.
     clock, report_wait : callable
         See `worker_launcher`.
+    path : sequence of str
+        The import path on which the guest finds the packages that agentflow needs.
+    start : Surroundings
+        Its interpreter, folder and variables.
     """
 
     def __init__(
         self,
         make: Callable[..., RunnerLauncher],
-        path: Sequence[str],
         clock: Callable[[], float],
         report_wait: Callable[[NodeId, Notice], None],
+        path: Sequence[str],
+        start: Surroundings,
     ) -> None:
         self.activity = Activity()
         self._clock = clock
@@ -84,8 +97,14 @@ class GuestProcess:
         self._alarms = Alarms()
         self._outbox: SimpleQueue[Any] = SimpleQueue()
         self._mark = janitor.new_mark()
-        command = [sys.executable, "-P", "-c", _PROGRAM, json.dumps(list(path))]
-        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        places = json.dumps([os.path.dirname(agentflow.__path__[0]), list(path)])
+        self._process = subprocess.Popen(
+            [start.executable, "-P", "-c", _PROGRAM, places],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            cwd=start.folder,
+            env=start.variables,
+        )
         janitor.register(self._mark)
         self._outbox.put((self._mark, make))
         self._reader = threading.Thread(target=self._read, name="agentflow-guest-reader", daemon=True)

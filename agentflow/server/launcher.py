@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import functools
 import logging
-import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -18,12 +17,12 @@ from agentflow.core.nodes.worker import Notice
 from agentflow.deploy.worker_spec import MAX_TASKS
 from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.importer import IMPORTER
 from agentflow.execution.launcher import RunnerLauncher
 from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks, UnsharedLocks
 from agentflow.executors import ExecutorSpec, ProcessRunner, Runner, runner_for
 from agentflow.executors.nested_processes import pickle_main_by_value
-from agentflow.executors.own_modules import EditedModules
 from agentflow.ids import AttemptId, NodeId
 from agentflow.monitoring.traces import begin_traces
 from agentflow.objects.files import RemoteFiles
@@ -102,10 +101,10 @@ def worker_launcher(
             runner.setup = projects.pool_setup
         return runner, True
 
-    edited = EditedModules()
+    IMPORTER.install()
 
     def renew() -> None:
-        if home is None and (names := edited.forget()):
+        if home is None and (names := IMPORTER.unload_edited()):
             objects.forget_values()
             _log.info("%s reloads its program's modules: %s was edited", name, ", ".join(names))
 
@@ -124,7 +123,7 @@ def worker_launcher(
             max_result_bytes=max_result_bytes,
             processes=processes,
         )
-        start_guest = functools.partial(GuestProcess, as_guest, tuple(sys.path), clock, report_wait)
+        start_guest = functools.partial(GuestProcess, as_guest, clock, report_wait)
         projects = Projects(home, objects, start_guest, call_runner.forget, is_guest=is_guest)
     locks = ClusterLocks(locks_url, lock_ttl_secs, is_checked=True) if locks_url else UnsharedLocks()
     board = OutputBoard("" if home is None else _output_folder(home, name), deletes=not is_guest)

@@ -10,20 +10,18 @@ Invariants:
 
 from __future__ import annotations
 
-import contextlib
 import enum
 import importlib
-import importlib.util
 import os
 import sys
 from collections.abc import Mapping, Sequence
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from types import ModuleType
+from importlib.machinery import ModuleSpec, PathFinder
 
 import agentflow
 from agentflow._util.versions import python_here
-from agentflow.errors.user_code import is_installed, is_user_source
-from agentflow.execution.run_code import RunCode, Source, SourceLoader
+from agentflow.errors.user_code import is_installed
+from agentflow.execution.importer import IMPORTER, Source, is_current
+from agentflow.execution.run_code import RunCode
 from agentflow.executors.own_modules import OwnModules, module_attribute
 
 __all__ = ["Decision", "ProgramModules"]
@@ -41,25 +39,22 @@ class Decision(enum.Enum):
 
 
 class ProgramModules:
-    """The first finder in `sys.meta_path` of a process that runs tasks. `admit` is not thread-safe.
+    """Directs the importer of a home's process that runs tasks. `admit` is not thread-safe.
 
     Attributes
     ----------
     path : tuple of str or None
         The import path of the admitted runs; None before the first.
-    sources : dict
-        The sources that these runs carry, by module name.
     generation : int
         Incremented whenever runs that were admitted earlier must be admitted again.
     """
 
     def __init__(self) -> None:
         self.path: tuple[str, ...] | None = None
-        self.sources: dict[str, Source] = {}
         self.generation = 0
         self._installed = [each for each in sys.path if is_installed(each)]
         self._own = OwnModules()
-        sys.meta_path.insert(0, self)
+        IMPORTER.install()
 
     def path_for(self, code: RunCode) -> tuple[str, ...]:
         """Return a program's import path, with this process's installed packages in front of the program's."""
@@ -93,7 +88,7 @@ class ProgramModules:
         if conflicts and not force:
             return Decision.REFUSED
         # Running tasks may still import what came with their runs.
-        held = self._imported() if is_idle else self.sources | self._imported()
+        held = IMPORTER.loaded() if is_idle else {**IMPORTER.sources, **IMPORTER.loaded()}
         is_edited = any(not _is_current(source, sources.get(name)) for name, source in held.items())
         shadowed = [name for name in sources.keys() - held.keys() if _is_other_file(name, sources[name].file)]
         if (is_edited or shadowed) and not (is_idle and (path == self.path or force)):
@@ -101,61 +96,23 @@ class ProgramModules:
         is_dropped = bool(conflicts or is_edited or shadowed)
         if is_dropped:
             self._drop({*conflicts, *shadowed})
-        if is_dropped or path != self.path or (is_idle and sources != self.sources):
+        if is_dropped or path != self.path or (is_idle and sources != IMPORTER.sources):
             self.generation += 1
-        self.sources = dict(sources) if is_idle else {**self.sources, **sources}
+        IMPORTER.sources = dict(sources) if is_idle else {**IMPORTER.sources, **sources}
         if path != self.path:
             self.path, sys.path[:] = path, path
         return Decision.DROPPED if is_dropped else Decision.KEPT
 
-    def _imported(self) -> dict[str, Source]:
-        """Return the sources of the modules that this finder has loaded."""
-        loaders = {name: module_attribute(sys.modules.get(name), "__loader__") for name in self._own.files()}
-        return {
-            name: each.source
-            for name, each in loaders.items()
-            if isinstance(each, SourceLoader) and each.name == name
-        }
-
     def _drop(self, others: set[str]) -> None:
         """Unload these packages and all of the program's own modules, which may refer to each other."""
-        own = self._own.files().keys() | others
-        for name in list(sys.modules):
-            if name in own or name.partition(".")[0] in others:
-                del sys.modules[name]
-                # `from package import module` would find it there.
-                parent, _, child = name.rpartition(".")
-                if parent not in own and isinstance(package := sys.modules.get(parent), ModuleType):
-                    vars(package).pop(child, None)
+        inside = [name for name in sys.modules.copy() if name.partition(".")[0] in others]
+        IMPORTER.unload({*self._own.files(), *others, *inside})
         self._own = OwnModules()
-
-    def find_spec(
-        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
-        """Load a module from the source that its run carries, or else from its file, whose contents are recorded."""
-        if (source := self.sources.get(name)) is not None:
-            return importlib.util.spec_from_file_location(
-                name, source.file, loader=SourceLoader(name, source)
-            )
-        later = sys.meta_path[sys.meta_path.index(self) + 1 :]
-        specs = (each.find_spec(name, path, target) for each in later if hasattr(each, "find_spec"))
-        spec = next(filter(None, specs), None)
-        if (
-            spec is not None
-            and type(spec.loader) is SourceFileLoader
-            and is_user_source(file := spec.loader.path)
-        ):
-            spec.loader = SourceLoader(name, Source(file, spec.loader.get_data(file)))
-        return spec
 
 
 def _is_current(held: Source, wanted: Source | None) -> bool:
     """Return whether a loaded source equals the run's source or, if the run has none, the file's contents."""
-    if wanted is not None:
-        return held == wanted
-    with contextlib.suppress(OSError), open(held.file, "rb") as file:
-        return file.read() == held.text
-    return True  # a module whose file was removed stays as it was
+    return is_current(held) if wanted is None else held == wanted
 
 
 def _is_other_file(name: str, file: str) -> bool:

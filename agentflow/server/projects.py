@@ -1,31 +1,40 @@
-"""Chooses the process in which a home's worker runs a task, so that every run imports its own program's code.
+"""Chooses the process in which a home's worker runs a task, so that every run has its own program's code and surroundings.
 
-A task runs in the worker's process if `ProgramModules` admits its run, and otherwise in a `GuestProcess` for
-its import path. A guest chooses in the same way, so two versions of one project can also run at the same
+A task runs in the worker's process if `Occupancy` and `ProgramModules` admit its run, and otherwise in a `GuestProcess` for
+its import path and surroundings. A guest chooses in the same way, so two versions of one project can also run at the same
 time.
 """
 
 from __future__ import annotations
 
+import dataclasses
 import functools
+import logging
+import os
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from agentflow._util.packages import Packages
 from agentflow._util.versions import python_here
 from agentflow.core.nodes.messages import Order
-from agentflow.errors.user_code import is_installed
+from agentflow.errors import Refused
+from agentflow.errors.user_code import is_installed, is_library
 from agentflow.execution.call_runner import TABLE_CACHE_SECS
+from agentflow.execution.importer import IMPORTER, Source
 from agentflow.execution.launcher import Activity
 from agentflow.execution.process_batch import forget_shipped
-from agentflow.execution.run_code import RunCode, Source, code_in, unpack_code
+from agentflow.execution.run_code import RunCode, code_in, unpack_code
+from agentflow.executors.variables import working_folder
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.home import Home
+from agentflow.remote.run_variables import read_variables
 from agentflow.runtime.ports import ReportEnds
 from agentflow.server.guest_process import GuestProcess
 from agentflow.server.program_modules import Decision, ProgramModules
+from agentflow.server.surroundings import Occupancy, Surroundings, move_into
 
 __all__ = ["Projects"]
 
@@ -35,13 +44,23 @@ REMEMBERED_RUNS: Final = 1024
 IDLE_GUESTS: Final = 3
 """How many idle guests are kept when another one is started."""
 
+_log = logging.getLogger("agentflow")
+
+
+class _Guest(NamedTuple):
+    """A guest, with what it has been sent. It checks each run again itself."""
+
+    process: GuestProcess
+    path: tuple[str, ...]
+    occupancy: Occupancy
+
 
 class _Route(NamedTuple):
-    """Where a run's tasks go: to a guest, or to this process for as long as its modules have this generation."""
+    """Where a run's tasks go, to a guest or to this process, for as long as that has this generation."""
 
     code: RunCode
-    guest: GuestProcess | None
-    generation: int = -1
+    guest: _Guest | None
+    generation: int
 
 
 class Projects:
@@ -54,7 +73,7 @@ class Projects:
     objects : SharedFiles
         The home's store.
     start_guest : callable
-        Starts an additional process with the same settings as this one.
+        Starts an additional process with the same settings as this one, given its import path and surroundings.
     forget : callable
         Drops the cached calls of a payload.
     is_guest : bool
@@ -65,7 +84,7 @@ class Projects:
         self,
         home: Home,
         objects: SharedFiles,
-        start_guest: Callable[[], GuestProcess],
+        start_guest: Callable[[Sequence[str], Surroundings], GuestProcess],
         forget: Callable[[str], None],
         *,
         is_guest: bool,
@@ -77,7 +96,10 @@ class Projects:
         self._is_guest = is_guest
         self._first_path = tuple(sys.path)
         self._modules = ProgramModules()
-        self._guests: dict[tuple[str, ...], GuestProcess] = {}
+        self._start = Surroundings.here(working_folder())
+        self._occupancy = Occupancy(self._start)
+        self._guests: list[_Guest] = []
+        """The most recently chosen one is last. Other threads read the list, so it is replaced and never changed."""
         self._routes: dict[tuple[RunId, str], _Route] = {}
         self._admissions = 0
         self._checked = "", 0.0
@@ -99,38 +121,39 @@ class Projects:
         route = self._routes.get((run, payload))
         if payload != self._checked[0] or time.monotonic() > self._checked[1]:
             self._checked = payload, time.monotonic() + TABLE_CACHE_SECS
+            self._occupancy.note_installed()
             if route is not None and self._code_of(payload) != route.code:
                 route = None  # the run is retried with edited modules
-        if route is None or (
-            not route.guest.keep() if route.guest else route.generation != self._modules.generation
-        ):
+        if route is None or not self._is_valid(route):
             if (code := self._code_of(payload)) is None:
                 return False  # the launcher will report that the calls are lost
             if len(self._routes) >= REMEMBERED_RUNS:
                 del self._routes[next(iter(self._routes))]
-            route = self._routes[run, payload] = self._choose_route(code, is_idle())
+            route = self._routes[run, payload] = self._choose_route(
+                code, self._surroundings_of(run, code), is_idle()
+            )
             self._forget(payload)
         if route.guest is None:
             return False
-        route.guest.launch(node_id, incarnation, attempt, work, done)
+        route.guest.process.launch(node_id, incarnation, attempt, work, done)
         return True
 
     def recall(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
         """Pass a recall to the guests."""
-        for each in list(self._guests.values()):
-            each.recall(node_id, incarnation, attempt)
+        for each in self._guests:
+            each.process.recall(node_id, incarnation, attempt)
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> bool:
         """Abandon an attempt if a guest has it; return whether one does."""
-        return any(each.abandon(node_id, incarnation, attempt) for each in list(self._guests.values()))
+        return any(each.process.abandon(node_id, incarnation, attempt) for each in self._guests)
 
     def activities(self) -> list[Activity]:
         """Return the last reported activity of each guest."""
-        return [each.activity for each in list(self._guests.values())]
+        return [each.process.activity for each in self._guests]
 
     def close(self, timeout_secs: float) -> None:
         """Stop the guests, waiting up to `timeout_secs` for running tasks."""
-        guests, limit = list(self._guests.values()), time.monotonic() + timeout_secs
+        guests, limit = [each.process for each in self._guests], time.monotonic() + timeout_secs
         for each in guests:
             each.end()
         for each in guests:
@@ -138,10 +161,17 @@ class Projects:
 
     def pool_setup(self) -> Callable[[], None]:
         """Return the function that a pool process calls before a task, to get this process's modules."""
-        modules = self._modules
+        path = self._modules.path or self._first_path
         return functools.partial(
-            _sync_pool_process, self._admissions, modules.path or self._first_path, modules.sources
+            _sync_pool_process, self._admissions, path, IMPORTER.sources, IMPORTER.packages
         )
+
+    def _is_valid(self, route: _Route) -> bool:
+        is_alive = route.guest is None or route.guest.process.keep()
+        return is_alive and route.generation == self._generation_of(route.guest)
+
+    def _generation_of(self, guest: _Guest | None) -> int:
+        return guest.occupancy.generation if guest else self._modules.generation + self._occupancy.generation
 
     def _code_of(self, payload: str) -> RunCode | None:
         try:
@@ -154,32 +184,88 @@ class Projects:
             return RunCode(python_here(), path, tuple(filter(is_installed, path)), {})
         return None if packed is None else unpack_code(packed)
 
-    def _choose_route(self, code: RunCode, is_idle: bool) -> _Route:
-        modules = self._modules
-        path = modules.path_for(code)
-        guest = self._guests.get(path)
-        if guest is not None and not guest.keep():
-            guest = None
-        if guest is None or path == modules.path:  # else the guest has the project's modules and caches
-            force = self._is_guest and modules.path is None
-            admission = modules.admit(path, code.sources, is_idle=is_idle, force=force)
-            if admission is Decision.DROPPED:
-                self._objects.forget_calls()
-                self._objects.forget_values()
-            if admission is not Decision.REFUSED:
-                self._admissions += 1
-                return _Route(code, None, modules.generation)
-        if guest is None:
-            self._make_room()
-            guest = self._start_guest()
-        self._guests.pop(path, None)
-        self._guests[path] = guest  # keep the most recently used one last
-        return _Route(code, guest)
+    def _surroundings_of(self, run: RunId, code: RunCode) -> Surroundings:
+        """Return a run's surroundings. What is not known is taken from the start of this process."""
+        start, origin, home = self._start, code.origin, str(self._home.folder)
+        if origin is None:
+            folder = start.folder if os.path.isdir(start.folder) else home
+            return dataclasses.replace(start, folder=folder, packages={})
+        if not os.path.isdir(folder := origin.folder or home):
+            raise Refused(
+                f"{run} was submitted in the folder {folder}, which no longer exists. Create it and call run.retry(), or "
+                "submit the work again"
+            )
+        if (stored := read_variables(self._home, origin.variables)) is None:
+            _log.warning(
+                "%s gets the worker's environment variables, since a backup does not have its own", run
+            )
+        variables, opened_with = stored or (start.variables, "")
+        # Without the program's interpreter, the importer refuses the packages that differ in this one.
+        python = origin if os.path.exists(origin.executable) else start
+        return Surroundings(
+            code.program, folder, variables, opened_with, python.executable, python.prefix, origin.packages
+        )
 
-    def _make_room(self) -> None:
-        idle = [path for path, each in self._guests.items() if each.is_idle]
-        for path in idle[:-IDLE_GUESTS]:
-            self._guests.pop(path).end()
+    def _choose_route(self, code: RunCode, wanted: Surroundings, is_idle: bool) -> _Route:
+        path = self._modules.path_for(code)
+        guest = self._find_guest(path, wanted)
+        has_project = guest is not None and path != self._modules.path  # with its modules and caches
+        if not has_project and self._admit(path, code.sources, wanted, is_idle):
+            return _Route(code, None, self._generation_of(None))
+        guest = guest or self._new_guest(code, path, wanted)
+        guest.occupancy.accept(wanted)
+        self._guests = [*(each for each in self._guests if each is not guest), guest]
+        return _Route(code, guest, self._generation_of(guest))
+
+    def _admit(
+        self, path: tuple[str, ...], sources: Mapping[str, Source], wanted: Surroundings, is_idle: bool
+    ) -> bool:
+        """Prepare this process for a run, or return False."""
+        if force := self._is_guest and self._modules.path is None:
+            self._occupancy = Occupancy(dataclasses.replace(wanted, program=""))
+        if not self._occupancy.accepts(wanted, is_idle=is_idle):
+            return False
+        decision = self._modules.admit(path, sources, is_idle=is_idle, force=force)
+        if decision is Decision.REFUSED:
+            return False
+        if decision is Decision.DROPPED:
+            self._objects.forget_calls()
+            self._objects.forget_values()
+        if is_idle:
+            move_into(wanted, self._occupancy.current)
+        self._occupancy.accept(wanted)
+        IMPORTER.packages = {**IMPORTER.packages, **wanted.packages}
+        self._admissions += 1
+        return True
+
+    def _find_guest(self, path: tuple[str, ...], wanted: Surroundings) -> _Guest | None:
+        for guest in reversed(self._guests):
+            process = guest.process
+            if (
+                guest.path == path
+                and guest.occupancy.accepts(wanted, is_idle=process.is_idle)
+                and process.keep()
+            ):
+                return guest
+        return None
+
+    def _new_guest(self, code: RunCode, path: tuple[str, ...], wanted: Surroundings) -> _Guest:
+        surplus = [each for each in self._guests if each.process.is_idle][:-IDLE_GUESTS]
+        for each in surplus:
+            each.process.end()
+        self._guests = [each for each in self._guests if each not in surplus]
+        libraries = self._first_path
+        if wanted.prefix != sys.prefix:
+            libraries = tuple(
+                each for each in code.path if each in code.installed or is_library(each + os.sep)
+            )
+        # It exports spans as its worker does. Its first run then sets these variables too.
+        variables = {name: value for name, value in wanted.variables.items() if not name.startswith("OTEL_")}
+        variables |= {
+            name: value for name, value in self._start.variables.items() if name.startswith("OTEL_")
+        }
+        process = self._start_guest(libraries, dataclasses.replace(wanted, variables=variables))
+        return _Guest(process, path, Occupancy(wanted))
 
 
 class _PoolState:
@@ -189,9 +275,11 @@ class _PoolState:
     admissions = -1
 
 
-def _sync_pool_process(admissions: int, path: tuple[str, ...], sources: dict[str, Source]) -> None:
+def _sync_pool_process(
+    admissions: int, path: tuple[str, ...], sources: Mapping[str, Source], packages: Packages
+) -> None:
     if admissions != _PoolState.admissions:
         modules = _PoolState.modules = _PoolState.modules or ProgramModules()
         if modules.admit(path, sources, is_idle=True, force=True) is Decision.DROPPED:
             forget_shipped()
-        _PoolState.admissions = admissions
+        _PoolState.admissions, IMPORTER.packages = admissions, packages

@@ -8,7 +8,8 @@ import sys
 
 import pytest
 
-from agentflow.executors.own_modules import EditedModules, Reloads
+from agentflow.execution.importer import Importer
+from agentflow.executors.own_modules import Reloads
 
 
 @pytest.fixture(autouse=True)
@@ -30,52 +31,34 @@ def module(tmp_path, monkeypatch):
     return importlib.import_module("own_whole")
 
 
-def edit(file, text):
-    file.write_text(text)
-    later = file.stat().st_mtime_ns + 10**10
-    os.utime(file, ns=(later, later))
+@pytest.fixture
+def importer(monkeypatch):
+    monkeypatch.setattr(sys, "meta_path", [made := Importer(), *sys.meta_path])
+    return made
 
 
-def test_nothing_is_forgotten_while_nothing_is_edited(module):
-    edited = EditedModules()
-    assert edited.forget() == edited.forget() == []
+def test_nothing_is_forgotten_while_nothing_is_edited(importer, module):
+    assert importer.unload_edited() == importer.unload_edited() == []
     assert sys.modules["own_whole"] is module
 
 
-def test_who_uses_an_edited_module_is_imported_anew_too(module, tmp_path):
-    edited = EditedModules()
-    edited.forget()
-    edit(tmp_path / "own_part.py", "answer = 2")
-    assert edited.forget() == ["own_part"]
+def test_who_uses_an_edited_module_is_imported_anew_too(importer, module, tmp_path):
+    (tmp_path / "own_part.py").write_text("answer = 2")
+    assert importer.unload_edited() == ["own_part"]
     assert importlib.import_module("own_whole").answer == 2
     assert module.answer == 1
-    assert edited.forget() == []
+    assert importer.unload_edited() == []
 
 
-def test_an_edit_between_import_and_first_look_is_noticed(tmp_path, monkeypatch):
-    edited = EditedModules()
-    file = tmp_path / "own_late.py"
-    file.write_text("answer = 1")
-    monkeypatch.syspath_prepend(tmp_path)
-    importlib.import_module("own_late")
-    edit(file, "answer = 2")
-    assert edited.forget() == ["own_late"]
-    assert importlib.import_module("own_late").answer == 2
-
-
-def test_what_was_removed_stays_as_it_was(module, tmp_path):
-    edited = EditedModules()
-    edited.forget()
+def test_what_was_removed_stays_as_it_was(importer, module, tmp_path):
     (tmp_path / "own_part.py").unlink()
-    assert edited.forget() == []
+    assert importer.unload_edited() == []
 
 
-def test_installed_modules_stay(module, tmp_path):
+def test_installed_modules_stay(importer, module, tmp_path):
     before = {name: sys.modules[name] for name in ("pytest", "os", "agentflow", "agentflow.errors")}
-    edited = EditedModules()
-    edited.forget()
-    edit(tmp_path / "own_part.py", "answer = 2")
-    assert edited.forget()
+    (tmp_path / "own_part.py").write_text("answer = 2")
+    assert importer.unload_edited()
     assert {name: sys.modules[name] for name in before} == before
 
 
@@ -90,25 +73,25 @@ def test_a_reload_counts_and_an_import_does_not(module, tmp_path):
     assert reloads.count() == 1
 
 
-def test_a_module_that_waits_to_be_loaded_goes_on_waiting(tmp_path, monkeypatch):
+def test_a_module_that_waits_to_be_loaded_goes_on_waiting(importer, tmp_path, monkeypatch):
     (tmp_path / "own_lazy.py").write_text("raise RuntimeError('loaded')")
     monkeypatch.syspath_prepend(tmp_path)
     spec = importlib.util.find_spec("own_lazy")
     spec.loader = importlib.util.LazyLoader(spec.loader)
     sys.modules["own_lazy"] = lazy = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(lazy)
-    assert EditedModules().forget() == []
+    assert importer.unload_edited() == []
     assert Reloads().count() == 0
     with pytest.raises(RuntimeError, match="loaded"):
         str(lazy.answer)
 
 
-def test_what_is_no_module_is_left_alone():
+def test_what_is_no_module_is_left_alone(importer):
     class Settings:
         __slots__ = ()
 
     sys.modules["own_settings"] = Settings()
-    assert EditedModules().forget() == []
+    assert importer.unload_edited() == []
     assert Reloads().count() == 0
 
 

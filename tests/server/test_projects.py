@@ -229,7 +229,7 @@ def test_a_run_of_an_earlier_release_imports_from_the_folders_that_the_home_list
     cluster, _, _ = projects
     (tmp_path / "earlier.py").write_text("NAME = 'earlier'")
     (cluster.home.folder / "modules.json").write_text(json.dumps([str(tmp_path)]))
-    monkeypatch.setattr(run_code.CodeRecorder, "pack", lambda self: b"")
+    monkeypatch.setattr(run_code.CodeRecorder, "pack", lambda self, variables: b"")
     assert cluster.submit(lambda: __import__("earlier").NAME).result(timeout=120) == "earlier"
 
 

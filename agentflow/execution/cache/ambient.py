@@ -20,6 +20,7 @@ import msgspec
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.value_hash import Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
+from agentflow.execution.importer import SourceLoader
 from agentflow.executors.log_records import process_id
 from agentflow.executors.own_modules import module_attribute
 
@@ -99,7 +100,7 @@ def doubt_here(ambient: Iterable[Ambient]) -> str:
 def _is_plain_import(module: str) -> bool:
     """Return whether another process gets the same bytecode from a module's file. Hooks such as pytest's rewrite it."""
     loader = module_attribute(sys.modules.get(module), "__loader__")
-    return module not in ("__main__", "__mp_main__") and type(loader) is SourceFileLoader
+    return module not in ("__main__", "__mp_main__") and type(loader) in (SourceFileLoader, SourceLoader)
 
 
 def _digest(module: str, names: Sequence[str]) -> bytes:
