@@ -2,7 +2,7 @@
 
 import random
 
-from scenes import SCENES
+from scenes import SCENES, SHARED_SCENES
 from thresholds import ALLOWANCE, THRESHOLDS
 from writer import Writer, listed
 
@@ -11,11 +11,12 @@ SEPARATOR = "\n\n"
 """An empty line ends a cell."""
 
 IMPORTS = """\
-import asyncio, gc, os, random, subprocess, sys, time, uuid
+import asyncio, contextlib, gc, os, random, subprocess, sys, time, uuid
 from pathlib import Path
 import numpy as np
 import agentflow as af
 from interrupts import interrupt
+from neighbour import neighbour
 from probes import *
 from thresholds import shrink
 from toolbox import *
@@ -93,6 +94,7 @@ def interleaved_scenes(w):
         yield f"{name} = {w.data()}"
         w.variables.append(name)
     playing = [scene(w) for scene in w.rng.choices(list(SCENES), list(SCENES.values()), k=w.pick(2, 3, 3, 4))]
+    playing += [scene(w) for scene in SHARED_SCENES.get(w.on, ()) if w.chance(0.5)]
     while playing:
         scene = w.pick(*playing)
         if (step := next(scene, None)) is None:

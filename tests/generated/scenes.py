@@ -575,3 +575,33 @@ def node_fault(w):
         [f"{run} = {submission})", pause(w), f"node = {node}", begin, outage, f"{run}.explain()", end]
     )
     yield from read(w, run, *handles)
+
+
+# --- workers that outlive a program -----------------------------------------------------------------------
+
+
+def second_program(w):
+    (submission, handles), run = (yield from any_work(w, without=())), w.name("run")
+    yield (
+        "with neighbour(cluster):\n"
+        f"    {run} = {submission})\n"
+        "    show(cluster.map(has_module, ['only_next_door'] * 4, cache=False).result)\n"
+        f"    {run}.wait()"
+    )
+    yield from read(w, run, *handles)
+
+
+def changed_surroundings(w):
+    runs = [w.name("run") for _ in range(w.pick(1, 2, 3))]
+    for run in runs:
+        yield (
+            f"os.environ['GENERATED_STAGE'] = {w.pick('trial', run)!r}\n"
+            f"os.makedirs(folder := {w.pick('trial', run)!r}, exist_ok=True)\n"
+            "with contextlib.chdir(folder):\n"
+            f"    {run} = cluster.map(whereabouts, range(3), cache=False)"
+        )
+    yield from (f"show({run}.result)" for run in runs)
+
+
+SHARED_SCENES = {"home": [second_program, changed_surroundings], "dask": [second_program]}
+"""The scenes that half of the programs in these places have, besides the others."""

@@ -1,9 +1,16 @@
-"""Generated programs on fixed seeds. Even seeds run as scripts, and odd ones in IPython."""
+"""Generated programs on fixed seeds. Even seeds run as scripts, and odd ones in IPython.
+
+On a home and on Dask, one of the seeds has a second program.
+"""
 
 import pytest
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(("on", "count"), [("threads", 28), ("processes", 6), ("home", 2), ("dask", 2)])
-def test_programs_give_the_answers_of_a_plain_loop(campaign, on, count):
-    assert campaign("--on", on, "--seeds", f"0:{count}") == f"{count} of {count} programs passed\n"
+@pytest.mark.parametrize(
+    ("on", "first", "count"), [("threads", 0, 28), ("processes", 0, 6), ("home", 2, 2), ("dask", 6, 2)]
+)
+def test_programs_give_the_answers_of_a_plain_loop(campaign, on, first, count):
+    assert (
+        campaign("--on", on, "--seeds", f"{first}:{first + count}") == f"{count} of {count} programs passed\n"
+    )

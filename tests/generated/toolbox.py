@@ -5,6 +5,7 @@ NumPy and pandas are imported on demand, since each worker process would pay for
 """
 
 import contextlib
+import importlib.util
 import os
 import threading
 import time
@@ -162,3 +163,12 @@ def wait_for(path):
     """Block until a file exists, or until its folder is gone because the program has ended."""
     while not os.path.exists(path) and os.path.exists(os.path.dirname(path)):
         time.sleep(0.005)
+
+
+def whereabouts(_):
+    """Return the last part of the working folder, and a variable."""
+    return os.path.basename(os.getcwd()), os.environ.get("GENERATED_STAGE")
+
+
+def has_module(name):
+    return importlib.util.find_spec(name) is not None

@@ -11,7 +11,6 @@ from journal import RATE_PERIOD_SECS
 
 EXCLUDED = {
     "short items are slow on Dask",
-    "a home keeps the environment variables of its start",
 }
 """Known faults that programs avoid. Delete a name with the fix, and programs cover it."""
 
@@ -109,8 +108,6 @@ class Writer:
 
     @property
     def sees_environment(self):
-        if self.on == "home":
-            return "a home keeps the environment variables of its start" not in EXCLUDED
         return self.on != "dask"
 
     def value(self, number):
