@@ -333,11 +333,19 @@ class ForgetRun(msgspec.Struct, frozen=True, tag="forget", array_like=True):
     run: RunId
 
 
+class EngineOffer(msgspec.Struct, frozen=True, array_like=True):
+    """A worker's share of Dask or Ray: the calls that run at once, and the resources that the engine grants itself."""
+
+    calls: int = 1
+    resources: tuple[tuple[str, float], ...] = ()
+
+
 class RegisterWorker(msgspec.Struct, frozen=True, tag="register", array_like=True):
     """Register a worker and its slots. A higher `epoch` means a restart: the old epoch's attempts are lost.
 
-    `takes_batches` is whether a slot accepts several short tasks at once; see `batching`. `ahead` is set
-    only in logs of disk format 1; see `prefetch`.
+    `takes_batches` is whether its slots are agentflow's own threads or processes, which accept several short tasks at
+    once; see `batching`. A worker with an `engine` accepts them too, but cannot share a slot or answer a recall.
+    `ahead` is set only in logs of disk format 1; see `prefetch`.
     """
 
     worker: NodeId
@@ -350,6 +358,7 @@ class RegisterWorker(msgspec.Struct, frozen=True, tag="register", array_like=Tru
     attributes: tuple[tuple[str, str | float | bool], ...] = ()
     ahead: int = 0
     takes_batches: bool = False
+    engine: EngineOffer | None = None
 
 
 class WorkerLost(msgspec.Struct, frozen=True, tag="lost", array_like=True):

@@ -29,7 +29,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from agentflow.core.control.commands import Cap, Rate, RegisterWorker, Share, TaskOptions
+from agentflow.core.control.commands import Cap, EngineOffer, Rate, RegisterWorker, Share, TaskOptions
 from agentflow.core.control.prefetch import PREFETCH_PACE
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.policy import AGEING_PER_SECOND, MEMORY_WEIGHT, TASKS_WEIGHT, entry_score
@@ -120,6 +120,17 @@ class WorkerState(msgspec.Struct):
     queued: int = 0
     shared: dict[AttemptId, SharedSlot] = {}
     slot_of: dict[AttemptId, AttemptId] = {}
+    engine: EngineOffer | None = None
+
+    @property
+    def is_given_batches(self) -> bool:
+        """Whether short tasks are assigned to it in batches."""
+        return self.takes_batches or self.engine is not None
+
+    @property
+    def parallelism(self) -> int:
+        """The number of calls that it runs at once. The further slots of an engine wait in its queue."""
+        return self.slots if self.engine is None else min(self.slots, self.engine.calls)
 
     @property
     def active(self) -> int:
@@ -134,6 +145,21 @@ class WorkerState(msgspec.Struct):
     def slots_towards(self, wanted: int) -> int:
         """Return its slots after it asks for this many. They stay within reach of the attempts that it still runs."""
         return max(wanted, -(-self.active // (1 + MAX_NESTING)))
+
+    def resize(self, command: RegisterWorker) -> None:
+        """Apply a further registration of the same epoch. If more of a resource is in use, its `free` becomes negative."""
+        self.slots = self.slots_towards(command.slots)
+        if command.engine != self.engine:
+            before, self.engine, self.total = self.total, command.engine, _resources_of(command)
+            for name in {**before, **self.total}:
+                change = self.total.get(name, 0.0) - before.get(name, 0.0)
+                self.free[name] = self.free.get(name, 0.0) + change
+
+    def left_to_engine(self, options: TaskOptions) -> tuple[tuple[str, float], ...]:
+        """Return those resources of a task that its engine has to grant."""
+        if self.engine is None or not options.resources:
+            return ()
+        return tuple(each for each in options.resources if each[0] in dict(self.engine.resources))
 
     def leave_batch(self, batch: AttemptId, count: int = 1) -> None:
         """Remove attempts from a batch. Its slot is free when none is left."""
@@ -203,9 +229,15 @@ class WorkerState(msgspec.Struct):
         return [(name, amount) for name, amount in resources if self.free.get(name, 0.0) + TOLERANCE < amount]
 
 
+def _resources_of(command: RegisterWorker) -> dict[str, float]:
+    """Return a worker's resources. An amount that the user gave it limits that of its engine."""
+    of_engine = dict(command.engine.resources) if command.engine else {}
+    return {"cpu": command.cpu_cores, **of_engine, **dict(command.resources)}
+
+
 def new_worker_state(command: RegisterWorker, at: float) -> WorkerState:
     """Return the state of a newly registered worker."""
-    total = {"cpu": command.cpu_cores, **dict(command.resources)}
+    total = _resources_of(command)
     return WorkerState(
         id=command.worker,
         epoch=command.epoch,
@@ -219,6 +251,7 @@ def new_worker_state(command: RegisterWorker, at: float) -> WorkerState:
         registered_at=at,
         ahead=command.ahead,
         takes_batches=command.takes_batches,
+        engine=command.engine,
     )
 
 

@@ -405,7 +405,7 @@ class Plane:
         known = self.workers.get(command.worker)
         if known is not None:
             if known.epoch == command.epoch and known.alive:
-                known.slots = known.slots_towards(command.slots)
+                known.resize(command)
                 return
             if known.epoch > command.epoch:
                 return
@@ -618,8 +618,9 @@ class Plane:
         """Assign the head of a lane to a free slot, alone or as the first task of a batch."""
         tables = self.tables
         self.queue.serve(waiting, lane)
-        if worker.takes_batches and cost_of(waiting.run, waiting.task) is not None:
-            slots = sum(each.slots for each in self.workers.values() if each.alive and each.meets(demand))
+        if worker.is_given_batches and cost_of(waiting.run, waiting.task) is not None:
+            able = [each for each in self.workers.values() if each.alive and each.meets(demand)]
+            slots = sum(each.parallelism for each in able)
             until = self.queue.overtaken_after(lane, worker)
             tasks = BatchPlan(waiting, lane, slots=slots, now=tables.at, overtaken_after=until).choose()
             if len(tasks) > 1:

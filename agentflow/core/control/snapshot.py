@@ -31,7 +31,7 @@ VERSION = 7
 READABLE = (2, 3, 4, 5, 6, VERSION)
 """The snapshot formats that can be loaded. Missing fields get their defaults.
 
-Format 6 lacks outdated attempts, retired workflows, uncached tasks, waits and the programs of runs.
+Format 6 lacks outdated attempts, retired workflows, uncached tasks, waits, engines and the programs of runs.
 Format 5 also lacks rules, allowances, caps and ranges; format 4 also lacks rate limits, shared slots, function names and peak
 memory; format 3 also lacks the identity, steps and ticks; format 2 also lacks
 orders, costs and batches.

@@ -255,7 +255,7 @@ class Tables:
                     ready.append(after)
         if batch:
             worker.leave_batch(batch, batched)
-        if worker.takes_batches:
+        if worker.is_given_batches:
             self.record_costs(run, ends)
         if worker.ahead:
             worker.pace = pace_after(worker.pace, [each.finished - each.started for _, each in ends])

@@ -121,7 +121,7 @@ def finish_attempt(tables: Tables, completion: Completion) -> None:
         if live.worker.ahead:
             took = completion.finished - completion.started
             live.worker.pace = pace_after(live.worker.pace, (took,))
-        if live.worker.takes_batches and completion.grown is None:
+        if live.worker.is_given_batches and completion.grown is None:
             tables.record_costs(run, [(live, completion)])
         problem = ""
         if completion.items >= 0 and run.kind(task) is TaskKind.EXPAND:

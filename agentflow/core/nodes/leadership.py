@@ -290,7 +290,8 @@ class Leadership:
             if registration not in ops:
                 ops.append(registration)
         elif known.epoch == registration.epoch and known.alive:
-            if known.slots != registration.slots and registration not in ops:  # see `Resize`
+            is_resized = (known.slots, known.engine) != (registration.slots, registration.engine)
+            if is_resized and registration not in ops:  # see `Resize`
                 ops.append(registration)
             effects.append(Send(known.id, Greet(self.term)))
         else:
@@ -339,6 +340,8 @@ class Leadership:
                 orders = [
                     msgspec.structs.replace(orders[0], reach_secs=reach, slot=slot, is_capped=is_capped)
                 ]
+            if resources := live[first.attempt].worker.left_to_engine(first.run.option(first.task)):
+                orders = [msgspec.structs.replace(orders[0], resources=resources)]
             self._orders.setdefault(first.worker, []).extend(orders)
 
     def acknowledge(self, batch: Batch, effects: list[Effect]) -> None:

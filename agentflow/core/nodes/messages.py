@@ -240,6 +240,8 @@ class Order(msgspec.Struct, frozen=True, array_like=True, gc=False):
         In a message, the ids of the following items of a map, whose orders are otherwise alike; see `unpacked`.
     is_capped : bool
         Whether the task has `max_running=`, so that the masters must learn when its call ends.
+    resources : tuple
+        The resources that the worker's engine has to grant, with their amounts.
     """
 
     attempt: AttemptId
@@ -267,6 +269,7 @@ class Order(msgspec.Struct, frozen=True, array_like=True, gc=False):
     place: int = 0
     more: tuple[TaskId, ...] = ()
     is_capped: bool = False
+    resources: tuple[tuple[str, float], ...] = ()
 
     def unpacked(self) -> list[Order]:
         """Return this order without `more`, and one for each of those items with the next attempt and position."""

@@ -67,7 +67,8 @@ class Recalls:
 def _works(plane: Plane) -> Iterator[tuple[AttemptId, Live]]:
     """Yield the work that can be recalled. The user's executors keep theirs, and calls that share a slot start at once."""
     for batch, (live, _) in plane.live.ranges.items():
-        yield batch, live
+        if live.worker.takes_batches:
+            yield batch, live
     for attempt, live in plane.live.singles.items():
         if live.worker.takes_batches and attempt not in live.worker.slot_of:
             yield live.batch or attempt, live

@@ -24,6 +24,7 @@ from agentflow.core.control.commands import (
     CompletedRange,
     Completion,
     Ended,
+    EngineOffer,
     ErrorReport,
     RegisterWorker,
     Report,
@@ -76,9 +77,10 @@ class Exited(msgspec.Struct, frozen=True):
 
 
 class Resize(msgspec.Struct, frozen=True):
-    """Makes the worker register with another number of slots. That message can be lost, so the sender checks the plane."""
+    """Makes the worker register with another capacity. That message can be lost, so the sender checks the plane."""
 
     slots: int
+    engine: EngineOffer | None = None
 
 
 Notice: TypeAlias = Wait | Called | Exited
@@ -172,7 +174,8 @@ class Worker:
                 if event.request.attempt not in self.running:  # no completion will tell the leader
                     self._pulse_at = now
             elif isinstance(event.request, Resize):
-                self.registration = msgspec.structs.replace(self.registration, slots=event.request.slots)
+                slots, engine = event.request.slots, event.request.engine
+                self.registration = msgspec.structs.replace(self.registration, slots=slots, engine=engine)
                 if self.leader is not None:
                     self._effects.append(Send(self.leader, Enrol(self.registration)))
             else:
