@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import math
+import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Protocol
@@ -31,6 +32,7 @@ from agentflow.errors import (
 from agentflow.errors.tracebacks import detached
 from agentflow.execution.slot_lending import LEND_AFTER_SECS, is_in_task
 from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.objects.engine_values import fetching_until
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.waiting import Watcher
 
@@ -38,6 +40,8 @@ __all__ = ["COMPLETED", "ResultReader", "ResultSource", "raised_by", "wait_for"]
 
 COMPLETED: Final = int(StateCode.COMPLETED)
 """A plain integer, because it is compared once for every result of a map."""
+
+_NO_DEADLINE: Final = nullcontext()
 
 
 def wait_for(
@@ -130,7 +134,7 @@ class ResultReader:
     wanted : iterable of int, optional
         The positions of all tasks that will be read; by default every task.
     timeout : float, optional
-        Seconds from now after which waiting for a lost value raises `TimedOut`.
+        Seconds from now after which waiting for a lost value, or for one on Dask or Ray, raises `TimedOut`.
     waits : bool
         If false, lost values are recomputed in the background, and reading a lost or freed one raises `ObjectLost`.
     first_item : int, optional
@@ -152,6 +156,7 @@ class ResultReader:
         self._wanted = wanted
         timeout = checked_timeout(timeout)
         self._deadline = None if timeout is None else run.backend.clock() + timeout
+        self._fetch_deadline = None if timeout is None else time.monotonic() + timeout
         self._waits = waits
         root_of = RootCauses(functools.partial(_await_settled, self._deadline)).of if waits else recorded_root
         self._errors = TaskErrors(source, run, first_item, root_of)
@@ -207,7 +212,8 @@ class ResultReader:
             if at in run.released or run.attempts[at] in self._restored:
                 return self._read_freed(at)
             try:
-                return source.value_of(run.attempts[at])
+                with _NO_DEADLINE if self._fetch_deadline is None else fetching_until(self._fetch_deadline):
+                    return source.value_of(run.attempts[at])
             except ObjectLost:
                 if at in run.released:  # an update freed it just now
                     return self._read_freed(at)

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from agentflow._util.forks import free_in_children
 from agentflow._util.garbage import CyclicGarbage
+from agentflow.cluster.engine_leftovers import EngineLeftovers, Leftover
 from agentflow.cluster.freed import FIRST_RESTORED, stored_attempts
 from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_progress import RunProgress
@@ -315,6 +316,7 @@ class Retention:
         """Whether any run has been observed; see `cache.run_facts`."""
         self._unforgotten: list[RunId] = []
         self._foreign: set[RunId] = set()
+        self._leftovers = EngineLeftovers(backend, self._keys_if_unreferenced)
         self._cached: dict[RunId, tuple[set[AttemptId], int]] = {}
         """For each run that uses a cache, the values that it found there at submission, and their size in the store."""
 
@@ -467,10 +469,25 @@ class Retention:
                 self._records.add(run.id, records_size(state), has_own_key=has_own_key)
             if run.id not in self._values.runs:
                 self._values.add(run.id, self._values_size(state) + _calls_size(run.flow))
+                if any(each.engine for each in self._backend.plane().workers.values()):
+                    self._leftovers.add(run.id)
         self._dropped.extend(postponed)
         if postponed and not self._is_awaiting_tables:
             self._is_awaiting_tables = True
             self._backend.driver.after(LAG_SECS, self._sweep_again)
+
+    def _keys_if_unreferenced(self, run_id: RunId) -> Leftover | None:
+        """Return what a run has in the store, unless it was freed or is in use again."""
+        state, is_used = self._tables.get(run_id), self.registry.is_held(run_id) or run_id in self._needed
+        if state is None or state.left or run_id not in self._values.runs:
+            return None
+        if is_used:
+            self._values.discard(run_id)  # it is counted anew when that use ends
+            return None
+        own = self._attempts_of(run_id)
+        lent = {attempt for attempt in self._borrowers.keys() & own if self._borrowers[attempt]}
+        payloads = [("payload", state.payload), *(key for key in side_keys(state) if key[0] == "payload")]
+        return Leftover(own, lent.union(set(state.value) - own), payloads)
 
     def _sweep_again(self) -> None:
         self._is_awaiting_tables = False

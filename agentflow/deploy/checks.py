@@ -16,6 +16,7 @@ from agentflow.core.control.commands import Batch, ClientOp, LoggedCommand, Regi
 from agentflow.core.nodes.messages import sendable
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.deploy.engine_shares import share_of
 from agentflow.deploy.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
@@ -175,8 +176,9 @@ def following(spec: WorkerSpec, executor: Any, workers: int = 1) -> WorkerSpec:
     """Make a worker follow the capacity of its executor, if that is Dask or Ray. So many `workers` share it."""
     if (adapter := adapter_for(executor)) is None:
         return spec
-    slots = (adapter.capacity() or Capacity(0)).slots
-    return dataclasses.replace(spec, max_tasks=-(-slots // workers), follows_engine=True)
+    capacity = adapter.capacity() or Capacity(0)
+    slots, engine = share_of(capacity, capacity.depth, workers)
+    return dataclasses.replace(spec, max_tasks=slots, follows_engine=True, engine=engine)
 
 
 def _sharing_cores(specs: list[WorkerSpec]) -> list[WorkerSpec]:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from agentflow.core.nodes.worker import Resize
 from agentflow.deploy.deployment import Deployment
+from agentflow.deploy.engine_shares import Backlog, share_of, trouble_of, with_wanted_resources
 from agentflow.executors.adapters import adapter_for
 from agentflow.executors.adapters.base import Adapter, Capacity
 from agentflow.ids import NodeId
@@ -43,8 +44,8 @@ class EngineSlots:
         self._deployment = deployment
         self._read = read
         self._resize = resize
-        self._engines: dict[int, tuple[Any, Adapter]] = {}
-        """Executors with their adapters, by `id`."""
+        self._engines: dict[int, tuple[Any, Adapter, Backlog]] = {}
+        """Executors with their adapters and backlogs, by `id`."""
         self._closed = threading.Event()
         self._lock = threading.Lock()
         """Held while the event loop is used, so that it does not stop meanwhile."""
@@ -54,7 +55,7 @@ class EngineSlots:
         """Follow an executor if it is Dask or Ray."""
         if (adapter := adapter_for(executor)) is not None:
             with self._lock:
-                self._engines[id(executor)] = executor, adapter
+                self._engines[id(executor)] = executor, adapter, Backlog()
                 if self._thread.ident is None:
                     self._thread.start()
 
@@ -67,7 +68,7 @@ class EngineSlots:
 
     def _poll(self) -> None:
         while not self._closed.is_set():
-            found = {key: adapter.capacity() for key, (_, adapter) in self._engines.copy().items()}
+            found = {key: adapter.capacity() for key, (_, adapter, _) in self._engines.copy().items()}
             with self._lock:
                 if not self._closed.is_set():
                     self._read(functools.partial(self._apply, found))
@@ -75,23 +76,31 @@ class EngineSlots:
 
     def _apply(self, capacities: dict[int, Capacity | None]) -> None:
         deployment, troubles = self._deployment(), {}
-        specs, states = deployment.worker_specs, deployment.plane().workers
+        specs, plane = deployment.worker_specs, deployment.plane()
         for key, capacity in capacities.items():
             if capacity is None:  # the runner reports an engine that does not answer
                 continue
-            workers = [each for each, spec in specs.items() if id(deployment.executor_of(spec)) == key]
-            for worker in () if capacity.calls else workers:
-                # An adaptive cluster has no workers while it is idle.
-                if not capacity.may_grow or (worker in states and states[worker].running):
-                    name = self._engines[key][1].name
-                    troubles[worker] = f"{name} has no worker for its tasks, which wait until one arrives"
-            sharing = [
-                each for each in workers if specs[each].follows_engine and deployment.host.state(each) == "up"
-            ]
-            for worker in sharing:
-                slots, state = -(-capacity.slots // len(sharing)), states.get(worker)
-                if specs[worker].max_tasks != slots:
-                    specs[worker] = dataclasses.replace(specs[worker], max_tasks=slots)
-                if state is not None and state.alive and state.slots_towards(slots) != state.slots:
-                    self._resize(worker, Resize(slots))
+            _, adapter, backlog = self._engines[key]
+            workers = {
+                each: spec
+                for each, spec in specs.items()
+                if id(deployment.executor_of(spec)) == key and deployment.host.state(each) == "up"
+            }
+            capacity = with_wanted_resources(capacity, plane, workers)
+            depth = backlog.follow(capacity, plane, workers)
+            following = sum(spec.follows_engine for spec in workers.values())
+            for worker, spec in workers.items():
+                if trouble := trouble_of(plane, worker, spec, capacity):
+                    troubles[worker] = f"{adapter.name} has {trouble}"
+                state = plane.workers.get(worker)
+                slots, engine = share_of(capacity, depth, following if spec.follows_engine else 1)
+                slots = slots if spec.follows_engine else spec.max_tasks
+                if (spec.max_tasks, spec.engine) != (slots, engine):
+                    specs[worker] = dataclasses.replace(spec, max_tasks=slots, engine=engine)
+                if (
+                    state
+                    and state.alive
+                    and (state.slots_towards(slots), engine) != (state.slots, state.engine)
+                ):
+                    self._resize(worker, Resize(slots, engine))
         self.troubles = troubles

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from agentflow._util import validate
 from agentflow._util.numeric import number
-from agentflow.core.control.commands import RegisterWorker
+from agentflow.core.control.commands import EngineOffer, RegisterWorker
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
@@ -49,6 +49,8 @@ class WorkerSpec:
         The executor for its tasks; by default the cluster's.
     follows_engine : bool
         Whether `max_tasks` changes with the capacity of that executor, which is Dask or Ray.
+    engine : EngineOffer, optional
+        Its share of such an executor, as last seen.
     """
 
     group: str = "default"
@@ -59,6 +61,7 @@ class WorkerSpec:
     attributes: Mapping[str, str | float | bool] = dataclasses.field(default_factory=dict)
     executor: Any = None
     follows_engine: bool = False
+    engine: EngineOffer | None = None
 
     def __post_init__(self) -> None:
         if not isinstance(self.group, str) or not self.group:
@@ -78,20 +81,23 @@ class WorkerSpec:
             if found is None or not found >= 0:
                 raise InvalidConfig(f"resource {name!r} must be ≥ 0, not {amount!r}", field="resources")
 
+    @property
+    def own_resources(self) -> dict[str, float]:
+        """The resources that the user gave it, apart from `cpu`."""
+        return {**self.resources, "gpu": float(self.gpu_count)} if self.gpu_count else dict(self.resources)
+
     def registration(self, worker_id: NodeId, epoch: int, executor: Any = None) -> RegisterWorker:
         """Return the command with which such a worker registers. `executor` is the cluster's."""
         executor = executor if self.executor is None else self.executor
-        resources = dict(self.resources)
-        if self.gpu_count:
-            resources["gpu"] = float(self.gpu_count)
         return RegisterWorker(
             worker=worker_id,
             epoch=epoch,
             group=self.group,
             slots=self.max_tasks,
             cpu_cores=float(self.cpu_cores),
-            resources=tuple(sorted((name, float(amount)) for name, amount in resources.items())),
+            resources=tuple(sorted((name, float(amount)) for name, amount in self.own_resources.items())),
             attributes=tuple(sorted(self.attributes.items())),
-            # Only our own threads and processes can return the tasks of a batch that they have not begun.
+            engine=self.engine,
+            # Other executors cannot return the tasks of a batch that they have not begun.
             takes_batches=isinstance(executor, str) and executor in ("threads", "processes"),
         )

@@ -30,11 +30,12 @@ Running:
 - The package `admission` decides when a batch starts on a thread. `advice` reports losses that the user can avoid.
 - `inline_charts` warns of a chart that is shown in a worker process.
 - `lazy_arguments` copies only the rows that a call looks up in a long table.
-- `shipping` packs calls and values for a worker process, and `process_batch` runs a batch there.
+- `shipping` packs calls and values for a worker process, and `process_batch` runs a batch there. It shares
+  `sent_calls` and `batch_reports` with the engines.
 - The package `global_state` keeps the seeds and the figures of concurrent calls apart.
 - `shared_slots` implements `concurrency=`. `async_objects` finds the calls that need the common event loop.
-- `engine_calls` packs an attempt for Dask or Ray, `engine_job` runs it there, and `sent_modules` lets programs with
-  different modules take turns there. `importer` imports the user's modules in every worker that outlives a program.
+- `engine_batch` sends a batch to Dask or Ray, `engine_calls` packs it, `engine_job` runs it there, and `sent_modules` lets
+  programs with different modules take turns there. `importer` imports the user's modules in every worker that outlives a program.
 - `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it
   waits.
 - `live_output` collects the output and progress of running attempts, `tqdm_bars` takes progress from tqdm, and

@@ -67,8 +67,8 @@ _STORED_AS_IT_IS: Final = IMMUTABLE | {StoredValue, TemporaryValue, CachedValue,
 
 _NO_WORKER: Final = BatchContext()
 
-Refer: TypeAlias = Callable[[int, AttemptId, int | None], Reference | None]
-"""`refer(task, attempt, item)` returns a reference by which another process reads a result or its item, or None."""
+Refer: TypeAlias = Callable[[AttemptId], Reference | None]
+"""Returns a reference by which another process reads a result, or None."""
 
 HeldInputs: TypeAlias = dict[AttemptId, StoredValue]
 """Inputs that a task receives directly from its batch, keyed by the attempts that produced them."""
@@ -306,27 +306,22 @@ class CallRunner:
             return []
         return [] if hit is None else [hit]
 
-    def attempt_of(
-        self, order: Order, context: BatchContext, *, pickled: bool = False, refer: Refer | None = None
-    ) -> Attempt:
+    def attempt_of(self, order: Order, context: BatchContext, *, pickled: bool = False) -> Attempt:
         """Return an attempt with all arguments resolved, to be run by an executor.
 
         If it will be `pickled`, inputs that are stored in files are replaced by references, which the
-        receiver resolves. `refer` provides other references instead, and implies `pickled`.
+        receiver resolves.
         """
         table = self.table(order)
-        lends = not pickled and refer is None
-        refer = refer or (functools.partial(self.stored_reference, table) if pickled else None)
-        fn, args, kwargs = self._resolve(order, table, refer, lends=lends)
+        refer = functools.partial(self.stored_reference, table) if pickled else None
+        fn, args, kwargs = self._resolve(order, table, refer, lends=not pickled)
         assert fn is not None, "only the user's functions are sent to executors"
         return Attempt(functools.partial(fn, *args, **kwargs), order, context, table.settings)
 
-    def stored_reference(
-        self, table: CallTable, task: int, attempt: AttemptId, item: int | None
-    ) -> Reference | None:
+    def stored_reference(self, table: CallTable, attempt: AttemptId) -> Reference | None:
         """Implement `Refer` for a run's results in files."""
         # The receiver may be on a machine that does not see the cache.
-        found = self.objects.reference(("value", attempt)) if table.cache is None and item is None else None
+        found = self.objects.reference(("value", attempt)) if table.cache is None else None
         return found and Reference(loaded, found, attempt)  # the value may be that of a run with a cache
 
     def local_call(self, order: Order) -> Callable[[], Any]:
@@ -511,7 +506,7 @@ class CallRunner:
             kept = self.objects.kept(("value", attempt))
             return self._loader.load(kept.value, attempt) if type(kept.value) is CachedValue else kept
         except ObjectLost:
-            raise _inputs_lost(self.objects, order, task) from None
+            raise inputs_lost(self.objects, order, task) from None
 
     def groups_small(self) -> bool:
         """Return whether the small results of a batch need nothing but `ObjectStore.put_small` and `record_small`."""
@@ -808,13 +803,14 @@ class _Inputs:
     def read(self, task: int, attempt: AttemptId, item: int | None = None) -> Any:
         """Return an attempt's result or one of its items, or a reference to that."""
         try:
-            if self._refer and attempt not in self._found and (reference := self._refer(task, attempt, item)):
+            may_refer = item is None and attempt not in self._found
+            if self._refer and may_refer and (reference := self._refer(attempt)):
                 self._found[attempt] = reference
                 return reference
             if item is not None and (held := self._objects.on_engine(("value", attempt))) is not None:
                 return held.item(item)
         except ObjectLost:
-            raise _inputs_lost(self._objects, self._order, task) from None
+            raise inputs_lost(self._objects, self._order, task) from None
         value = self._borrow(task, attempt)
         return value if item is None else value[item]
 
@@ -830,7 +826,7 @@ class _Inputs:
                 if type(kept.value) is CachedValue:
                     kept = self._loader.load(kept.value, attempt)
             except ObjectLost:
-                raise _inputs_lost(self._objects, self._order, task, self._given or ()) from None
+                raise inputs_lost(self._objects, self._order, task, self._given or ()) from None
         value = self._found[attempt] = self._loan.borrow(kept)
         return value
 
@@ -849,7 +845,7 @@ def _missing(order: Order, name: TaskId, at: int) -> Missing:
     return Missing(name, StateCode(dict(order.missing).get(at, StateCode.PENDING)).name)
 
 
-def _inputs_lost(
+def inputs_lost(
     objects: ObjectStore, order: Order, task: int, given: Collection[AttemptId] = ()
 ) -> InputsLost:
     """Return an error that lists all missing inputs of an order. `task` is the one that was noticed first."""

@@ -47,6 +47,8 @@ class CallerSettings(NamedTuple):
         The `changed_rc_params` of Matplotlib. They count only for calls that draw, so `Attempt` applies them.
     initializer : Initializer or None
         That of the caller's cluster, which `Attempt` runs.
+    annotations : dict
+        Those of `dask.annotate`, for an executor that is Dask.
 
     Examples
     --------
@@ -62,6 +64,7 @@ class CallerSettings(NamedTuple):
     has_bars: bool = False
     rc_params: Mapping[str, bytes] = {}
     initializer: Initializer | None = None
+    annotations: Mapping[str, Any] = {}
 
     @classmethod
     def capture(cls) -> CallerSettings:
@@ -69,7 +72,8 @@ class CallerSettings(NamedTuple):
         found = {name: kind.read() for name, kind in _KINDS.items() if kind.module in sys.modules}
         changed = {name: values for name, values in found.items() if values}
         process = process_id() if changed or "matplotlib" in sys.modules else None
-        return cls(changed, process, has_pandas_methods(), changed_rc_params())
+        annotations: Mapping[str, Any] = getattr(sys.modules.get("dask"), "get_annotations", dict)()
+        return cls(changed, process, has_pandas_methods(), changed_rc_params(), annotations=annotations)
 
     @property
     def is_local(self) -> bool:

@@ -1,4 +1,4 @@
-"""Packs attempts for Dask or Ray, so that large values stay there. `engine_job` is the other end.
+"""Packs calls and their inputs for Dask or Ray, so that large values stay there. `engine_job` is the other end.
 
 A result that is on the engine is passed by reference. Any other large input or argument is sent once, and stays
 there for as long as this process holds it.
@@ -8,66 +8,50 @@ from __future__ import annotations
 
 import functools
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import Any, Final
 
-import msgspec
-
-from agentflow.core.control.commands import TaskKind, TaskWarning
-from agentflow.core.scheduling.signatures import name_of
-from agentflow.errors import ObjectLost
+from agentflow.core.control.commands import TaskKind
+from agentflow.core.nodes.messages import Order
+from agentflow.core.scheduling import Call
+from agentflow.errors import AgentflowError, ObjectLost, Unpicklable
+from agentflow.execution.attempt import BatchContext
 from agentflow.execution.cache.values import CachedValue, loaded
-from agentflow.execution.call_runner import CallRunner
-from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
-from agentflow.execution.engine_job import (
-    LARGE_BYTES,
-    EngineJob,
-    LeftOnEngine,
-    Message,
-    parcel_of,
-    read_argument,
-    read_input,
-    read_item,
-    read_report,
-    with_value,
-)
-from agentflow.execution.live_output import LiveOutput, OutputBoard
+from agentflow.execution.call_runner import CallRunner, InputsLost, inputs_lost
+from agentflow.execution.compile import CallTable
+from agentflow.execution.engine_job import LARGE_BYTES, parcel_of, read_input, read_item
 from agentflow.execution.run_code import CodeRecorder
-from agentflow.execution.work import Work
-from agentflow.executors.adapters.base import Adapter, Job, Returned
-from agentflow.executors.adapters.dispatcher import EngineCall
-from agentflow.executors.log_records import process_id, settings
-from agentflow.executors.pickling import dumps
-from agentflow.executors.remote import SentOutcome
+from agentflow.execution.sent_calls import pack_calls, taken_by
+from agentflow.execution.stored_flow import SentHandles
+from agentflow.executors.adapters.base import Adapter
 from agentflow.ids import AttemptId
 from agentflow.objects.base import Reference
 from agentflow.objects.engine_values import EngineParts, EngineValue, Part
 from agentflow.objects.lending import StoredValue
 from agentflow.objects.parcels import Parcel
-from agentflow.objects.sizes import size_bytes
 
-__all__ = ["SentAttempt"]
+__all__ = ["Packer"]
 
 INLINE_CODE_BYTES: Final = 1 << 14
-"""Up to this compressed size, the user's modules travel with each call. As an input they would affect its placement."""
+"""Up to this compressed size, the user's modules travel with each job. As an input they would affect its placement."""
 
-QUIET_BYTES: Final = 1 << 29
-"""So much of an engine's intermediate results may pass through this process before it warns."""
+JOINED_BYTES: Final = 1 << 22
+"""The most data that the later orders of a job add to that of its first. The engine moves all of it to one worker."""
 
 _SEARCH_DEPTH: Final = 4
 _SEARCH_WIDTH: Final = 32
 """Large arguments are looked for this deep inside lists, tuples and dicts of at most this length."""
+
+_ALWAYS_SMALL: Final = frozenset({type(None), bool, int, float})
 
 _recorder: Final = CodeRecorder(limit_bytes=1 << 23)
 
 _sent: Final[weakref.WeakValueDictionary[tuple[object, bytes], EngineValue]] = weakref.WeakValueDictionary()
 """What was sent, by engine and digest. In a loop of submissions each run has its own copy of an argument.
 
-Threads share this and `_fetched` without a lock. A lost update costs one more transfer, or delays a warning.
+Threads share it without a lock. A lost update costs one more transfer.
 """
-
-_fetched: Final[weakref.WeakKeyDictionary[Adapter, int]] = weakref.WeakKeyDictionary()
-"""The bytes of intermediate results that have left each engine only to be written to files."""
 
 
 class _RunParts:
@@ -81,147 +65,146 @@ class _RunParts:
         self.arguments: dict[int, tuple[object, EngineValue]] = {}
 
 
-class SentAttempt(EngineCall):
-    """The worker's side of an attempt on an engine.
+class Packer:
+    """Pickles the calls and inputs of one job. It belongs to the thread that prepares the job.
 
-    The runner prepares and finishes it on one thread at a time. Its messages may arrive on another.
-
-    Parameters
+    Attributes
     ----------
-    work : Work
-        The attempt.
-    adapter : Adapter
-        The engine.
-    calls : CallRunner
-        Looks up its call and its inputs.
-    board : OutputBoard
-        Receives its output while it runs on another machine.
+    count : int
+        The number of orders that it has taken.
+    values : dict
+        As in `EngineJob`.
+    inputs, references
+        The values on the engine that the job refers to, with their positions, and their references.
+    reads_cache : bool
+        Whether the job has to read the run's cache, which it does only if it `may_read_cache`.
     """
 
-    def __init__(self, work: Work, adapter: Adapter, calls: CallRunner, board: OutputBoard) -> None:
-        self._order = work.orders[0]
-        self._context = work.sent_context()
-        self._stopwatch = work.stopwatch
-        self._adapter = adapter
-        self._calls = calls
-        self._board = board
-        self._inputs: list[EngineValue] = []
-        self._left_bytes = 0
-
-    def prepare(self, capture: int) -> Job:  # noqa: D102
-        order, calls, table = self._order, self._calls, self._calls.table(self._order)
-        packer = _Packer(self._adapter, calls, table)
-        attempt = calls.attempt_of(order, self._context, refer=packer.refer)
-        given = table.calls[order.call]
-        assert given is not None, "only the user's functions are sent to executors"
-        job = EngineJob(
-            packer.pack(attempt, (given.fn, given.args, given.kwargs)),
-            packer.code(),
-            [each.token for each in packer.inputs],
-            process_id(),
-            dumps(settings()),
-            capture,
-            leaves_value=calls.objects.holds_engine_values,
-            is_copied=self._adapter.copies_values,
-        )
-        self.has_begun, self._inputs = False, list(packer.inputs)
-        # The engine would recompute a lost value without the task's locks, and beyond its rate limit.
-        may_repeat = not (order.locks or order.reach_secs)
-        return Job(name_of(given.fn), job, packer.references, self._receive, may_repeat)
-
-    def _receive(self, data: bytes) -> None:
-        self.has_begun = True
-        message = msgspec.msgpack.decode(data, type=Message)
-        if isinstance(message, LiveOutput):
-            self._board.put(message)
-        elif message is not None and self._stopwatch is not None:
-            self._stopwatch.mark(message)
-
-    def lose(self, positions: tuple[int, ...]) -> None:  # noqa: D102
-        for at in positions:
-            self._inputs[at].lose()
-
-    def finish(self, returned: Returned) -> SentOutcome:  # noqa: D102
-        outcome, logged, pid = read_report(returned.report)
-        self._inputs = []
-        outcome.value = with_value(outcome.value, functools.partial(self._result, returned.reference))
-        if not self._calls.objects.holds_engine_values:
-            outcome.warnings += self._count_fetched(len(returned.report), "objects=")
-        elif self._left_bytes and self._calls.table(self._order).cache is not None:
-            outcome.warnings += self._count_fetched(self._left_bytes, "cache=")
-        return SentOutcome(outcome, logged, pid)
-
-    def _count_fetched(self, size: int, store: str) -> tuple[TaskWarning, ...]:
-        """Count a result that this process writes to a store. Return a warning as the total passes `QUIET_BYTES`."""
-        if size < LARGE_BYTES or self._is_final():  # the program would read that anyway
-            return ()
-        before, name = _fetched.get(self._adapter, 0), self._adapter.name
-        _fetched[self._adapter] = before + size
-        if not before <= QUIET_BYTES < before + size:
-            return ()
-        text = (
-            f"over {QUIET_BYTES >> 20} MiB of intermediate results have passed from {name} through this program, "
-            f"because it writes the files of {store}. To leave them on {name}, run this job on "
-            f"af.Cluster(executor=...) without {store}"
-        )
-        return (TaskWarning(text, (("builtins", "UserWarning"),), "agentflow", 0, __name__),)
-
-    def _is_final(self) -> bool:
-        table, at = self._calls.table(self._order), self._order.call
-        if self._order.kind is not TaskKind.CALL:  # the readers of an item are those of its map
-            at = table.position[table.name_at(at).removesuffix(ITEMS_SUFFIX)]
-        return not table.count_readers(at)
-
-    def _result(self, reference: Any, value: Any) -> Any:
-        if type(value) is not LeftOnEngine:
-            return value
-        table, self._left_bytes = self._calls.table(self._order), value.size
-        return EngineValue(
-            self._adapter,
-            reference,
-            value.size,
-            length=value.length,
-            # The cache's keys depend on this very value, and a second call may return another.
-            token=b"" if table.cache is None else value.token,
-            is_final=self._is_final(),
-        )
-
-
-class _Packer:
-    """Pickles one attempt, and collects the values on the engine that it refers to in `inputs`, with their positions.
-
-    It belongs to the thread that prepares the attempt.
-    """
-
-    def __init__(self, adapter: Adapter, calls: CallRunner, table: CallTable) -> None:
+    def __init__(
+        self, adapter: Adapter, calls: CallRunner, table: CallTable, *, may_read_cache: bool
+    ) -> None:
+        self.count = 0
+        self.values: dict[AttemptId | tuple[AttemptId, int], Parcel] = {}
         self.inputs: dict[EngineValue, int] = {}
         self.references: list[Any] = []
+        self.reads_cache = False
         self._adapter = adapter
         self._objects = calls.objects
         self._calls = calls
         self._table = table
+        self._may_read_cache = may_read_cache
         self._run: _RunParts = table.shipped.get(adapter.engine) or _RunParts()
         table.shipped[adapter.engine] = self._run
-        self._replacements: dict[int, Reference] = {}
-        """By the `id` of an argument, so that one that is passed twice arrives as one object."""
+        self._handles = SentHandles()
+        self._sent_calls: dict[int, Call | None] = {}
+        self._replacements: dict[int, tuple[object, Any]] = {}
+        """Each argument and what is sent for it, by `id`, so that one that is passed twice arrives as one object."""
+        self._sources: dict[AttemptId, Any] = {}
+        """The lists in this process from which orders take items."""
+        self._bytes = 0
+
+    def add(self, orders: Sequence[Order]) -> None:
+        """Take orders for as long as they belong in one job. Raise the error of the first, if it cannot be sent."""
+        made_here = {order.attempt for order in orders}
+        self._add(orders[0], made_here)
+        self.count, limit = 1, self._bytes + JOINED_BYTES
+        for order in islice(orders, 1, None):
+            sizes = [len(each) for each in (self.values, self.inputs, self._sent_calls)]
+            try:
+                self._add(order, made_here)
+                fits = self._bytes <= limit
+            except (AgentflowError, InputsLost):  # it reports that as the first order of another job
+                fits = False
+            if not fits:
+                self._drop_after(sizes)
+                return
+            self.count += 1
+
+    def _drop_after(self, sizes: list[int]) -> None:
+        tables: list[dict[Any, Any]] = [self.values, self.inputs, self._sent_calls]
+        for table, size in zip(tables, sizes, strict=True):
+            while len(table) > size:
+                table.popitem()
+        del self.references[len(self.inputs) :]
+
+    def _add(self, order: Order, made_here: set[AttemptId]) -> None:
+        if order.call not in self._sent_calls:
+            self._sent_calls[order.call] = self._call(self._table.calls[order.call])
+        for at, (task, attempt) in enumerate(taken_by(order, self._table) if order.inputs else ()):
+            try:
+                if at == 0 and order.kind is TaskKind.ITEM:
+                    self.values[attempt, order.item] = self._item(attempt, order.item)
+                elif attempt not in made_here and attempt not in self.values:
+                    self.values[attempt] = self._result(attempt)
+            except ObjectLost:
+                raise inputs_lost(self._objects, order, task, made_here) from None
+
+    def pack(self, context: BatchContext) -> Parcel:
+        """Return the `EngineJob.calls` of the orders."""
+        positions, calls = list(self._sent_calls), list(self._sent_calls.values())
+        rows = pack_calls(self._table, positions, calls, is_reused=self.count > 1)
+        return parcel_of((rows, context, self._table.settings._replace(annotations={})), "the call")
+
+    def code(self) -> bytes | int:
+        """Return the user's modules, or their position among the inputs."""
+        code = self._run.code
+        sent = self._send_argument(code, INLINE_CODE_BYTES, is_held=True)
+        return code if sent is None else self._position(sent)
 
     # --- Results of other tasks -------------------------------------------------------------------------------
 
-    def refer(self, task: int, attempt: AttemptId, item: int | None) -> Reference | None:
-        """Implement `call_runner.Refer`."""
-        key, table = ("value", attempt), self._table
-        held = self._objects.on_engine(key)
-        if item is not None:
-            if isinstance(held, EngineParts):
-                return self._part(held.parts[item])
-            if held is None or held.engine != self._adapter.engine:
-                return None
-            return Reference(read_item, self._position(held), item)
-        if reference := self._calls.stored_reference(table, task, attempt, item):
-            return reference
-        if held is None and (held := self._send_result(attempt)) is None:
-            return None
-        return self._part(held)
+    def _result(self, attempt: AttemptId) -> Parcel:
+        key, engine = ("value", attempt), self._adapter.engine
+        if (held := self._objects.on_engine(key)) is not None:
+            return self._inline(self._part(held))
+        if reference := self._calls.stored_reference(self._table, attempt):
+            return self._inline(reference)
+        forms = self._objects.derived(key)
+        if (sent := forms.get(engine)) is None or sent.is_lost:
+            value = self._objects.kept(key).value
+            if type(value) is CachedValue and self._is_readable(value):
+                self.reads_cache = True
+                self._bytes += value.size
+                return self._inline(value)
+            if (parcel := parcel_of(loaded(value, attempt), "an input")).size < LARGE_BYTES:
+                self._bytes += parcel.size
+                return parcel
+            sent = forms[engine] = self._send(parcel)
+        return self._inline(self._part(sent))
+
+    def _is_readable(self, value: CachedValue) -> bool:
+        """Return whether the job can load a value from the cache, and that saves a transfer."""
+        keys = self._table.cache
+        is_own = keys is not None and all(each.folder == keys.path for each in value.parts or (value,))
+        return self._may_read_cache and is_own and value.size >= LARGE_BYTES
+
+    def _item(self, attempt: AttemptId, item: int) -> Parcel:
+        held = self._objects.on_engine(("value", attempt))
+        if isinstance(held, EngineParts):
+            return self._inline(self._part(held.parts[item]))
+        if held is not None and held.engine == self._adapter.engine:
+            return self._inline(Reference(read_item, self._position(held), item))
+        if held is not None:
+            value = held.item(item)
+        else:
+            if attempt not in self._sources:
+                self._sources[attempt] = self._objects.kept(("value", attempt)).value
+            source = self._sources[attempt]
+            if type(source) is CachedValue and source.parts and self._is_readable(source.parts[item]):
+                self.reads_cache = True
+                self._bytes += source.parts[item].size
+                return self._inline(Reference(loaded, source.parts[item], attempt))
+            source = self._sources[attempt] = loaded(source, attempt)
+            value = source[item]
+        if (parcel := parcel_of(value, "an input")).size >= LARGE_BYTES:
+            return self._inline(self._part(self._send(parcel)))
+        self._bytes += parcel.size
+        return parcel
+
+    def _inline(self, value: Any) -> Parcel:
+        parcel = parcel_of(value, "an input")
+        self._bytes += parcel.size
+        return parcel
 
     def _part(self, part: Part) -> Reference:
         if isinstance(part, EngineParts):
@@ -238,20 +221,8 @@ class _Packer:
                 raise ObjectLost(f"the value was lost on {self._adapter.name}", key="value")
             self.inputs[value] = len(self.references)
             self.references.append(reference)
+            self._bytes += value.size
         return self.inputs[value]
-
-    def _send_result(self, attempt: AttemptId) -> EngineValue | None:
-        """Send a result that this process holds, unless it is small."""
-        key, engine = ("value", attempt), self._adapter.engine
-        sent: EngineValue | None = self._objects.derived(key).get(engine)
-        if sent is None or sent.is_lost:
-            value = self._objects.kept(key).value
-            if (value.size if type(value) is CachedValue else size_bytes(value)) < LARGE_BYTES:
-                return None
-            sent = self._objects.derived(key)[engine] = self._send(
-                parcel_of(loaded(value, attempt), "an input")
-            )
-        return sent
 
     def _send(self, parcel: Parcel) -> EngineValue:
         adapter = self._adapter
@@ -261,45 +232,43 @@ class _Packer:
             sent = _sent[key] = EngineValue(adapter, reference, parcel.size)
         return sent
 
-    # --- The function and its arguments -----------------------------------------------------------------------
+    # --- Functions and arguments ------------------------------------------------------------------------------
 
-    def pack(self, attempt: Any, given: object) -> Parcel:
-        """Pickle an attempt. `given` has the parts of its call that the run holds, which other calls may share."""
-        call = attempt.call
-        if not self._run.arguments and (whole := parcel_of(attempt, "the call")).size < LARGE_BYTES:
-            return whole
-        replace = functools.partial(self._argument, set(map(id, _walk(given))))
-        fn, args, kwargs = _replaced((call.func, call.args, call.keywords), replace)
-        return parcel_of(
-            msgspec.structs.replace(attempt, call=Reference(_bind, fn, args, kwargs)), "the call"
-        )
+    def _call(self, given: Call | None) -> Call | None:
+        """Return a call with references in place of its large parts."""
+        (call,) = self._handles.replace_in([given])
+        if call is None or given is None:
+            return None
+        # Other calls may share the parts that the run holds, but not the copies in which handles were replaced.
+        held = set(map(id, _walk((given.fn, given.args, given.kwargs)))) if call.has_handles else None
+        try:
+            fn, args, kwargs = _replaced(
+                (call.fn, call.args, call.kwargs), functools.partial(self._argument, held)
+            )
+        except Unpicklable:
+            # As a part of the whole call, the culprit has a name that the user knows.
+            parcel_of(functools.partial(call.fn, *call.args, **call.kwargs), "the call")
+            raise
+        return Call(fn, args, kwargs, call.has_handles)
 
-    def code(self) -> bytes | int:
-        """Return the user's modules, or their position among the inputs."""
-        code = self._run.code
-        sent = self._send_argument(code, INLINE_CODE_BYTES, is_held=True)
-        return code if sent is None else self._position(sent)
-
-    def _argument(self, held: set[int], value: Any) -> Any:
+    def _argument(self, held: set[int] | None, value: Any) -> Any:
+        if type(value) in _ALWAYS_SMALL:
+            return value
         if id(value) not in self._replacements:
-            if (sent := self._send_argument(value, LARGE_BYTES, is_held=id(value) in held)) is None:
-                return value
-            self._replacements[id(value)] = Reference(read_argument, self._position(sent))
-        return self._replacements[id(value)]
+            sent = self._send_argument(value, LARGE_BYTES, is_held=held is None or id(value) in held)
+            self._replacements[id(value)] = value, value if sent is None else self._part(sent)
+        return self._replacements[id(value)][1]
 
     def _send_argument(self, value: Any, least_bytes: int, *, is_held: bool) -> EngineValue | None:
         _, sent = self._run.arguments.get(id(value), (None, None))
         if sent is None or sent.is_lost:
             if (parcel := parcel_of(value, "the call")).size < least_bytes:
+                self._bytes += parcel.size
                 return None
             sent = self._send(parcel)
             if is_held:
                 self._run.arguments[id(value)] = value, sent
         return sent
-
-
-def _bind(fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> functools.partial[Any]:
-    return functools.partial(fn, *args, **kwargs)
 
 
 def _children(value: Any, depth: int) -> list[Any] | None:
@@ -315,8 +284,6 @@ def _children(value: Any, depth: int) -> list[Any] | None:
 
 def _walk(value: Any, depth: int = 0) -> Iterator[Any]:
     yield value
-    if type(value) is functools.partial:  # an attempt's call takes over its parts
-        yield from _walk((value.func, value.args, value.keywords))
     for each in _children(value, depth) or ():
         yield from _walk(each, depth + 1)
 

@@ -1,4 +1,4 @@
-"""Runs an attempt in a worker of Dask or Ray. `engine_calls` is the other end.
+"""Runs a batch in a worker of Dask or Ray. `engine_batch` is the other end.
 
 On the worker's own machine, a call's start and output are in files as for any process. From another machine they are
 posted through the engine.
@@ -8,31 +8,44 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import os
 import pickle
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar, copy_context
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
-from agentflow._util.sent_classes import classes_in_use, reading_calls, reading_inputs
-from agentflow.core.scheduling import Workflow
-from agentflow.errors import AgentflowError
-from agentflow.execution.attempt import Attempt
-from agentflow.execution.cache.observing.observation import Observed
+from agentflow._util.sent_classes import reading_calls, reading_inputs
+from agentflow.core.nodes.messages import Order
+from agentflow.execution.attempt import BatchContext
+from agentflow.execution.batch_reports import End, ReportWriter
+from agentflow.execution.batch_run import BatchRun
+from agentflow.execution.cache.far_writes import FarFolder, Written
+from agentflow.execution.cache.observing.observation import Findings
+from agentflow.execution.call_runner import CallRunner, HeldInputs
+from agentflow.execution.compile import CallTable
+from agentflow.execution.current_task import enter, follow_libraries, stamp_records
 from agentflow.execution.global_state.hooks import follow_global_state
-from agentflow.execution.live_output import LiveOutput, OutputBoard
+from agentflow.execution.inline_charts import follow_inline_backend
+from agentflow.execution.live_output import OutputBoard
+from agentflow.execution.sent_calls import read_calls, table_of
 from agentflow.execution.sent_modules import importing_from
-from agentflow.executors.adapters.base import InputLost, Post
-from agentflow.executors.base import CallOutcome
+from agentflow.execution.shipping import Pickled
+from agentflow.executors import captured_output
+from agentflow.executors.adapters.base import Channel, InputLost
+from agentflow.executors.base import IS_WANTED, THREAD_TIME, CallOutcome, perform, sampled
 from agentflow.executors.log_records import process_id
 from agentflow.executors.packing import pack
-from agentflow.executors.remote import pack_outcome, run_captured, unpack_outcome
-from agentflow.executors.timeouts import Alarms
-from agentflow.objects.base import Reference
-from agentflow.objects.lending import LARGE_BUFFER_BYTES, Result
+from agentflow.executors.peak_memory import peak_meter
+from agentflow.executors.remote import pack_outcome, run_captured
+from agentflow.executors.timeouts import Alarms, MarkFile
+from agentflow.ids import AttemptId
+from agentflow.objects.base import Key, ObjectStore, lost
+from agentflow.objects.lending import LARGE_BUFFER_BYTES, Result, StoredValue
 from agentflow.objects.parcels import Parcel
 from agentflow.objects.sizes import size_bytes
 
@@ -41,122 +54,242 @@ LARGE_BYTES: Final = LARGE_BUFFER_BYTES
 
 FIRST_POST_SECS: Final = 0.1
 POST_SECS: Final = 0.5
-"""When a call first says that it has begun, and how often it posts new output. A brief call posts nothing."""
-
-Message: TypeAlias = LiveOutput | int | None
-"""What a job posts: its output, a `Mark`, or only that it has begun."""
+"""When a job first says that it has begun, and how often it posts new output. A brief job posts nothing."""
 
 _inputs: Final[ContextVar[Sequence[Parcel]]] = ContextVar("agentflow_engine_inputs")
-_opened: Final[ContextVar[dict[int, Any]]] = ContextVar("agentflow_opened_inputs")
-"""A call and its large arguments are separate pickles, each of which may refer to an input that can be taken only once."""
 _alarms: Final = Alarms()
+_decode_orders: Final = msgspec.msgpack.Decoder(list[Order]).decode
 
 
 class LeftOnEngine(NamedTuple):
-    """Stands for a result in a report. The attributes are those of its `Parcel`."""
+    """Stands for a result in a report: its position among the job's values, and the attributes of its `Parcel`."""
 
+    at: int
     size: int
     length: int | None
-    token: bytes
+    written: Written | None
 
 
-class EngineJob(msgspec.Struct, frozen=True):
-    """The `Job.run` of an attempt.
+class Progress(NamedTuple):
+    """All reports of a job so far, since a later message may overtake an earlier one.
+
+    `now` is the time on their clock. `execution` changes if Dask begins the job again because its worker has died.
+    """
+
+    ends: list[End]
+    now: float
+    execution: bytes
+
+
+class FolderUnseen(InputLost):
+    """A job did not begin, because it has inputs in a cache that its machine does not see."""
+
+
+class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
+    """The `Job.run` of a batch. It posts pickles: of its `Progress`, its output, a `Mark`, or None when it has begun.
 
     Attributes
     ----------
-    attempt : Parcel
-        The `Attempt`, which reads its inputs when it is unpickled.
+    orders : bytes
+        The orders, as MessagePack.
+    calls : Parcel
+        The output of `pack_calls`, the `BatchContext` and the `CallerSettings`.
+    values : dict
+        The results that the orders read, by attempt, and the single items of such results, by attempt and position.
     code : bytes or int
         The program's packed `RunCode`, or its position among the inputs.
-    tokens : list of bytes
-        The `EngineValue.token` of each input.
+    cache : FarFolder or None
+        The run's cache.
+    reads_cache : bool
+        Whether some of the `values` are read from that.
     sender : object
         The `process_id` of the program.
     program, capture
         As for `run_captured`.
-    leaves_value : bool
-        Whether a large result stays on the engine.
+    speed : float
+        Cluster seconds per real second.
+    max_bytes : int or None
+        The cluster's `max_result_bytes`.
+    leaves_values : bool
+        Whether large results stay on the engine.
     is_copied : bool
-        Whether the engine copies that result.
+        Whether the engine copies them before another call runs.
     """
 
-    attempt: Parcel
+    orders: bytes
+    calls: Parcel
+    values: dict[AttemptId | tuple[AttemptId, int], Parcel]
     code: bytes | int
-    tokens: list[bytes]
+    cache: FarFolder | None
+    reads_cache: bool
     sender: object
     program: bytes
     capture: int
-    leaves_value: bool
+    speed: float
+    max_bytes: int | None
+    leaves_values: bool
     is_copied: bool
 
-    def __call__(self, post: Post, inputs: Sequence[Any]) -> tuple[bytes, Parcel | None]:
-        """Run the attempt. Return its report, and its result if that stays here."""
-        # An input is None if Dask has recomputed it, and that call failed.
-        if lost := [at for at, each in enumerate(inputs) if each is None or not each.is_of(self.tokens[at])]:
-            return pickle.dumps(InputLost(*lost)), None
+    def __call__(self, channel: Channel, inputs: Sequence[Any]) -> tuple[bytes, Sequence[Parcel]]:
+        """Run the orders. Return the report, and the results that stay here."""
+        # Dask replaces a lost value by None.
+        if missing := [at for at, each in enumerate(inputs) if each is None]:
+            return pickle.dumps(InputLost(*missing)), ()
+        if self.reads_cache and not (self.cache and self.cache.is_seen):
+            return pickle.dumps(FolderUnseen()), ()
         with contextlib.ExitStack() as stack:
             if self.sender != process_id():
                 code = inputs[self.code].open() if isinstance(self.code, int) else self.code
                 stack.enter_context(importing_from(code))
-
-            variables = copy_context()
-
-            def call() -> Any:
-                for variable, value in variables.items():  # such as the one that Dask's `get_worker` reads
-                    variable.set(value)
-                follow_global_state()  # first, so that `random.random` in the call is unpickled with its hook
-                box = copy_context().run(self._unpack, inputs)
-                return stack.enter_context(_watched(box, post)).pop()()
-
+            if not channel.is_wanted():  # it was cancelled while it waited for its turn
+                return b"", ()
+            execution = _Execution(self, channel, inputs)
             thread = threading.current_thread().name
-            outcome, logged = run_captured(call, self.capture, self.program, thread=thread)
-            try:
-                parcel = self._leave(outcome) if self.leaves_value else None
-            except AgentflowError as error:
-                parcel, outcome.value, outcome.error = None, None, error
-            return pickle.dumps((pack_outcome(outcome), logged, os.getpid())), parcel
-
-    def _unpack(self, inputs: Sequence[Parcel]) -> list[Attempt]:
-        """Return the attempt in a list, from which its caller removes the only reference to the arguments."""
-        _inputs.set(inputs)
-        _opened.set({})
-        with reading_calls():
-            return [self.attempt.open(loads=pickle.loads)]  # the errors of a store must keep their types
-
-    def _leave(self, outcome: CallOutcome) -> Parcel | None:
-        """Return the parcel of a large result, which is replaced in the outcome."""
-        box: list[Any] = []
-        shell, outcome.value = with_value(outcome.value, box.append), None
-        parcel = None
-        if not isinstance(box[0], Workflow):  # the cluster runs that
-            # The function may still hold its arrays, and refill them in its next call.
-            is_shared = not self.is_copied
-            if is_shared and (size := size_bytes(box[0])) >= LARGE_BYTES:
-                is_shared = False
-                box.append(Result(box.pop()).keep(size).value)
-            parcel = parcel_of(box[0], "the result")
-            box[0] = LeftOnEngine(parcel.size, parcel.length, parcel.token)
-            if parcel.size < LARGE_BYTES:
-                box[0], parcel = Reference(Parcel.open, parcel), None
-            elif is_shared:  # the estimate of its size has missed the arrays
-                parcel = parcel.copy()
-        outcome.value = with_value(shell, lambda _: box[0])
-        return parcel
+            outcome, logged = run_captured(execution.run, self.capture, self.program, thread=thread)
+            return pickle.dumps((pack_outcome(outcome), logged, os.getpid())), execution.parcels
 
 
-def read_report(report: bytes) -> tuple[CallOutcome, bytes, int]:
-    """Return a job's outcome, its log records and its process id, or raise `InputLost`."""
-    found = pickle.loads(report)
-    if isinstance(found, InputLost):
-        raise found
-    packed, logged, pid = found
-    return unpack_outcome(*packed), logged, pid
+class _Execution:
+    """One run of a job. Its thread owns it; the thread that cuts the batch short ships and reports under the batch's lock."""
+
+    def __init__(self, job: EngineJob, channel: Channel, inputs: Sequence[Parcel]) -> None:
+        self.parcels: list[Parcel] = []
+        self._job = job
+        self._channel = channel
+        self._orders = _decode_orders(job.orders)
+        self._variables = copy_context()
+        """The engine's context variables, such as the one that Dask's `get_worker` reads."""
+        self._values = _Values(job, inputs)
+        self._ends: list[End] = []
+        self._id = os.urandom(8)
+        self._shipping = threading.Lock()
+
+    def run(self) -> Progress:
+        orders, job = self._orders, self._job
+        self._set_variables()
+        follow_global_state()  # first, so that `random.random` in a call is unpickled with its hook
+        context = self._values.read_calls(orders)
+        stamp_records()
+        follow_libraries()
+        follow_global_state()  # again, for the libraries that the calls have imported
+        follow_inline_backend()
+        calls, capture = CallRunner(cast("ObjectStore", self._values)), captured_output.current()
+        cpu_clock = sampled(THREAD_TIME)
+
+        def call(order: Order, given: HeldInputs | None) -> Any:
+            self._set_variables()
+            enter(order, context.worker, context.pool, context.locked)
+            return calls.perform(order, given, context)
+
+        def perform_one(order: Order, given: HeldInputs | None) -> CallOutcome:
+            outcome = perform(functools.partial(call, order, given), self._clock, capture, "", cpu_clock)
+            if len(orders) == 1 and job.sender != process_id():
+                outcome.peak_bytes = peak_meter().leave(outcome.finished - outcome.started)
+            return outcome
+
+        reports = ReportWriter(orders, self._ship)
+        is_cancelled = lambda: not self._channel.is_wanted()  # noqa: E731
+        batch = BatchRun(orders, perform_one, reports.finish, self._post, job.max_bytes, is_cancelled)
+        if len(orders) > 1:
+            batch.collect_small(reports.finish_small)
+        # After a timeout nothing more is reported, so the results of earlier calls must be sent well before that.
+        shortest = min([each.timeout or math.inf for each in orders]) / job.speed
+        with _watched(context, self._channel, lambda: batch.running) as context:
+            return self._progress(batch.run(_alarms, shortest / 2))
+
+    def _set_variables(self) -> None:
+        for variable, value in self._variables.items():
+            variable.set(value)
+        IS_WANTED.set(self._channel.is_wanted)
+
+    def _clock(self) -> float:
+        return time.monotonic() * self._job.speed
+
+    def _progress(self, ends: list[End]) -> Progress:
+        self._ends += ends
+        return Progress(self._ends, self._clock(), self._id)
+
+    def _post(self, ends: list[End]) -> None:
+        if self._channel.is_wanted():
+            self._channel.post(pickle.dumps(self._progress(ends)), self.parcels.copy())
+
+    def _ship(self, order: Order, result: Result | StoredValue, findings: Findings | None) -> Any:
+        job = self._job
+        # The function may still hold its arrays, and refill them in its next call.
+        is_shared = isinstance(result, Result) and job.leaves_values and not job.is_copied
+        if isinstance(result, Result) and is_shared and (size := size_bytes(result.value)) >= LARGE_BYTES:
+            result, is_shared = result.keep(size), False
+        parcel = parcel_of(result.value, "the result")
+        if parcel.size < LARGE_BYTES or not job.leaves_values:
+            data = parcel.as_pickle() if parcel.size < LARGE_BYTES else pack(result.value, "the result")
+            self._values.made[order.attempt] = Parcel([data])
+            return Pickled(data)
+        if is_shared:  # the estimate of its size has missed the arrays
+            parcel = parcel.copy()
+        self._values.made[order.attempt], written = parcel, None
+        if job.cache is not None and job.cache.is_seen:
+            written = job.cache.write(order.attempt, result.value, self._values.table.classes)
+        with self._shipping:
+            self.parcels.append(parcel)
+            return LeftOnEngine(len(self.parcels) - 1, parcel.size, parcel.length, written)
 
 
-def with_value(returned: Any, change: Callable[[Any], Any]) -> Any:
-    """Apply a function to the user's value in what an attempt has returned."""
-    return returned._replace(value=change(returned.value)) if type(returned) is Observed else change(returned)
+class _Values:
+    """A read-only store for `CallRunner.perform`, holding a job's calls, its inputs and its results so far.
+
+    The job's thread reads it, and the thread that ships a result adds that to `made`.
+    """
+
+    def __init__(self, job: EngineJob, inputs: Sequence[Parcel]) -> None:
+        self.table = CallTable([], {}, {}, {}, {})
+        self.made = dict(job.values)
+        self._job = job
+        self._inputs = inputs
+        self._sources = {key[0] for key in job.values if isinstance(key, tuple)}
+
+    def read_calls(self, orders: Sequence[Order]) -> BatchContext:
+        """Unpickle the calls, and return their context."""
+        with reading_calls() as classes:
+            rows, context, settings = self._open(self._job.calls)
+            self.table = table_of(orders, [read_calls(*rows, classes=classes)])
+        self.table.settings = settings
+        return cast("BatchContext", context)
+
+    def __contains__(self, key: Key) -> bool:
+        return key[1] in self.made or key[1] in self._sources
+
+    def get(self, key: Key) -> CallTable:
+        assert key[0] == "payload", "values are read by `kept`"
+        return self.table
+
+    def kept(self, key: Key) -> StoredValue:
+        if (parcel := self.made.get(int(key[1]))) is None:
+            raise lost(key)
+        return StoredValue(self._open(parcel))
+
+    def on_engine(self, key: Key) -> _Items | None:
+        return _Items(self, int(key[1])) if key[1] in self._sources else None
+
+    def item(self, attempt: AttemptId, at: int) -> Any:
+        with reading_inputs(self.table.classes):
+            return self._open(self.made[attempt, at])
+
+    def _open(self, parcel: Parcel) -> Any:
+        token = _inputs.set(self._inputs)
+        try:
+            return parcel.open(loads=pickle.loads)  # the errors of a store must keep their types
+        finally:
+            _inputs.reset(token)
+
+
+class _Items(NamedTuple):
+    """A result of which the job has single items."""
+
+    values: _Values
+    attempt: AttemptId
+
+    def item(self, at: int) -> Any:
+        return self.values.item(self.attempt, at)
 
 
 def parcel_of(value: Any, subject: str) -> Parcel:
@@ -164,53 +297,44 @@ def parcel_of(value: Any, subject: str) -> Parcel:
     return Parcel.of(value, functools.partial(pack, subject=subject))
 
 
-def read_argument(at: int) -> Any:
-    """Return a part of the call that is being unpickled."""
+def read_input(at: int) -> Any:
+    """Return a private copy of an input of the job, for the part of it that is being unpickled."""
     return _inputs.get()[at].open()
 
 
-def read_input(at: int) -> Any:
-    """Return the result of another task, for the call that is being unpickled."""
-    if at not in (opened := _opened.get()):
-        with reading_inputs(classes_in_use()):
-            opened[at] = _inputs.get()[at].open()
-    return opened[at]
-
-
 def read_item(at: int, item: int) -> Any:
-    """Return one item of such a result."""
-    with reading_inputs(classes_in_use()):
-        return _inputs.get()[at].item(item)
+    """Return one item of such an input."""
+    return _inputs.get()[at].item(item)
 
 
 @contextlib.contextmanager
-def _watched(box: list[Attempt], post: Post) -> Iterator[list[Attempt]]:
-    """Make the attempt in a list post what its worker cannot see from there."""
-    context, key, file = box[0].context, box[0].order.attempt, box[0].mark_file
+def _watched(
+    context: BatchContext, channel: Channel, running: Callable[[], AttemptId | None]
+) -> Iterator[BatchContext]:
+    """Yield a context in which attempts post what their worker cannot see from there."""
     board = None if context.pool is None or context.pool.has_folder else OutputBoard()
     posted: object = ()
     is_running = True
 
     def mark(attempt: int) -> None:
         # The start must have left before the call, which may hold the GIL.
-        post(msgspec.msgpack.encode(attempt), bool(attempt))
+        channel.post(pickle.dumps(attempt), waits=bool(attempt))
 
     def tick() -> None:
         nonlocal posted
         if board is not None and is_running:
             board.refresh_own()
             _alarms.set(tick, POST_SECS)
-        if (output := board and board.get(key)) != posted:
-            post(msgspec.msgpack.encode(posted := output), False)
+        if (output := board and board.get(running() or 0)) != posted:
+            channel.post(pickle.dumps(posted := output))
 
-    if file is not None and not file.is_usable:
+    if isinstance(context.mark, MarkFile) and not context.mark.is_usable:
         context = msgspec.structs.replace(context, mark=mark)
     if board is not None:
         context = msgspec.structs.replace(context, pool=board.pool)
-    box[0] = msgspec.structs.replace(box[0], context=context)
     _alarms.set(tick, FIRST_POST_SECS)
     try:
-        yield box
+        yield context
     finally:
         is_running = False
         _alarms.cancel(tick)

@@ -135,7 +135,7 @@ class RunnerLauncher:
         self._retired: list[tuple[threading.Thread, WorkerRunner]] = []
         self._warned: dict[RunId, AttemptId] = {}
         self._has_left_calls = False
-        """Whether a call was given up in a user's executor. Workers share those, and Dask never reports such a call's end."""
+        """Whether a call was given up in a user's executor. Workers share those."""
         self.is_closing = False
         """Set at the start of shutdown, after which the threads of abandoned attempts are not replaced."""
 

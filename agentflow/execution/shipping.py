@@ -16,6 +16,7 @@ from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.compile import CallTable, function_numbers
+from agentflow.execution.sent_calls import pack_calls, taken_by
 from agentflow.execution.stored_flow import SentHandles
 from agentflow.executors.packing import pack
 from agentflow.ids import AttemptId
@@ -74,7 +75,7 @@ class Shipment(NamedTuple):
     Attributes
     ----------
     calls : list
-        Subsets of the run's calls, from `Shipper._part`.
+        Subsets of the run's calls, from `pack_calls`.
     values : dict
         The inputs, except those that are lost or that the orders themselves produce.
     files : list of TemporaryValue
@@ -126,7 +127,7 @@ class Shipper:
         ship_input = functools.partial(self._ship_owned, subject="an input")
         made_here = {order.attempt for order in orders}
         for attempt in {
-            each for order in orders if order.inputs for each in _read_by(order, table)
+            each for order in orders if order.inputs for _, each in taken_by(order, table)
         } - made_here:
             try:
                 values[attempt] = sent(self._objects.shipped(("value", attempt), ship_input))
@@ -173,22 +174,8 @@ class Shipper:
             return None  # shipped batch by batch, only the task that cannot be pickled fails
 
     def _part(self, table: CallTable, positions: Sequence[int], *, is_reused: bool) -> tuple[Any, ...]:
-        """Return calls as tuples, which pickle faster than objects; see `process_batch.read_part`.
-
-        `is_reused` means that several attempts will use the unpickled arguments, so each needs its own copy.
-        """
         calls = SentHandles().replace_in(list(table.calls_at(list(positions))))
-        rows = [
-            None if call is None else (call.fn, call.args, call.kwargs, call.has_handles) for call in calls
-        ]
-        names = {
-            name: task
-            for at, call in zip(positions, calls, strict=True)
-            if call is not None and call.has_handles
-            for name, task in table.taken_by(at).items()
-        }
-        changeable = [i for i, at in enumerate(positions) if at in table.lent] if is_reused else []
-        return list(positions), rows, names, changeable
+        return pack_calls(table, positions, calls, is_reused=is_reused)
 
     def _ship_owned(self, value: Any, subject: str) -> Shipped | TemporaryValue:
         """Ship a value. If it needs a file, the file is deleted when the returned object is freed."""
@@ -203,11 +190,3 @@ def _functions_of(table: CallTable) -> list[_Function]:
     for at, number in enumerate(numbers):
         functions[number].positions.append(at)
     return [functions[number] for number in numbers]
-
-
-def _read_by(order: Order, table: CallTable) -> list[AttemptId]:
-    """Return the attempts whose results an order reads, as opposed to those that it only waits for."""
-    is_item = order.kind is not TaskKind.CALL
-    taken = set(table.taken_by(order.call, is_item=is_item).values())
-    read = [attempt for task, attempt in order.inputs if task in taken]
-    return [order.inputs[0][1], *read] if is_item else read

@@ -48,6 +48,7 @@ from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects.base import StoreUnavailable
 
 if TYPE_CHECKING:
+    from agentflow.execution.engine_batch import EngineBatch
     from agentflow.locks import BlockingLock
 
 _log = logging.getLogger("agentflow")
@@ -134,8 +135,8 @@ class WorkerRunner:
         )
         self._is_here = isinstance(runner, ThreadRunner | InlineRunner)
         self._works: dict[AttemptId, Work] = {}
-        self._batches: dict[AttemptId, BatchRun[Ended] | ProcessBatch] = {}
-        """The batches in agentflow's own threads and processes, by the keys of their works."""
+        self._batches: dict[AttemptId, BatchRun[Ended] | ProcessBatch | EngineBatch] = {}
+        """The batches in agentflow's own threads and processes and on engines, by the keys of their works."""
         self._last: dict[int, Order] = {}
         self._waits_lock = threading.Lock()
         self._helper: Runner | None = None
@@ -234,11 +235,13 @@ class WorkerRunner:
                 key, functools.partial(self._perform, first, None, work.local_context(self._notify)), ended
             )
         elif isinstance(runner, ExecutorRunner) and runner.adapter is not None:
-            from agentflow.execution.engine_calls import SentAttempt
+            from agentflow.execution.engine_batch import EngineBatch
 
-            runner.start(key, SentAttempt(work, runner.adapter, self._calls, self._board), ended)
+            sent = EngineBatch(work, runner.adapter, self._calls, self._board, self._report)
+            self._batches[key] = sent
+            runner.start(key, sent, ended)
         else:  # the receiver cannot read the store
-            assert len(work.orders) == 1, "only workers with their own threads or processes take batches"
+            assert len(work.orders) == 1, "the masters give such a worker no batches"
             pickled = getattr(self.runner, "pickles", False)
             attempt = self._calls.attempt_of(first, work.sent_context(), pickled=pickled)
             if isinstance(runner, ProcessRunner):
@@ -314,7 +317,7 @@ class WorkerRunner:
         if work is None:  # it was withdrawn while its lock thread was about to report it
             return
         completions: Sequence[Ended]
-        if isinstance(batch, ProcessBatch):
+        if batch is not None and not isinstance(batch, BatchRun):
             completions = batch.finish(outcome)
         elif batch is not None and outcome.error is None:
             completions = outcome.value
@@ -440,7 +443,7 @@ class WorkerRunner:
     def recall(self, key: AttemptId) -> None:
         """Return the orders of some work that have not started. A call that has started is left to finish."""
         work, batch = self._works.get(key), self._batches.get(key)
-        if work is None or batch is None or not work.is_wanted:
+        if work is None or not isinstance(batch, BatchRun | ProcessBatch) or not work.is_wanted:
             return
         if work.runner.abandon(key):
             self._forget(work)
@@ -465,9 +468,15 @@ class WorkerRunner:
             # The slot's thread reports it, after any results that are still in the pipe.
             work.expired[attempt] = outcome
             work.runner.replace(work.key)
+            return
+        completion: Completion | None
+        if batch is None or isinstance(batch, BatchRun):
+            completion = work.complete(order, outcome)
         else:
+            completion = batch.expire(attempt, outcome)
+        if completion is not None:
             # Report first: the worker accepts one completion, and stopping the call produces another.
-            self._done([(attempt, work.complete(order, outcome))])
+            self._done([(attempt, completion)])
             self._shared.note_timeout(attempt)
             self.abandon(attempt, has_timed_out=True)
 

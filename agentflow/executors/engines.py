@@ -129,7 +129,7 @@ class RayExecutor(Executor):
     Parameters
     ----------
     **options
-        Options for `ray.remote(...).options`: `num_cpus`, `num_gpus`, `resources`, `max_retries`, ... Ray's
+        Options for `ray.remote`: `num_cpus`, `num_gpus`, `resources`, `max_retries`, ... Ray's
         own retries are off by default, because the cluster counts attempts and retries by itself.
 
     Raises
@@ -147,7 +147,7 @@ class RayExecutor(Executor):
             raise InvalidConfig("Ray is not running; call ray.init() first", field="executor")
         self.options = options
         self._ray: Any = ray
-        self._remote = ray.remote(_call).options(**{"max_retries": 0, **options})
+        self._remote = ray.remote(**{"max_retries": 0, **options})(_call)
         self._is_down = False
         share = options.get("num_cpus", 1)
         self._max_workers = int(self._ray.cluster_resources().get("CPU", 0) / share) if share else None

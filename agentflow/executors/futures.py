@@ -1,7 +1,7 @@
 """A runner for any `concurrent.futures.Executor`: pools, Dask, Ray, ipyparallel, MPI.
 
 The table shows what tasks can rely on with each engine. "Pools" are the executors of the standard library and
-those that behave like them (loky's and mpi4py's). Any other executor is treated like Dask.
+those that behave like them (loky's and mpi4py's). Any other executor is asked to cancel a call, which may continue.
 
 ================  ==================  ================  =================  ==================  ================
                   threads, thread     processes         Dask               Ray                 ipyparallel
@@ -11,13 +11,13 @@ cancelled while   never runs, with every engine
 waiting for slot
 cancelled while   never runs          (has no queue)    withdrawn          withdrawn           runs; its result
 queued in engine                                                                               is dropped
-cancelled or      continues and is    killed, with its  may continue;      killed              continues and is
-timed out while   reported; our own   children          a warning is                           reported until
-running           thread is replaced                    logged                                 it finishes
+cancelled or      continues and is    killed, with its  continues and is   killed              continues and is
+timed out while   reported; our own   children          reported until                         reported until
+running           thread is replaced                    it finishes                            it finishes
 resources, group  enforced by the control plane, with every engine
-resources of the  none                none              `client.           `RayExecutor(       targets of the
-engine                                                  get_executor(      num_gpus=1, ...)`   view
-                                                        resources=...)`
+resources of the  none                none              `resources=`, or   `resources=`, or    targets of the
+engine                                                  `client.           `RayExecutor(       view
+                                                        get_executor()`    num_gpus=1, ...)`
 stdout, stderr    stored with the attempt and not shown elsewhere, if the engine can import agentflow. Output of
                   a task's own threads is captured only with processes; that of its subprocesses never is.
                   It is readable while the task runs on Dask and Ray, and wherever this temporary folder is shared
@@ -181,9 +181,10 @@ class ExecutorRunner:
                 return None
             self._leaked.add(key)
             future = self._futures[key]
-        if isinstance(future, Flight) and not future.call.has_begun:
-            # Cancelling thousands of queued calls needs neither a thread for each nor a warning.
-            if future.cancel():
+        if isinstance(future, Flight):
+            future.stop()
+            if self._engine.cancelled == "killed" or not future.call.has_begun:
+                self._submit_queued()
                 return None
         elif future is not None and self._engine.cancelled == "unknown":
             # Dask waits for its scheduler's reply, and the caller may be the event loop, which must not block.

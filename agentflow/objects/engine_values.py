@@ -6,27 +6,48 @@ The engine frees a value when its `EngineValue` is garbage collected.
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
-from agentflow.errors import AgentflowError, ObjectLost
+from agentflow.errors import AgentflowError, ObjectLost, TimedOut
 from agentflow.objects.lending import StoredValue, combine
 from agentflow.objects.parcels import Parcel
 from agentflow.objects.sizes import size_bytes
 
-__all__ = ["ON_ENGINE", "EngineParts", "EngineValue", "detach_some", "joined"]
+__all__ = ["ON_ENGINE", "EngineParts", "EngineValue", "detach_some", "fetching_until", "joined", "leaves"]
 
 DETACHED_FINAL_BYTES: Final = 1 << 28
 DETACHED_OTHER_BYTES: Final = 1 << 21
 """How much of the final and of the other results a store fetches when it closes, since the engine may close next."""
 
+DETACH_SECS: Final = 60.0
+"""The longest that this may take."""
+
+LEAST_FETCH_SECS: Final = 1.0
+"""The time that a fetch gets even after its deadline, so that `result(timeout=0)` reads a finished run."""
+
+_deadline: Final[ContextVar[float | None]] = ContextVar("agentflow_fetch_deadline", default=None)
+
+
+@contextlib.contextmanager
+def fetching_until(deadline: float | None) -> Iterator[None]:
+    """Make fetches raise `TimedOut` after a time on the monotonic clock."""
+    token = _deadline.set(deadline)
+    try:
+        yield
+    finally:
+        _deadline.reset(token)
+
 
 class Holder(Protocol):
     """The part of an engine's `Adapter` that its values use."""
 
+    name: str
     engine: object
 
-    def fetch(self, reference: Any) -> Parcel | None: ...
+    def fetch(self, reference: Any, timeout_secs: float | None) -> Parcel | None: ...
     def is_lost(self, reference: Any) -> bool: ...
 
 
@@ -43,8 +64,8 @@ class EngineValue:
         The parcel's size in bytes.
     length : int or None
         The parcel's `length`.
-    token : bytes
-        If not empty, a parcel that the engine has computed again counts as lost.
+    written : object
+        What the engine's worker has written to the run's cache, if anything.
     is_final : bool
         Whether no task of its run reads it.
     """
@@ -56,14 +77,14 @@ class EngineValue:
         size: int,
         *,
         length: int | None = None,
-        token: bytes = b"",
+        written: object = None,
         is_final: bool = False,
     ) -> None:
         self.engine = holder.engine
         self._reference = reference
         self.size = size
         self.length = length
-        self.token = token
+        self.written = written
         self.is_final = is_final
         self._holder = holder
         self._local: Parcel | None = None
@@ -82,7 +103,7 @@ class EngineValue:
         return self.reference is None and self._local is None
 
     def lose(self) -> None:
-        """Record the loss. Dropping the reference keeps Dask from recomputing the value too."""
+        """Record the loss."""
         self._reference = self._local = None
 
     def read(self) -> Any:
@@ -100,6 +121,10 @@ class EngineValue:
     def detach(self) -> None:
         """Keep the value readable without the engine."""
         self._local = self._parcel().copy()
+        self.leave_engine()
+
+    def leave_engine(self) -> None:
+        """Let the engine free the value. Unless this process has a copy, it is then lost."""
         self._reference = None
 
     def _for_task(self) -> Parcel:
@@ -110,11 +135,22 @@ class EngineValue:
 
     def _parcel(self) -> Parcel:
         reference = self.reference
-        parcel = self._local or (None if reference is None else self._holder.fetch(reference))
-        if parcel is None or not parcel.is_of(self.token):
+        parcel = self._local or (None if reference is None else self._fetch(reference))
+        if parcel is None:
             self.lose()
             raise ObjectLost("the value was lost on the engine that computed it", key="value")
         return parcel
+
+    def _fetch(self, reference: Any) -> Parcel | None:
+        deadline = _deadline.get()
+        secs = None if deadline is None else max(deadline - time.monotonic(), LEAST_FETCH_SECS)
+        try:
+            return self._holder.fetch(reference, secs)
+        except TimeoutError:
+            raise TimedOut(
+                f"the task has completed, but {self._holder.name} did not deliver its value of {self.size:,} bytes in time. "
+                "The worker that holds it may be busy or frozen; read it again, or with a longer timeout"
+            ) from None
 
 
 class EngineParts:
@@ -131,7 +167,7 @@ class EngineParts:
     @property
     def is_lost(self) -> bool:
         """Whether a part is known to be lost."""
-        return any(each.is_lost for each in _leaves(self.parts))
+        return any(each.is_lost for each in leaves(self.parts))
 
     def read(self) -> Any:
         """Fetch a private copy of the value, or raise `ObjectLost`."""
@@ -164,16 +200,18 @@ def joined(parts: Iterable[Part], join: Callable[[list[Any]], Any]) -> Part:
 def detach_some(values: Iterable[object]) -> None:
     """Fetch the smallest of the values that are on engines, within the limits."""
     room = {True: DETACHED_FINAL_BYTES, False: DETACHED_OTHER_BYTES}
-    for each in sorted(dict.fromkeys(_leaves(values)), key=lambda each: each.size):
+    deadline = time.monotonic() + DETACH_SECS
+    for each in sorted(dict.fromkeys(leaves(values)), key=lambda each: each.size):
         room[each.is_final] -= each.size
-        if room[each.is_final] >= 0:
-            with contextlib.suppress(AgentflowError):  # reading it reports the loss
+        if room[each.is_final] >= 0 and time.monotonic() < deadline:
+            with fetching_until(deadline), contextlib.suppress(AgentflowError):  # reading it reports the loss
                 each.detach()
 
 
-def _leaves(values: Iterable[object]) -> Iterator[EngineValue]:
+def leaves(values: Iterable[object]) -> Iterator[EngineValue]:
+    """Yield the values on engines among some values and their parts."""
     for each in values:
         if type(each) is EngineValue:
             yield each
         elif type(each) is EngineParts:
-            yield from _leaves(each.parts)
+            yield from leaves(each.parts)

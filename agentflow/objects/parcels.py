@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import os
 import pickle
 import threading
 import weakref
@@ -33,8 +32,6 @@ class Parcel:
     ----------
     frames : sequence of buffers
         The pickle, followed by its buffers.
-    token : bytes
-        Identifies the execution that produced it.
     length : int or None
         The number of items, if it is a list whose items can be read one by one.
 
@@ -47,10 +44,9 @@ class Parcel:
     ([[1], [2]], [2])
     """
 
-    def __init__(self, frames: Sequence[Any], token: bytes, length: int | None = None) -> None:
+    def __init__(self, frames: Sequence[Any], length: int | None = None) -> None:
         self._frames = [memoryview(each) for each in frames]
         self.size = sum(each.nbytes for each in self._frames)
-        self.token = token
         self.length = length
         self._copies = 0
         self._pages: Pages | None = None
@@ -61,7 +57,7 @@ class Parcel:
     def of(cls, value: Any, dumps: Dumps) -> Parcel:
         """Pickle a value. The parcel shares the memory of its large arrays."""
         pickled, buffers = pickle_value(value, dumps)
-        parcel = cls([pickled, *buffers], os.urandom(8))
+        parcel = cls([pickled, *buffers])
         if type(value) in (list, tuple) and len(pickled) * len(value) <= _MAX_REREADS * parcel.size:
             parcel.length = len(value)
         return parcel
@@ -71,11 +67,12 @@ class Parcel:
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
         wrap: Any = pickle.PickleBuffer if int(protocol) >= 5 else bytes
-        return Parcel, (list(map(wrap, self._frames)), self.token, self.length)
+        return Parcel, (list(map(wrap, self._frames)), self.length)
 
-    def is_of(self, token: bytes) -> bool:
-        """Return whether it has this token, or that is empty."""
-        return token in (b"", self.token)
+    def as_pickle(self) -> bytes:
+        """Return the pickle of a value that is too small to have buffers."""
+        (pickled,) = self._frames
+        return bytes(pickled)
 
     def digest(self) -> bytes:
         """Return a digest of the value's bytes."""
@@ -83,7 +80,7 @@ class Parcel:
 
     def copy(self) -> Parcel:
         """Return a parcel with memory of its own."""
-        return Parcel(list(map(bytes, self._frames)), self.token, self.length)
+        return Parcel(list(map(bytes, self._frames)), self.length)
 
     def open(self, loads: Callable[..., Any] = unpickle) -> Any:
         """Return a private copy of the value."""

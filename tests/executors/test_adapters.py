@@ -8,8 +8,12 @@ import importlib
 import itertools
 import logging
 import os
+import pickle
 import runpy
+import signal
+import subprocess
 import sys
+import threading
 import time
 import warnings
 from contextlib import ExitStack, contextmanager
@@ -22,8 +26,10 @@ from local_ray import local_ray, ray_node
 from polling import SOON, until
 
 import agentflow as af
+from agentflow.cluster import engine_leftovers
 from agentflow.cluster.api import backend_of
-from agentflow.execution import engine_calls
+from agentflow.execution import engine_batch
+from agentflow.execution.cache.folder import CacheFolder
 from agentflow.executors import RayExecutor
 from agentflow.executors.adapters.on_dask import DaskAdapter
 from agentflow.executors.adapters.on_ray import RayAdapter
@@ -47,6 +53,12 @@ def nothing_left_behind(watched):
         yield
 
 
+@pytest.fixture(autouse=True)
+def lingering(monkeypatch):
+    """The unreferenced runs of one test are not fetched during another."""
+    monkeypatch.setattr(engine_leftovers, "LINGER_SECS", 3600.0)
+
+
 @contextmanager
 def local_dask(**settings):
     ports = {"dashboard_address": None, "scheduler_kwargs": {"dashboard_address": "127.0.0.1:0"}}
@@ -64,7 +76,7 @@ def engine(request):
         with local_dask(n_workers=1, threads_per_worker=1) as client:
             yield client
     else:
-        with local_ray(num_cpus=1, object_store_memory=200_000_000):
+        with local_ray(num_cpus=1, num_gpus=1, object_store_memory=200_000_000):
             yield "ray"
 
 
@@ -88,12 +100,12 @@ def moved(monkeypatch):
             note("put", size)
             return real(self, value, size)
 
-        def fetch(self, reference, real=kind.fetch):
+        def fetch(self, reference, timeout_secs, real=kind.fetch):
             note("fetch", SIZE)
-            return real(self, reference)
+            return real(self, reference, timeout_secs)
 
         def submit(self, job, ended, real=kind.submit):
-            note("call", job.run.attempt.size)
+            note("call", len(pickle.dumps(job.run)))
             return real(self, job, lambda end: (note("report", len(getattr(end, "report", ""))), ended(end)))
 
         for method in (put, fetch, submit):
@@ -106,6 +118,12 @@ def far(cluster, monkeypatch):
     """The engine's workers see none of this process's files."""
     monkeypatch.setattr(Stopwatch, "in_file", lambda self, new_path: MarkFile("", "another host"))
     monkeypatch.setattr(backend_of(cluster).launcher.board.pool, "_folder", str)
+
+
+@pytest.fixture
+def unshared_cache(monkeypatch):
+    """The engine's workers have a folder with the cache's path, but another one."""
+    monkeypatch.setattr(CacheFolder, "new_probe", lambda self: os.path.join(self.path, "only here"))
 
 
 def load(i):
@@ -129,7 +147,7 @@ def hold(path):
 def count_values(engine):
     """Count the large values that the engine holds."""
     if engine != "ray":
-        sizes = engine.run(lambda dask_worker: [sys.getsizeof(each[1]) for each in dask_worker.data.values()])
+        sizes = engine.run(lambda dask_worker: [sys.getsizeof(each) for each in dask_worker.data.values()])
         return sum(size >= SIZE for each in sizes.values() for size in each)
     import ray
 
@@ -235,8 +253,9 @@ def test_a_result_is_not_changed_when_its_function_refills_an_array_that_it_hide
 
 
 @pytest.mark.parametrize("store", ["cache", "objects"])
+@pytest.mark.usefixtures("unshared_cache")
 def test_a_store_that_draws_results_through_the_program_warns_once(engine, store, tmp_path, monkeypatch):
-    monkeypatch.setattr(engine_calls, "QUIET_BYTES", SIZE)
+    monkeypatch.setattr(engine_batch, "QUIET_BYTES", SIZE)
     flow = af.Workflow("stored")
     flow.add(first, flow.add(bump, flow.add(bump, flow.add(load, 5))), id="last")
     with (
@@ -253,21 +272,24 @@ def test_the_result_of_a_task_with_a_lock_stays_on_the_engine(cluster, moved):
     assert (cluster.submit(flow).result("last", timeout=SOON), moved) == (8, [])
 
 
-def test_dask_does_not_recompute_a_lost_value_without_the_lock_of_its_task():
+def test_a_lost_value_is_recomputed_by_the_cluster_without_the_rest_of_its_batch(tmp_path):
+    def record(i):
+        with open(tmp_path / "calls", "a") as file:
+            print(i, file=file)
+        return load(i) if i == 90 else i
+
     with (
         local_dask(n_workers=1, threads_per_worker=1, processes=False) as client,
         af.Cluster(masters=1, executor=client) as cluster,
     ):
-        run, scheduler = cluster.submit(load, 8, locks=["db"]).wait(SOON), client.cluster.scheduler
-        # The ticket is freed. A large argument, such as the code of the imported tests, may stay.
-        until(lambda: not any(key.startswith("ticket-") for key in list(scheduler.tasks)))
-        (result,) = [key for key in list(scheduler.tasks) if key.startswith("load-")]
+        run, scheduler = cluster.map(record, range(100)).wait(SOON), client.cluster.scheduler
+        until(lambda: sum(key.startswith("record-") for key in list(scheduler.tasks)) == 1)
         (holder,) = client.nthreads()
         client.cluster.scale(2)
         client.wait_for_workers(2)
         client.sync(scheduler.remove_worker, holder, stimulus_id="lost")
-        until(lambda: result not in scheduler.tasks)
-        assert (run.result(timeout=SOON)[0], len(run.frames.attempts())) == (8, 2)
+        assert (run.result(timeout=SOON)[90][0], len(run.frames.attempts())) == (90, 101)
+    assert sorted(map(int, (tmp_path / "calls").read_text().split())) == sorted([*range(100), 90])
 
 
 @pytest.mark.parametrize("way", ["argument", "nested", "closure", "partial", "loop"])
@@ -315,6 +337,7 @@ def test_the_cache_and_retries_work_with_values_on_the_engine(engine, tmp_path):
         assert [submit(first), submit(len)] == [(6, 0), (N, 2)]
 
 
+@pytest.mark.usefixtures("unshared_cache")
 def test_a_result_that_is_lost_before_it_is_cached_is_recomputed(engine, tmp_path, monkeypatch):
     kind, calls = RayAdapter if engine == "ray" else DaskAdapter, itertools.count()
     monkeypatch.setattr(kind, "fetch", lambda *args, real=kind.fetch: real(*args) if next(calls) else None)
@@ -418,15 +441,294 @@ def test_slots_follow_dask_from_no_worker_up_and_down_again():
         until(lambda: slots() == 4 + 3)
 
 
-def test_an_adaptive_cluster_grows_for_the_backlog(tmp_path):
+def test_an_adaptive_cluster_at_an_address_grows_for_the_backlog_and_gives_all_workers_back(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(engine_leftovers, "LINGER_SECS", 0.1)
+
+    def work(_, table):
+        hold(tmp_path / "go")
+        return table[:10_000]
+
     with (
-        local_dask(n_workers=0, threads_per_worker=1, processes=False) as client,
-        af.Cluster(masters=1, executor=client.get_executor()) as cluster,
+        local_dask(n_workers=0, threads_per_worker=1, processes=False, resources={"GPU": 1}) as owner,
+        distributed.Client(owner.scheduler.address, set_as_default=False) as client,
+        af.Cluster(masters=1, executor=client) as cluster,
     ):
-        client.cluster.adapt(maximum=3, interval="100ms")
-        run = cluster.map(hold, [tmp_path / "go"] * 40)
+        owner.cluster.adapt(minimum=0, maximum=3, interval="100ms")
+        run = cluster.map(work, range(40), table=np.ones(20_000), resources={"GPU": 1})
         try:
-            until(lambda: len(client.cluster.scheduler.tasks) >= 40 and len(client.nthreads()) == 3)
+            until(lambda: len(owner.cluster.scheduler.tasks) >= 40 and len(client.nthreads()) == 3)
         finally:
             (tmp_path / "go").touch()
-        assert run.result(timeout=SOON) == [None] * 40
+        name = run.wait(SOON).id
+        del run
+        until(lambda: not client.nthreads())
+        assert np.sum(cluster.runs[name].result(timeout=SOON)) == 400_000
+        assert len(cluster.runs[name].frames.attempts()) == 40
+
+
+# --- Batches ----------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def jobs(monkeypatch):
+    """The jobs that the engines have received."""
+    found = []
+    for kind in (DaskAdapter, RayAdapter):
+        monkeypatch.setattr(
+            kind,
+            "submit",
+            lambda self, job, ended, real=kind.submit: found.append(job) or real(self, job, ended),
+        )
+    yield found
+    found.clear()
+
+
+def test_short_calls_go_in_batches_and_each_has_its_own_arguments_output_and_error(cluster, jobs):
+    def step(i, seen):
+        seen.append(i)
+        print(i)
+        return 1 // (i - 500), seen
+
+    run = cluster.map(step, range(1000), seen=[]).wait(SOON)
+    attempts = run.frames.attempts()
+    assert sum(job.calls for job in jobs) == len(attempts) == 1000 > 4 * len(jobs)
+    assert sorted(attempts.stdout) == sorted(f"{i}\n" for i in range(1000))
+    found = list(run.results("return").values())
+    assert "ZeroDivisionError" in str(found.pop(500))
+    assert found == [(1 // (i - 500), [i]) for i in range(1000) if i != 500]
+
+
+def test_large_results_of_one_batch_are_apart_from_each_other_and_from_the_functions_buffer(
+    cluster, jobs, moved
+):
+    def refill(i):
+        values = vars(os).setdefault("test_buffer", np.empty(N))
+        values[:] = i
+        return values
+
+    flow = af.Workflow("refilled")
+    flow.add(list, [flow.add(first, flow.add(bump, flow.add(refill, i))) for i in range(30)], id="all")
+    assert (cluster.submit(flow).result("all", timeout=SOON), moved) == (list(range(1, 31)), [])
+    assert max(job.calls for job in jobs) > 1
+
+
+def test_a_batch_does_not_draw_the_large_inputs_of_many_calls_to_one_worker(cluster, jobs):
+    assert cluster.map(first, [np.full(3 * N, i) for i in range(24)]).result(timeout=SOON) == list(range(24))
+    assert {job.calls for job in jobs} == {1}
+
+
+@pytest.mark.parametrize("timeout", [None, 2])
+def test_a_slow_call_holds_up_no_result_of_its_batch_and_none_runs_twice(cluster, tmp_path, timeout):
+    def step(i):
+        with open(tmp_path / "calls", "a") as file:
+            print(i, file=file)
+        if i == 150:
+            hold(tmp_path / "go")
+        return load(i) if i == 149 else i
+
+    flow = af.Workflow("slow")
+    steps = flow.map(step, range(300), timeout=timeout)
+    run = cluster.submit(flow)
+    try:
+        assert run.result(steps[148], timeout=SOON) == 148
+        if timeout:
+            with pytest.raises(af.TaskFailed, match="timeout"):
+                run.result(steps[150], timeout=SOON)
+    finally:
+        (tmp_path / "go").touch()
+    assert run.wait(SOON).result(steps[149])[0] == 149
+    assert sorted(map(int, (tmp_path / "calls").read_text().split())) == list(range(300))
+
+
+def test_only_the_call_of_a_batch_that_cannot_be_pickled_fails(cluster):
+    items = [*range(300), threading.Lock(), *range(20)]
+    found = list(cluster.map(bool, items).results("return", SOON).values())
+    assert "argument 1 of bool() (a lock) cannot be pickled" in str(found.pop(300))
+    assert found == [bool(each) for each in items if isinstance(each, int)]
+
+
+# --- The cache --------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_workers_that_see_the_cache_write_and_read_it_themselves(engine, tmp_path, moved, request, is_shared):
+    class Part:
+        def __init__(self, i):
+            self.values = load(i)
+
+    def submit(cluster, last):
+        flow = af.Workflow("cached")
+        flow.add(last, flow.add(lambda i: Part(i), 5), flow.add(bump, flow.add(load, 5)), id="last")
+        run = cluster.submit(flow)
+        return run.result("last", timeout=SOON), run.frames.tasks().cached.sum()
+
+    if not is_shared:
+        request.getfixturevalue("unshared_cache")
+    with af.Cluster(masters=1, executor=engine, cache=tmp_path / "cache") as cluster:
+        assert submit(cluster, lambda part, values: values[0]) == (6, 0)
+        assert submit(cluster, lambda part, values: (isinstance(part, Part), values[0])) == ((True, 6), 3)
+        assert (moved == []) is is_shared
+    with af.Cluster(masters=1, cache=tmp_path / "cache") as cluster:
+        assert submit(cluster, lambda part, values: (isinstance(part, Part), values[0])) == ((True, 6), 4)
+    assert len(os.listdir(tmp_path / "cache" / "entries")) == 3
+
+
+def test_the_file_of_a_result_that_may_not_be_cached_is_deleted(engine, tmp_path):
+    with af.Cluster(masters=1, executor=engine, cache=tmp_path / "cache") as cluster:
+        with pytest.warns(UserWarning, match="random"):
+            values = [cluster.submit(lambda: np.random.rand(N)).result(timeout=SOON)[0] for _ in range(2)]
+        assert values[0] != values[1]
+        assert os.listdir(tmp_path / "cache" / "entries") == []
+
+
+# --- No harm to the engine --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("option", [{"locks": ["db"]}, {"max_running": 1}])
+@pytest.mark.parametrize("way", ["timeout", "cancel"])
+def test_a_call_on_dask_keeps_its_lock_and_its_place_until_it_has_ended(two_threads, tmp_path, option, way):
+    def write(name):
+        (tmp_path / name).touch()
+        if name == "first":
+            hold(tmp_path / "go")
+        return (tmp_path / "go").exists()
+
+    with af.Cluster(masters=1, executor=two_threads) as cluster:
+        try:
+            run = cluster.submit(write, "first", timeout=0.2 if way == "timeout" else None, **option)
+            until((tmp_path / "first").exists)
+            run.wait(SOON) if way == "timeout" else run.cancel()
+            second = cluster.submit(write, "second", **option)
+            with pytest.raises(af.TimedOut):
+                second.wait(1)
+        finally:
+            (tmp_path / "go").touch()
+        assert second.result(timeout=SOON)
+
+
+@pytest.fixture(scope="module")
+def two_threads():
+    with local_dask(n_workers=1, threads_per_worker=2, processes=False) as client:
+        yield client
+
+
+@pytest.mark.parametrize(
+    ("change", "found"),
+    [
+        ("sys.modules['agentflow'] = None", "no agentflow"),
+        ("sys.modules['agentflow'] = types.SimpleNamespace(__version__='0.1')", "agentflow 0.1"),
+    ],
+)
+def test_a_worker_without_this_version_says_how_to_install_it_and_lives_on(engine, cluster, change, found):
+    def directly(code):
+        def call():
+            exec(f"import sys, types; {code}", {})
+            return os.getpid()
+
+        ray = sys.modules.get("ray")
+        return (
+            ray.get(ray.remote(call).remote())
+            if engine == "ray"
+            else engine.submit(call, pure=False).result()
+        )
+
+    before = directly(f"import agentflow as saved; sys.saved = saved; {change}")
+    try:
+        with af.Cluster(masters=1, executor=engine) as fresh:
+            for argument in ([1], np.ones(20_000), np.random.default_rng().random(N)):
+                with pytest.raises(
+                    af.TaskFailed, match=f"{found}.*pip install agentflow-cluster=={af.__version__}"
+                ):
+                    fresh.submit(len, argument).result(timeout=SOON)
+    finally:
+        assert directly("sys.modules['agentflow'] = vars(sys).pop('saved')") == before
+
+
+def test_dasks_scheduler_unpickles_nothing_of_agentflow(two_threads, monkeypatch):
+    pickles, submit = [], two_threads.submit
+    monkeypatch.setattr(
+        two_threads,
+        "submit",
+        lambda *args, **options: pickles.append(cloudpickle.dumps(args)) or submit(*args, **options),
+    )
+    with af.Cluster(masters=1, executor=two_threads) as cluster:
+        cluster.submit(np.tile, np.ones(20_000), 2).result(timeout=SOON)
+    program = "import pickle, sys; sys.modules['agentflow'] = None; [*map(pickle.loads, pickle.load(sys.stdin.buffer))]"
+    assert len(pickles) >= 3
+    subprocess.run([sys.executable, "-c", program], input=pickle.dumps(pickles), check=True)
+
+
+@pytest.mark.parametrize("engine", ["dask"], indirect=True)
+def test_reading_a_value_from_a_frozen_worker_keeps_its_timeout(engine, cluster):
+    run = cluster.submit(load, 3).wait(SOON)
+    (pid,) = engine.run(os.getpid).values()
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        with pytest.raises(af.TimedOut, match="did not deliver"):
+            run.result(timeout=0.1)
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    assert run.result(timeout=SOON)[0] == 3
+
+
+# --- Resources and priorities -----------------------------------------------------------------------------
+
+
+def test_a_task_runs_on_the_dask_worker_that_has_its_resources_or_that_an_annotation_names():
+    def where(_):
+        return distributed.get_worker().name
+
+    with (
+        local_dask(n_workers=1, threads_per_worker=2, processes=False) as client,
+        af.Cluster(masters=1, executor=client) as cluster,
+    ):
+        run, local = cluster.map(where, range(8), resources={"GPU": 1}), client.cluster
+        local.worker_spec["gpu"] = {
+            **local.new_spec,
+            "options": {**local.new_spec["options"], "resources": {"GPU": 1}},
+        }
+        local.scale(2)
+        assert set(run.result(timeout=SOON)) == {"gpu"}
+        with sys.modules["dask"].annotate(workers=[0]):
+            run = cluster.map(where, range(8))
+        assert set(run.result(timeout=SOON)) == {0}
+        cluster.submit(where, 0, resources={"GPU": 2})
+        until(lambda: "Dask has no worker with resources={'GPU': 2.0}" in cluster.diagnose())
+
+
+def test_an_executor_whose_resources_no_worker_has_is_diagnosed(two_threads):
+    with af.Cluster(masters=1, executor=two_threads.get_executor(resources={"TPU": 1})) as cluster:
+        run = cluster.submit(int)
+        until(lambda: "Dask has no worker with resources={'TPU': 1}" in cluster.diagnose())
+        run.cancel()
+
+
+def test_an_urgent_task_overtakes_those_in_the_queue_of_dask(two_threads, tmp_path):
+    def note(name):
+        with open(tmp_path / "calls", "a") as file:
+            print(name, file=file)
+        hold(tmp_path / "go")
+
+    scheduler = two_threads.cluster.scheduler
+    with af.Cluster(masters=1, executor=two_threads) as cluster:
+        try:
+            low = cluster.map(note, ["low"] * 7, priority="low")
+            until(lambda: sum(key.startswith("note-") for key in list(scheduler.tasks)) == 7)
+            cluster.submit(lambda: note("urgent"), priority="urgent")
+            (worker,) = two_threads.cluster.workers.values()
+            until(lambda: any("lambda" in key for key in list(worker.state.tasks)))
+        finally:
+            (tmp_path / "go").touch()
+        low.wait(SOON)
+    assert "urgent" in (tmp_path / "calls").read_text().split()[:4]
+
+
+@pytest.mark.parametrize("engine", ["ray"], indirect=True)
+def test_a_task_gets_a_gpu_from_ray_whose_process_then_ends(engine, cluster):
+    def work(_):
+        return sys.modules["ray"].get_gpu_ids(), os.getpid()
+
+    (ids, one), (_, other) = cluster.map(work, range(2), resources={"GPU": 1}).result(timeout=SOON)
+    assert (len(ids), one == other) == (1, False)

@@ -464,7 +464,7 @@ def test_time_outs_and_cancellation_are_enforced_whatever_the_engine(spec, kind,
         run.cancel()
         assert run.wait(SOON).frames.tasks().state.item() == "CANCELLED"
         limit = time.monotonic() + SOON  # Dask's answer comes by and by
-        while ("Abandoned" in cluster.diagnose()) != (kind in {"ipyparallel", "mpi"}):
+        while ("Abandoned" in cluster.diagnose()) != (kind not in KILLED):
             assert time.monotonic() < limit, cluster.diagnose()
             time.sleep(0.01)
         scene.go()  # where it cannot be stopped, the engine has no place left

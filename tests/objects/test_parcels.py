@@ -41,12 +41,6 @@ def test_each_of_many_readers_may_write_to_its_large_arrays():
         ones += 1
 
 
-def test_a_parcel_knows_the_call_that_made_it():
-    parcel = Parcel.of(np.zeros(10_000), plain_dumps)
-    assert parcel.is_of(parcel.token)
-    assert not parcel.is_of(b"another call")
-
-
 def test_the_reader_of_an_item_may_write_to_an_array_in_a_cell():
     parcel = Parcel.of([pd.Series([np.full(10_000, n), None]) for n in range(3)], plain_dumps)
     for n in (0, 1, 1, 2):

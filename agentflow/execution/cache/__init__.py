@@ -13,7 +13,7 @@ How a run uses the cache:
    object store gets a `values.CachedValue` for each: a reference that is loaded only when something reads it.
 3. Workers look up the other tasks once their inputs exist (`serving.Serving.find`), and store what they compute
    (`serving.record_all`). They leave each receipt in the object store, beside the value. The entries of a batch are written
-   together before it is reported (`pending`).
+   together before it is reported (`pending`). A worker of Dask or Ray writes a large value itself (`far_writes`).
 
 An entry may vanish at any time. Its value then counts as lost, and is recomputed like any other lost value.
 

@@ -29,10 +29,17 @@ from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.entry_files import Entry, Found, entry_file, read_entry, read_packed
 from agentflow.execution.cache.pack_set import Copy, PackSet
 from agentflow.execution.cache.packs import Record, Table
-from agentflow.execution.cache.private_files import check_private, is_mine, names_in, unlink, write_atomically
+from agentflow.execution.cache.private_files import (
+    check_private,
+    is_mine,
+    names_in,
+    unlink,
+    write_atomically,
+    write_file,
+)
 from agentflow.objects.value_files import Damaged
 
-__all__ = ["FORMAT", "CacheFolder", "Entry", "Found", "folder_at"]
+__all__ = ["FORMAT", "CacheFolder", "Entry", "Found", "folder_at", "record_of_written"]
 
 FORMAT: Final = 3
 """Formats 1 and 2 have no packs, and name each entry's file by its key. Format 1 lacks `Entry.facts`."""
@@ -225,9 +232,27 @@ class CacheFolder:
         if max_bytes is not None and record.size > max_bytes:
             return None
         if file:
-            check_private(Path(self._values))
-            write_atomically(self._value_path(record.id), file)
+            self._write_file(record.id, file)
         return record
+
+    def write_value(self, entry: Entry, value: Sequence[bytes | memoryview]) -> int:
+        """Write a large value for the process that will stage it; return the file's size.
+
+        Only the key, the digest and the token of the entry matter.
+        """
+        file = entry_file(entry, value)
+        self._write_file(_id_of(entry), file)
+        return sum(map(len, file))
+
+    def _write_file(self, record_id: int, file: Sequence[bytes | memoryview]) -> None:
+        check_private(Path(self._values))
+        write_atomically(self._value_path(record_id), file)
+
+    def new_probe(self) -> str:
+        """Create an empty file, by which a process on another machine can tell this folder from one with the same path."""
+        path = f"{self._value_path(0)}.{os.urandom(8).hex()}.new"  # `_sweep` deletes it if its caller cannot
+        write_file(path, (), os.O_CREAT | os.O_EXCL)
+        return path
 
     def publish(self, records: Mapping[bytes, Record], max_bytes: int | None) -> None:
         """Write staged records in one pack, erase those that their keys had, and evict others if necessary."""
@@ -304,6 +329,11 @@ class CacheFolder:
             with suppress(FileNotFoundError):  # another program has deleted it
                 if time.time() - os.lstat(path).st_mtime > ABANDONED_SECS:
                     unlink(path)
+
+
+def record_of_written(entry: Entry, size: int) -> Record:
+    """Return the record to `publish` for a file of `write_value`."""
+    return Record.of(entry, None, record_id=_id_of(entry), outside=size, used=time.time_ns())
 
 
 def _id_of(entry: Entry) -> int:

@@ -1,11 +1,12 @@
 """A worker's use of the cache: it looks a task up before calling it, and stores the result afterwards.
 
-Both happen in the worker itself, whatever runs its calls, so an executor needs no access to the folder. A result that
-cannot be stored does not fail its task; the receipt says why.
+Both happen in the worker itself, whatever runs its calls, so an executor needs no access to the folder; see also
+`far_writes`. A result that cannot be stored does not fail its task; the receipt says why.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from collections import Counter
@@ -22,8 +23,9 @@ from agentflow.core.nodes.messages import Order, sendable
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.execution.batches import InBatches
 from agentflow.execution.cache.ambient import doubt_here
+from agentflow.execution.cache.far_writes import Written
 from agentflow.execution.cache.fingerprints.cache_key import ignored_by_task
-from agentflow.execution.cache.folder import Entry
+from agentflow.execution.cache.folder import Entry, record_of_written
 from agentflow.execution.cache.keys import CallKey, Checks, RunKeys, Surveyor, combined, digest_of, gathered
 from agentflow.execution.cache.observing.facts import ABSENT, Aspect, Fact
 from agentflow.execution.cache.observing.file_log import is_within
@@ -34,7 +36,7 @@ from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pa
 from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import ObjectStore
-from agentflow.objects.engine_values import ON_ENGINE
+from agentflow.objects.engine_values import ON_ENGINE, EngineValue
 from agentflow.objects.temporary_values import TemporaryValue, plain_value
 
 __all__ = ["NO_VALUE", "Checks", "Serving", "checks_of", "record_all"]
@@ -127,6 +129,12 @@ class Serving:
             )
         return known
 
+    @property
+    def key(self) -> bytes:
+        """The key of a call's result; empty if it has none."""
+        call = self._keys.calls.get(self._task)
+        return b"" if call is None else call.key(call.inputs(self._receipt), self._item())
+
     def find(self) -> CachedValue | None:
         """Return the result if the cache has it. Only the first attempt at a task looks: a retry is meant to run."""
         order, keys = self._order, self._keys
@@ -141,15 +149,14 @@ class Serving:
         if order.kind is TaskKind.EXPAND:
             return self._find_items(call)
         doubt_here(call.ambient)
-        return keys.find(call.key(call.inputs(self._receipt), self._item())) if order.kind in CALLS else None
+        return keys.find(self.key) if order.kind in CALLS else None
 
     def find_result_of(self, attempt: AttemptId) -> CachedValue | None:
         """Return the value that an earlier attempt at the task had, if the cache has that very value."""
         call = self._keys.calls.get(self._task)
         if call is None or self._order.kind not in CALLS:
             return None
-        key = call.key(call.inputs(self._receipt), self._item())
-        return self._keys.find_again(key, self._receipt_of(attempt).digest)
+        return self._keys.find_again(self.key, self._receipt_of(attempt).digest)
 
     def _find_gathered(self) -> CachedValue | None:
         parts: list[CachedValue] = []
@@ -200,6 +207,8 @@ class Serving:
             pending.warn(keys, order.attempt, fn, receipt.note)
         put_receipt(self._objects, order.attempt, receipt)
         staged = None
+        if self._record_of_entry is None and order.kind in CALLS and (written := _written(value)):
+            keys.folder.discard([record_of_written(written.entry, written.size)])
         if self._record_of_entry is not None:
             staged = Staged(
                 self._record_of_entry, order.attempt, receipt, fn, keys.calls[self._task].watches, ended
@@ -254,6 +263,9 @@ class Serving:
         )
 
     def _plain(self, value: Any) -> Any:
+        """Return the user's value, or the `Written` that makes it unnecessary to fetch that."""
+        if self._order.kind is not TaskKind.EXPAND and (written := _written(value)):
+            return written
         if type(value) is not TemporaryValue and type(value) not in ON_ENGINE:  # nothing is unpickled
             return plain_value(value)
         with reading_inputs(self._table.classes):
@@ -308,7 +320,8 @@ class Serving:
         assert call is not None, "it has a key"
         if findings.doubt:
             return findings.doubt
-        is_none = all(each is None for each in value) if isinstance(call.fn, InBatches) else value is None
+        is_chunk = isinstance(call.fn, InBatches) and type(value) is not Written
+        is_none = all(each is None for each in value) if is_chunk else value is None
         if is_none and not any(
             each.aspect is Aspect.OUTPUT and each.state != ABSENT for each in findings.facts
         ):
@@ -318,6 +331,8 @@ class Serving:
 
     def _digest(self, value: Any, surveyor: Surveyor) -> tuple[bytes, tuple[tuple[bytes, bytes], ...]]:
         """Return the digest of a value, empty if it is incomparable, and its files."""
+        if type(value) is Written:
+            return value.entry.digest, ()
         known = self._keys.class_digests
         data, code = surveyor.of_value(value)
         if not code:
@@ -328,9 +343,10 @@ class Serving:
 
     def stage(self, entry: Entry, value: Any) -> Receipt:
         """Pickle a result for the cache, and return its receipt."""
-        keys, token = self._keys, new_token()
+        keys, written = self._keys, value if type(value) is Written else None
+        token = written.entry.token if written else new_token()
         try:
-            packed = pack(value, keys.class_digests)
+            packed = written.packed if written else pack(value, keys.class_digests)
         except Exception as error:
             note = f"its result, {a_kind(value)}, cannot be pickled ({shorten(str(error), 200)})"
             return Receipt(entry.digest, items=entry.items, note=note)
@@ -347,7 +363,10 @@ class Serving:
         )
         try:
             self._key = whole.key
-            self._record_of_entry = keys.folder.stage(whole, packed.parts, keys.max_bytes)
+            if written is None:
+                self._record_of_entry = keys.folder.stage(whole, packed.parts, keys.max_bytes)
+            elif (record := record_of_written(whole, written.size)).size <= (keys.max_bytes or math.inf):
+                self._record_of_entry = record
             if self._record_of_entry is not None:
                 return Receipt(whole.digest, token, whole.items)
             note = f"its result is larger than the cache's limit of {keys.max_bytes:,} bytes"
@@ -382,6 +401,10 @@ class Serving:
 
     def _results_of_items(self) -> list[AttemptId]:
         return [attempt for _, attempt in sorted(self._order.inputs[1:])]
+
+
+def _written(value: Any) -> Written | None:
+    return value.written if type(value) is EngineValue and type(value.written) is Written else None
 
 
 def _undeclared(

@@ -166,7 +166,9 @@ def is_evicted(objects: ObjectStore, attempt: AttemptId) -> bool:
     """Return whether a value was found in the cache at submission, and has left it since."""
     if attempt < FIRST_CACHED or ("value", attempt) not in objects:
         return False
-    value: CachedValue = objects.kept(("value", attempt)).value
+    value = objects.kept(("value", attempt)).value
+    if type(value) is not CachedValue:  # it was loaded before it was sent to an engine
+        return False
     return value.packed is None and folder_at(value.folder).find(value.key) is None
 
 

@@ -1,51 +1,79 @@
-"""The interface of an engine that keeps values between calls."""
+"""The interface of an engine that keeps values between calls.
+
+Invariant: an engine never runs a job again after its end. The cluster recomputes a lost value, by its own task alone.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+import importlib
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
-__all__ = ["Adapter", "Capacity", "Ended", "InputLost", "Job", "JobLost", "Post", "Returned"]
+__all__ = [
+    "Adapter",
+    "Capacity",
+    "Channel",
+    "Ended",
+    "InputLost",
+    "Job",
+    "JobLost",
+    "Returned",
+    "has_resources",
+    "install_hint",
+    "version_guard",
+]
 
-MIN_SLOTS: Final = 4
-"""The slots for an engine without workers. Calls must wait there, or it would not start any."""
 
-BACKLOG: Final = 1000
-"""The additional calls that an engine receives while it decides by its queue how far to grow."""
+class Channel(Protocol):
+    """A running job's connection to the program. Any thread of the job may use it."""
 
-Post: TypeAlias = Callable[[bytes, bool], None]
-"""Sends a message from a running job to its `receive`. With True, it returns only when the message has left."""
+    def post(self, data: bytes, values: Sequence[Any] = (), *, waits: bool = False) -> None:
+        """Send a message to `Job.receive`, and leave values on the engine. If it `waits`, the message has left."""
+        ...
+
+    def is_wanted(self) -> bool:
+        """Return False once the job is cancelled."""
+        ...
+
+
+class Returned(NamedTuple):
+    """A message or the report of a job, and the references of the values that it has left on the engine with that."""
+
+    report: bytes
+    references: Sequence[Any] = ()
 
 
 class Job(NamedTuple):
-    """A call as an engine receives it.
+    """One or more calls as an engine receives them.
 
     Attributes
     ----------
     name : str
         Its name in the engine's dashboard.
     run : callable
-        `run(post, values)` is called on the engine. It returns a report, and a value to keep there or None.
+        `run(channel, values)` is called on the engine. It returns a report, and the values to keep there.
     inputs : sequence
         The references of the `values`.
     receive : callable
         Is called in this process with what the job posts. It must not block.
-    may_repeat : bool
-        Whether the engine may run it again after it has finished, to replace a lost value.
+    calls : int
+        The number of its calls. It leaves at most so many values.
+    priority : int
+        Higher ones go first. Those of the engine's other users have 0.
+    resources : mapping
+        What it needs of the engine's resources.
+    annotations : mapping
+        Those of `dask.annotate` at its submission.
     """
 
     name: str
-    run: Callable[[Post, Sequence[Any]], tuple[bytes, Any]]
+    run: Callable[[Channel, Sequence[Any]], tuple[bytes, Sequence[Any]]]
     inputs: Sequence[Any]
-    receive: Callable[[bytes], None]
-    may_repeat: bool
-
-
-class Returned(NamedTuple):
-    """The report of a job, and the reference of the value that it has left on the engine."""
-
-    report: bytes
-    reference: Any
+    receive: Callable[[Returned], None]
+    calls: int
+    priority: int
+    resources: Mapping[str, float]
+    annotations: Mapping[str, Any]
 
 
 Ended: TypeAlias = Callable[[Returned | BaseException], None]
@@ -57,27 +85,32 @@ class InputLost(Exception):
 
 
 class JobLost(Exception):
-    """The engine lost a job, which may have begun. The argument is the error to report if that keeps happening."""
+    """The engine lost a job, which may have begun. If that happens `tries` times, by default `MAX_LOSSES`, it fails with `error`."""
+
+    def __init__(self, error: BaseException, tries: float | None = None) -> None:
+        super().__init__(error, tries)
+        self.error = error
+        self.tries = tries
 
 
 class Capacity(NamedTuple):
-    """The number of calls that an engine runs at once, and whether it would add workers for a long queue."""
+    """What an engine can run."""
 
     calls: int
-    may_grow: bool = False
-    queued: int = 1
-    """How many calls wait behind each that runs, so that no thread waits for a round trip."""
+    """The number of calls that it runs at once."""
+    depth: int = 2
+    """The jobs to give it for each of those, so that no thread waits for a round trip."""
+    backlog: int = 0
+    """The most further jobs to give it, if its autoscaler needs to see them."""
+    nodes: tuple[Mapping[str, float], ...] = ()
+    """The resources of each of its workers or nodes."""
+    needs: str = ""
+    """The options of the executor that limit it to some of those."""
 
-    @property
-    def slots(self) -> int:
-        """The number of calls to give it.
 
-        Examples
-        --------
-        >>> Capacity(64).slots, Capacity(0).slots, Capacity(1, may_grow=True).slots
-        (128, 4, 1002)
-        """
-        return ((1 + self.queued) * self.calls or MIN_SLOTS) + BACKLOG * self.may_grow
+def has_resources(node: Mapping[str, float], asked: Mapping[str, float]) -> bool:
+    """Return whether a worker or node of an engine has these amounts."""
+    return all(node.get(name, 0) >= amount for name, amount in asked.items())
 
 
 class Adapter(Protocol):
@@ -87,22 +120,22 @@ class Adapter(Protocol):
     engine: object
     """Equal for the adapters that can use each other's references."""
     copies_values: bool
-    """Whether the engine copies what a job returns, before anything else runs in that process."""
+    """Whether the engine copies what a job leaves, before anything else runs in that process."""
 
     def capacity(self) -> Capacity | None:
         """Return the current capacity, or None if the engine does not answer."""
         ...
 
     def submit(self, job: Job, ended: Ended) -> Callable[[], None]:
-        """Start a job, and return a function that cancels it."""
+        """Start a job, and return a function that cancels it. Even then, `ended` is called only once it no longer runs."""
         ...
 
     def put(self, value: Any, size: int) -> Any:
         """Send a value to the engine, and return its reference."""
         ...
 
-    def fetch(self, reference: Any) -> Any:
-        """Return a value, or None if it is lost. This also works after `close`."""
+    def fetch(self, reference: Any, timeout_secs: float | None) -> Any:
+        """Return a value, or None if it is lost, or raise `TimeoutError`. This also works after `close`."""
         ...
 
     def is_lost(self, reference: Any) -> bool:
@@ -112,3 +145,37 @@ class Adapter(Protocol):
     def close(self) -> None:
         """Stop what the adapter has started on the engine."""
         ...
+
+
+def install_hint() -> str:
+    """Return the end of the error for a worker of an engine that lacks this version of agentflow."""
+    version = importlib.import_module("agentflow").__version__
+    return (
+        f"this program has {version}, so the task did not run. Install it for all workers, and restart them: "
+        f"pip install agentflow-cluster=={version}"
+    )
+
+
+def version_guard(engine: str) -> Callable[..., Any]:
+    """Return `enter(pickled, *args)`, which calls a pickled function if its process has this version of agentflow.
+
+    It is a local function, so it is sent by value. Dask ends a worker that cannot unpickle a task, and its scheduler
+    unpickles each task too.
+    """
+    version, hint = importlib.import_module("agentflow").__version__, install_hint()
+
+    def enter(pickled: bytes, *args: Any) -> Any:
+        import pickle
+        import socket
+
+        try:
+            found = getattr(importlib.import_module("agentflow"), "__version__", "of an unknown version")
+        except ImportError as error:
+            found = f"no agentflow ({error})"
+        else:
+            if found == version:
+                return pickle.loads(pickled)(*args)
+            found = f"agentflow {found}"
+        raise ImportError(f"{engine}'s worker on {socket.gethostname()} has {found}, and {hint}")
+
+    return enter

@@ -34,12 +34,17 @@ class EngineCall(abc.ABC):
 
     has_begun = False
 
+    @property
+    @abc.abstractmethod
+    def may_resubmit(self) -> bool:
+        """Whether it is submitted again if the engine loses its job."""
+
     @abc.abstractmethod
     def prepare(self, capture: int) -> Job:
         """Return the job, which keeps this many characters of output. It is called again if that is lost."""
 
     @abc.abstractmethod
-    def finish(self, returned: Returned) -> SentOutcome:
+    def read(self, returned: Returned) -> SentOutcome:
         """Return the outcome of the job, or raise `InputLost`."""
 
     @abc.abstractmethod
@@ -48,19 +53,28 @@ class EngineCall(abc.ABC):
 
 
 class Flight(Future[SentOutcome | None]):
-    """The future of a call. It stays pending while the call runs, so that it can be cancelled."""
+    """The future of a call. It stays pending until the call no longer runs, also after `stop`.
+
+    The dispatcher's threads use it in turn, and any thread may stop it.
+    """
 
     def __init__(self, call: EngineCall) -> None:
         super().__init__()
         self.call = call
         self.losses = 0
-        self.stop: Callable[[], None] | None = None
+        self.is_stopped = False
+        self.stop_job: Callable[[], None] | None = None
 
-    def cancel(self) -> bool:  # noqa: D102
-        is_cancelled = super().cancel()
-        if is_cancelled and (stop := self.stop) is not None:
-            stop()
-        return is_cancelled
+    def stop(self) -> None:
+        """Ask the engine to cancel the call."""
+        self.is_stopped = True
+        if (stop_job := self.stop_job) is not None:
+            stop_job()
+
+    def cancel(self) -> bool:
+        """Stop the call, without waiting for its end."""
+        self.stop()
+        return super().cancel()
 
 
 class Dispatcher:
@@ -117,29 +131,31 @@ class Dispatcher:
             threads.start(next(self._steps), functools.partial(step, flight, *args), done)
 
     def _send(self, flight: Flight) -> None:
-        job = None if flight.cancelled() else flight.call.prepare(self._capture)
-        if job is None or flight.cancelled():  # preparing may have taken long
+        job = None if flight.is_stopped else flight.call.prepare(self._capture)
+        if job is None or flight.is_stopped:  # preparing may have taken long
+            flight.cancel()
             return
         ended = functools.partial(self._step, self._receiver, self._receive, flight)
         with self._submitting():
-            stop = flight.stop = self.adapter.submit(job, ended)
-        if flight.cancelled():
-            stop()
+            flight.stop_job = self.adapter.submit(job, ended)
+        if flight.is_stopped:
+            flight.stop()
 
     def _receive(self, flight: Flight, end: Returned | BaseException) -> None:
-        flight.stop = None
-        if flight.cancelled():
+        flight.stop_job = None
+        if flight.is_stopped:
+            flight.cancel()
             return
         try:
             if isinstance(end, BaseException):
                 raise end
-            flight.set_result(flight.call.finish(end))
+            flight.set_result(flight.call.read(end))
             return
         except InputLost as lost:  # `prepare` sends it again, or has it recomputed
             flight.call.lose(lost.args)
         except JobLost as lost:
             flight.losses += 1
-            if flight.losses >= MAX_LOSSES:
-                raise lost.args[0] from None
+            if flight.losses >= (lost.tries or MAX_LOSSES) or not flight.call.may_resubmit:
+                raise lost.error from None
             log.info("%s lost a call of %s, which is submitted again", self.adapter.name, self._name)
         self._step(self._sender, self._send, flight)

@@ -1,40 +1,64 @@
-"""The adapter for Dask's distributed scheduler.
+"""The adapter for Dask's distributed scheduler. `dask_worker` is the other end.
 
-A job is one task, whose result is the pair of its report and its value. Reports and messages travel as events, since a
-second task that extracts the report would wait for a thread.
-
-Dask recomputes a value that it loses with a worker. It cannot if that needs a scattered value that is gone; it then
-cancels the futures, and the cluster recomputes them.
+Messages travel as events, since a second task that extracts one would wait for a thread.
 """
 
 from __future__ import annotations
 
+import asyncio
+import dataclasses
 import functools
 import pickle
+import threading
 import uuid
-from collections.abc import Callable, Mapping
+import weakref
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import CancelledError
 from typing import Any, Final
 
 from agentflow.errors import Closed, Disconnected
-from agentflow.executors.adapters.base import Capacity, Ended, Job, JobLost, Returned
-from agentflow.executors.base import IS_WANTED
+from agentflow.executors.adapters.base import (
+    Capacity,
+    Ended,
+    Job,
+    JobLost,
+    Returned,
+    has_resources,
+    version_guard,
+)
+from agentflow.executors.adapters.dask_worker import run_job, topic_of
 
 __all__ = ["DaskAdapter"]
-
-EVENT_BYTES: Final = 1 << 10
-"""A longer report is fetched if it has no value beside it, because the scheduler retains the latest events."""
 
 SCATTER_BYTES: Final = 1 << 20
 """A smaller value is sent as a task, which needs no worker yet and which Dask can compute again."""
 
-QUEUED_CALLS: Final = 3
+DEPTH: Final = 4
 """Dask batches its messages, so a round trip lasts as long as several short calls. Readers overtake the queue."""
+
+BACKLOG: Final = 1000
+"""An adaptive cluster adds workers by the time that its queued tasks will take."""
 
 ANSWER_SECS: Final = 5.0
 
-_listeners: Final[dict[str, Callable[[Mapping[str, Any]], None]]] = {}
-"""The event handlers of running jobs, by key. A client has one handler for a topic, however many adapters use it."""
+ASK_WORKERS_SECS: Final = 0.1
+"""How often the workers are asked whether they still run a cancelled job. Dask does not report its end."""
+
+_PLACING: Final = ("workers", "allow_other_workers", "resources", "priority")
+"""The annotations that decide where and when a task runs."""
+
+
+@dataclasses.dataclass
+class _Running:
+    """What the events of a job have brought: its report, and the futures of its values. The client's loop owns it."""
+
+    receive: Callable[[Returned], None]
+    report: Returned | None = None
+    held: list[Any] = dataclasses.field(default_factory=list)
+
+
+_running: Final[dict[str, _Running]] = {}
+"""The jobs by key. A client has one handler for a topic, however many adapters use it."""
 
 
 class DaskAdapter:
@@ -46,67 +70,76 @@ class DaskAdapter:
     def __init__(self, client: Any, options: Mapping[str, Any]) -> None:
         self.engine: object = client.id
         self._client = client
-        self._topic = f"agentflow-{client.id}"
         self._options = options
-        self._is_subscribed = False
-        self._is_closed = False
+        self._enter = version_guard(self.name)
+        self._closed = threading.Event()
+        self._cancelled = _CancelledJobs(client, self._closed)
+        self._has_agentflow = False
 
     def capacity(self) -> Capacity | None:  # noqa: D102
         client = self._client
         if client.status != "running" or client.asynchronous:
             return None
         try:
-            threads = client.nthreads(callback_timeout=ANSWER_SECS)
+            # `scheduler_info` lists only five workers by default, and its argument for that is recent.
+            workers = client.sync(client.scheduler.identity, callback_timeout=ANSWER_SECS)["workers"].values()
         except (OSError, RuntimeError, AttributeError, CancelledError):  # its connection has just ended
             return None
-        adaptive = getattr(client.cluster, "_adaptive", None)  # `adapt()` leaves no public sign
-        may_grow = adaptive and adaptive.periodic_callback and len(threads) < adaptive.maximum
-        return Capacity(sum(threads.values()), bool(may_grow), QUEUED_CALLS)
+        asked = {name: amount for name, amount in (self._options.get("resources") or {}).items() if amount}
+        able = [each for each in workers if has_resources(each["resources"], asked)]
+        calls = sum(
+            min([each["nthreads"], *(int(each["resources"][name] / asked[name]) for name in asked)])
+            for each in able
+        )
+        nodes = tuple(each["resources"] for each in able)
+        return Capacity(calls, DEPTH, BACKLOG, nodes, f"resources={asked}" if asked else "")
 
     def submit(self, job: Job, ended: Ended) -> Callable[[], None]:  # noqa: D102
         client, key = self._client, f"{job.name}-{uuid.uuid4().hex}"
-        reports: list[bytes] = []
-
-        def listen(event: Mapping[str, Any], receive: Callable[[bytes], None] = job.receive) -> None:
-            (reports.append if event["is_report"] else receive)(bytes(event["data"]))
-
-        if not self._is_subscribed:
-            self._is_subscribed = True
-            client.subscribe_topic(self._topic, _on_event)
-        # Finish what was begun: a job with inputs may free them, while any other only adds a value.
-        options = {"priority": int(bool(job.inputs)), **self._options, "key": key}
-        # Dask frees this scattered value when the job has finished, and cannot run the job without it.
-        ticket = None if job.may_repeat else self._scatter(f"ticket-{uuid.uuid4().hex}", None)
-        _listeners[key] = listen
+        # Every time, since the scheduler may be a new one.
+        client.subscribe_topic(topic_of(client.id), functools.partial(_on_event, weakref.ref(client)))
+        run = pickle.dumps(functools.partial(run_job, job.run, client.id, key), 5)
+        _running[key] = running = _Running(job.receive)
         try:
-            future = client.submit(_Task(job.run, self._topic, key), ticket, *job.inputs, **options)
+            future = client.submit(self._enter, run, *job.inputs, **self._options_of(job, key))
         except BaseException:
-            del _listeners[key]
+            del _running[key]
             raise
-        client.loop.add_callback(self._follow, future, reports, ended)
+        client.loop.add_callback(self._follow, future, running, ended)
         return functools.partial(self._cancel, future)
 
-    async def _follow(self, future: Any, reports: list[bytes], ended: Ended) -> None:
+    def _options_of(self, job: Job, key: str) -> dict[str, Any]:
+        annotated = {
+            name: value(key) if callable(value) else value
+            for name, value in job.annotations.items()
+            if name in _PLACING
+        }
+        options = {**annotated, **self._options, "key": key}
+        options["priority"] = options.get("priority", 0) + job.priority
+        if job.resources:
+            options["resources"] = {**(options.get("resources") or {}), **job.resources}
+        return options
+
+    async def _follow(self, future: Any, running: _Running, ended: Ended) -> None:
         import distributed
 
         as_completed: Any = distributed.as_completed
         try:
             await anext(as_completed([future], loop=self._client.loop))
-            if future.status != "finished" or not reports:
-                reports.append((await self._client.gather(future, asynchronous=True))[0])
-            ended(Returned(reports[-1], future))
+            if future.status != "finished" or running.report is None:
+                report, keys = await self._client.gather(future, asynchronous=True)
+                running.report = Returned(report, _futures_of(self._client, keys))
+            ended(running.report)
         except BaseException as error:
-            if future.cancelled():
-                self._is_subscribed = False  # the scheduler may be a new one
-                fact = (
-                    "Dask lost this call with its scheduler or an input; it may have finished, or still run"
-                )
-                is_over = self._client.status in ("closing", "closed")
-                ended(Disconnected(fact) if is_over else JobLost(Disconnected(fact)))
-            else:
+            if not future.cancelled():
                 ended(error)
+                return
+            await self._cancelled.wait(future)
+            fact = "Dask lost this call with its scheduler or an input; it may have finished, or still run"
+            is_over = self._client.status in ("closing", "closed")
+            ended(Disconnected(fact) if is_over else JobLost(Disconnected(fact)))
         finally:
-            del _listeners[future.key]
+            del _running[future.key]
 
     def _cancel(self, future: Any) -> None:
         if self._client.status == "running":
@@ -115,73 +148,96 @@ class DaskAdapter:
     def put(self, value: Any, size: int) -> Any:  # noqa: D102
         client, key = self._client, f"argument-{uuid.uuid4().hex}"
         if size < SCATTER_BYTES:
-            return client.submit(functools.partial(tuple, (b"", value)), key=key)
-        return self._scatter(key, value)
-
-    def _scatter(self, key: str, value: Any) -> Any:
-        if not self._client.nthreads():
+            return client.submit(self._enter, pickle.dumps(functools.partial(_identity, value), 5), key=key)
+        if not (self._has_agentflow and client.nthreads()):
             self._await_worker()
-        return self._client.scatter({key: (b"", value)})[key]
+        return client.scatter({key: value})[key]
 
     def _await_worker(self) -> None:
         """Wait for a task to run. Scattering gives up after seconds, and makes no adaptive cluster start a worker."""
-        probe = self._client.submit(int, pure=False)
-        while not self._is_closed:
+        probe = self._client.submit(self._enter, pickle.dumps(int), pure=False, priority=1 << 10)
+        while not self._closed.is_set():
             try:
                 probe.result(timeout=0.5)
-                return
             except TimeoutError:
                 continue
+            self._has_agentflow = True
+            return
         raise Closed("the cluster was closed before Dask had a worker")
 
-    def fetch(self, reference: Any) -> Any:  # noqa: D102
-        # Waiting for Dask to recompute it would ignore the reader's timeout.
-        if self._client.status != "running" or reference.status != "finished":
+    def fetch(self, reference: Any, timeout_secs: float | None) -> Any:  # noqa: D102
+        if self._client.status != "running" or self.is_lost(reference):
             return None
         try:
-            return reference.result()[1]
+            return reference.result(timeout_secs)
         except Exception:
-            if reference.status == "finished":
-                raise
-            return None
+            if self.is_lost(reference):
+                return None
+            raise
 
     def is_lost(self, reference: Any) -> bool:  # noqa: D102
-        return reference.status in ("cancelled", "error") or (
-            reference.status == "lost" and reference.key.startswith("argument-")
-        )
+        return reference.status in ("cancelled", "error", "lost") or reference.type is type(None)
 
     def close(self) -> None:  # noqa: D102
-        self._is_closed = True
+        self._closed.set()
 
 
-def _on_event(event: tuple[float, Any]) -> None:
+class _CancelledJobs:
+    """Finds out when cancelled jobs no longer run, with one question to the workers for all. The client's loop owns it."""
+
+    def __init__(self, client: Any, closed: threading.Event) -> None:
+        self._closed = closed
+        self._client = client
+        self._waiting: dict[str, asyncio.Event] = {}
+
+    async def wait(self, future: Any) -> None:
+        """Return when no worker knows the job, or nobody can tell any more."""
+        is_first = not self._waiting
+        self._waiting[future.key] = has_ended = asyncio.Event()
+        if is_first:
+            self._client.loop.add_callback(self._ask)
+        await has_ended.wait()
+
+    async def _ask(self) -> None:
+        absent: set[str] = set()
+        while self._waiting:
+            await asyncio.sleep(ASK_WORKERS_SECS)
+            keys = set(self._waiting)
+            before, absent = absent, keys - await self._known(keys)
+            # The first question may have overtaken the job on its way to a worker.
+            for key in before & absent:
+                self._waiting.pop(key).set()
+
+    async def _known(self, keys: set[str]) -> set[str]:
+        def known(dask_worker: Any) -> set[str]:  # a local function, since the worker may lack agentflow
+            return {key for key in keys if key in dask_worker.state.tasks}
+
+        if self._closed.is_set() or self._client.status in ("closing", "closed"):
+            return set()
+        try:
+            answers = await self._client.run(known, on_error="return")
+        except (OSError, AttributeError):  # the client is reconnecting
+            return keys
+        # The scheduler soon removes a worker that is gone, and one that only does not answer may still run them.
+        return set().union(*[keys if isinstance(each, Exception) else each for each in answers.values()])
+
+
+def _on_event(client: weakref.ref[Any], event: tuple[float, Any]) -> None:
     message = event[1]
-    if isinstance(message, dict) and (listen := _listeners.get(message.get("agentflow", ""))):
-        listen(message)
+    # Without a running job, these futures are dropped at once, which frees the values.
+    returned = Returned(bytes(message["data"]), _futures_of(client(), message["keys"]))
+    if (running := _running.get(message["job"])) is not None:
+        running.held += returned.references
+        if message["kind"] == "message":
+            running.receive(returned)
+        elif message["kind"] == "report":
+            running.report = returned
 
 
-class _Task:
-    """A job on one of Dask's workers. As arguments, Dask would search its parts for keys."""
+def _futures_of(client: Any, keys: Sequence[str]) -> list[Any]:
+    """Return futures for a job's values. Dask knows these keys, so it calls the function only if it loses a value."""
+    return [client.submit(type(None), key=each) for each in keys]
 
-    def __init__(self, run: Callable[..., tuple[bytes, Any]], topic: str, key: str) -> None:
-        self._run = pickle.dumps(run, 5)  # or the scheduler would unpickle its parts, and pickle them again
-        self._topic = topic
-        self._key = key
 
-    def __call__(self, ticket: object, *inputs: tuple[bytes, Any]) -> tuple[bytes, Any]:
-        from distributed import get_client, get_worker
-
-        worker = get_worker()
-
-        def post(data: bytes, waits: bool, *, is_report: bool = False) -> None:
-            event = {"agentflow": self._key, "is_report": is_report, "data": data}
-            (get_client() if waits else worker).log_event(self._topic, event)
-
-        def is_wanted() -> bool:
-            return getattr(worker.state.tasks.get(self._key), "state", None) != "cancelled"
-
-        IS_WANTED.set(is_wanted)
-        report, value = pickle.loads(self._run)(post, [value for _, value in inputs])
-        if value is not None or len(report) < EVENT_BYTES:
-            post(report, False, is_report=True)
-        return report, value
+def _identity(value: Any) -> Any:
+    return value

@@ -1,0 +1,92 @@
+"""What runs in a worker of Dask. `on_dask` is the other end.
+
+A job is one task, whose result is its report. Each value that it leaves is scattered to that same worker for the program's
+client, which copies nothing. Dask thus moves and frees the results of a batch one by one, and cannot repeat the batch for
+a lost one.
+
+It sends the scheduler what `Client.scatter` and `Client.log_event` send from a task. `get_client` would leave a client in
+the worker, and make that the default one of its process.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from agentflow.executors.adapters.base import Channel
+
+__all__ = ["run_job", "topic_of"]
+
+EVENT_BYTES: Final = 1 << 12
+"""A shorter report is also sent as an event, which saves a round trip. The scheduler retains the latest events."""
+
+
+def topic_of(client_id: str) -> str:
+    """Return the topic of the events for a client's jobs."""
+    return f"agentflow-{client_id}"
+
+
+def run_job(
+    run: Callable[[Channel, Sequence[Any]], tuple[bytes, Sequence[Any]]],
+    client_id: str,
+    key: str,
+    *inputs: Any,
+) -> tuple[bytes, list[str]]:
+    """Run the job with this key. Return its report, and the keys of its values."""
+    channel = _Channel(client_id, key)
+    report, values = run(channel, inputs)
+    keys = channel.scatter(values)
+    if len(report) < EVENT_BYTES:
+        channel.send("report", report, keys)
+    elif keys:  # the client must learn of them even if it has cancelled the job, or it could not free them
+        channel.send("keys", b"", keys)
+    return report, keys
+
+
+class _Channel:
+    """A `Channel` through Dask's events. Each of a job's threads only adds to `_keys`."""
+
+    def __init__(self, client_id: str, key: str) -> None:
+        from distributed import get_worker
+
+        self._worker: Any = get_worker()
+        self._client_id = client_id
+        self._key = key
+        self._keys: dict[int, str] = {}
+        """The keys of the values that were scattered, by the `id` of each."""
+
+    def post(self, data: bytes, values: Sequence[Any] = (), *, waits: bool = False) -> None:
+        self.send("message", data, self.scatter(values), waits=waits)
+
+    def is_wanted(self) -> bool:
+        return getattr(self._worker.state.tasks.get(self._key), "state", None) != "cancelled"
+
+    def send(self, kind: str, data: bytes, keys: list[str], *, waits: bool = False) -> None:
+        topic, event = topic_of(self._client_id), {"job": self._key, "kind": kind, "data": data, "keys": keys}
+        if waits:
+            self._sync(self._worker.scheduler.log_event, topic=topic, msg=event)
+        else:
+            self._worker.log_event(topic, event)
+
+    def scatter(self, values: Sequence[Any]) -> list[str]:
+        """Store on this worker those values that it has not stored yet, and return the keys of all."""
+        name = self._key.rpartition("-")[0]
+        new = {f"{name}-{uuid.uuid4().hex}": each for each in values if id(each) not in self._keys}
+        self._keys.update({id(each): key for key, each in new.items()})
+        # If the program has ended, nobody would free them. If it wants the job again, it finds them lost.
+        if new and self.is_wanted():
+            self._sync(self._store, new)
+        return [self._keys[id(each)] for each in values]
+
+    async def _store(self, data: dict[str, Any]) -> None:
+        worker = self._worker
+        sizes = worker.update_data(data=data)["nbytes"]
+        who_has = {key: [worker.address] for key in data}
+        await worker.scheduler.update_data(who_has=who_has, nbytes=sizes, client=self._client_id)
+
+    def _sync(self, call: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
+        import distributed
+
+        sync: Any = distributed.sync
+        sync(self._worker.loop, call, *args, **kwargs)
