@@ -67,6 +67,7 @@ from agentflow.execution.compile import ITEMS_SUFFIX, CallTable, Keep, compile_f
 from agentflow.execution.copied_generators import warn_of_copied_generators
 from agentflow.execution.definitions import Definitions, definitions_in
 from agentflow.execution.failures import Raised
+from agentflow.execution.future_arguments import future_types, mark_futures
 from agentflow.execution.initializer import Initializer
 from agentflow.execution.locks import NO_LOCKS
 from agentflow.execution.lost_writes import LostWrites
@@ -270,6 +271,9 @@ class RunManager:
             settings=settings,
             memory_bytes=self._memory_bytes,
         )
+        # On threads alone a task can use the future itself, as it would in a plain loop.
+        if future_types() and self.backend.sends_functions():
+            mark_futures(table)
         if items:
             table.reused = ReusedItems({table.position[task + ITEMS_SUFFIX]: items[task] for task in items})
         if plan is not None:

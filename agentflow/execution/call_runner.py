@@ -42,6 +42,7 @@ from agentflow.execution.cache.values import CachedValue, Loader, is_evicted, lo
 from agentflow.execution.compile import CallTable, compile_growth, is_worth_retrying
 from agentflow.execution.dask_tasks import DaskCall
 from agentflow.execution.failures import LatestFailure, report_of, shorten, without_frames
+from agentflow.execution.future_arguments import checked_futures, mark_futures, with_values
 from agentflow.execution.lazy_arguments import copy_call
 from agentflow.execution.losses import SLOW_COPY_SECS, Losses
 from agentflow.executors import captured_output
@@ -414,6 +415,8 @@ class CallRunner:
         call = table.calls[order.call]
         if call is None:
             return None, (), {}
+        if table.with_futures and checked_futures(table, order.call) and lends:
+            call = with_values(call)
         hints = table.lent.get(order.call)
         if not call.has_handles:
             if hints is None or not lends:
@@ -648,6 +651,8 @@ class CallRunner:
             grown, table = compile_growth(value)
             parent = self.table(order)
             table.traceparent, table.settings, table.code = parent.traceparent, parent.settings, parent.code
+            if parent.with_futures is not None:
+                mark_futures(table)
             # The code of the task that has made the workflow reaches that of its tasks.
             table.hints = parent.hints and RunHints(parent.hints_at(order.call))
             if parent.cache is not None:

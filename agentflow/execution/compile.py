@@ -108,6 +108,9 @@ class CallTable:
         What was sent of this table to processes and to each engine. It is a cache, which any thread may fill or clear.
     snapshot_secs : float
         For a single call, the CPU time that it took to copy its arguments at submission. It is not pickled.
+    with_futures : set of int or None
+        The positions of the calls that have a `FutureArgument`, or None if futures are passed as they are. A pickled
+        table has their values instead.
     """
 
     __slots__ = (
@@ -128,6 +131,7 @@ class CallTable:
         "shipped",
         "snapshot_secs",
         "traceparent",
+        "with_futures",
     )
 
     def __init__(
@@ -154,6 +158,7 @@ class CallTable:
         self.code = b""
         self.shipped: dict[object, Any] = {}
         self.snapshot_secs = 0.0
+        self.with_futures: set[int] | None = None
         self._reader_counts: Counter[int] | None = None
 
     def count_readers(self, at: int) -> int:
@@ -192,7 +197,7 @@ class CallTable:
         for task, call in calls.items():
             replaced[self.position.get(task + ITEMS_SUFFIX, self.position[task])] = call
         table = CallTable(replaced, self.position, self.retry_on, self.ends, self.lent)
-        table.about, table.traceparent = self.about, self.traceparent
+        table.about, table.traceparent, table.with_futures = self.about, self.traceparent, self.with_futures
         table.settings, table.classes, table.hints = self.settings, self.classes, self.hints
         return table
 

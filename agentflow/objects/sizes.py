@@ -138,6 +138,8 @@ class _Estimate:
         library = library_of(kind)
         if isinstance(value, type | types.ModuleType) or (library == "agentflow" and callable(value)):
             return size
+        if library == "distributed":  # a future leads to all of its client, which is not its data
+            return size
         if (reported := _reported(value)) is not None:
             if library != "numpy":  # the store copies NumPy's views
                 self._is_doubtful = True

@@ -13,6 +13,7 @@ import operator
 import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from types import FunctionType
 from typing import (
     TYPE_CHECKING,
@@ -552,7 +553,9 @@ def _replace_outputs(value: Any, handle_of: Callable[[RunOutput], Handle]) -> An
     return value
 
 
-def substitute(value: Any, lookup: Callable[[Handle], Any]) -> Any:
+def substitute(
+    value: Any, lookup: Callable[[Any], Any], kinds: tuple[type, ...] = (TaskHandle, MapHandle)
+) -> Any:
     """Replace the handles in an argument with their values.
 
     Parameters
@@ -561,6 +564,8 @@ def substitute(value: Any, lookup: Callable[[Handle], Any]) -> Any:
         An argument, or all of them.
     lookup : callable
         Returns the value of a `TaskHandle`, and the list of values of a `MapHandle`.
+    kinds : tuple of type
+        The classes to replace, if they are not those two.
 
     Returns
     -------
@@ -575,30 +580,33 @@ def substitute(value: Any, lookup: Callable[[Handle], Any]) -> Any:
     >>> substitute({"x": [a, 2]}, lambda handle: 1)
     {'x': [1, 2]}
     """
-    return _substitute(value, lookup, set())
+    return _substitute(value, lookup, kinds, set())
 
 
-def _is_left_alone(kind: type) -> bool:
-    return not (can_rebuild(kind) or issubclass(kind, HANDLE_TYPES))
+def _is_left_alone(kinds: tuple[type, ...], kind: type) -> bool:
+    return not (can_rebuild(kind) or issubclass(kind, kinds))
 
 
-def _substitute(value: Any, lookup: Callable[[Handle], Any], path: set[int]) -> Any:
+def _substitute(value: Any, lookup: Callable[[Any], Any], kinds: tuple[type, ...], path: set[int]) -> Any:
     kind = type(value)
     if kind in ATOMS:
         return value
-    if isinstance(value, TaskHandle | MapHandle):
+    if isinstance(value, kinds):
         return lookup(value)
     if not can_rebuild(kind) or id(value) in path:
         return value
-    if len(value) > LONG and kind in CONTAINERS and PlainScan(_is_left_alone).is_plain(value):
+    if len(value) > LONG and kind in CONTAINERS and PlainScan(partial(_is_left_alone, kinds)).is_plain(value):
         return value
     path.add(id(value))
     try:
         if isinstance(value, dict):
-            pairs = [(_substitute(k, lookup, path), _substitute(v, lookup, path)) for k, v in value.items()]
+            pairs = [
+                (_substitute(k, lookup, kinds, path), _substitute(v, lookup, kinds, path))
+                for k, v in value.items()
+            ]
             same = all(k is a and v is b for (k, v), (a, b) in zip(value.items(), pairs, strict=True))
             return value if same else dict(pairs)
-        parts = [_substitute(part, lookup, path) for part in value]
+        parts = [_substitute(part, lookup, kinds, path) for part in value]
         if all(part is old for part, old in zip(parts, value, strict=True)):
             return value
         return kind._make(parts) if hasattr(kind, "_make") else kind(parts)

@@ -343,7 +343,8 @@ def _search(value: Any) -> Iterator[Any]:
                 yield each
         elif kind is types.MethodType:
             inside = (each.__func__,)
-        elif library_of(kind) not in ("numpy", "pandas"):
+        # A Dask future leads to all of its client.
+        elif library_of(kind) not in ("numpy", "pandas", "distributed"):
             if is_local(kind.__module__):
                 yield kind
             inside = _first(getattr(each, "__dict__", ())) if kind.__dictoffset__ else ()

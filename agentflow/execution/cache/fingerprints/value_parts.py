@@ -353,6 +353,14 @@ def _type_variable(variable: Any) -> Parts:
     return variable.__name__, variable.__bound__, getattr(variable, "__constraints__", ())
 
 
+def _future(future: Any) -> Parts:
+    # Dask's keys and Ray's ids recur, in one session or the next, with other values.
+    raise Incomparable(
+        "the value of a future is on Dask or Ray",
+        "pass the data itself, or let a task of the workflow load it",
+    )
+
+
 _BY_TYPE: Final[dict[type, Callable[[Any], Parts]]] = {
     File: lambda file: (str(file), stamp_of(file)),
     types.MethodType: lambda method: (method.__func__, method.__self__),
@@ -379,10 +387,13 @@ _BY_TYPE: Final[dict[type, Callable[[Any], Parts]]] = {
 _BY_NAME: Final[dict[str, Callable[[Any], Parts]]] = {
     "agentflow.DaskCall": lambda _: (),  # its name is only a label
     "agentflow.DaskNode": lambda each: each.parts(),
+    "agentflow.FutureArgument": _future,
     "agentflow.JoblibTask": lambda each: each.parts(),
     "agentflow.OncePerProcess": lambda each: (each.__wrapped__,),
     "agentflow.WritableMap": lambda each: each.parts(),
+    "distributed.Future": _future,
     "numpy.vectorize": lambda each: (each.pyfunc, each.otypes, each.excluded, each.signature),
+    "ray.ObjectRef": _future,
     "torch.TypedStorage": lambda each: (str(each.dtype), each._untyped_storage),
     "torch.UntypedStorage": _storage,
     "typing.TypeAliasType": lambda alias: (alias.__name__, alias.__value__),
