@@ -25,6 +25,7 @@ from agentflow.execution.call_runner import BatchLost, CallRunner
 from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
 from agentflow.execution.engine_calls import Packer
 from agentflow.execution.engine_job import LARGE_BYTES, EngineJob, FolderUnseen, LeftOnEngine, Progress
+from agentflow.execution.future_arguments import FutureArgument
 from agentflow.execution.live_output import LiveOutput, OutputBoard
 from agentflow.execution.shipping import Pickled
 from agentflow.execution.work import Work
@@ -98,7 +99,7 @@ class EngineBatch(EngineCall):
         self._reports = ReportReader(work, self._adopt)
         self._context = functools.cache(work.sent_context)
         self._lock = threading.Lock()
-        self._inputs: list[EngineValue] = []
+        self._inputs: list[EngineValue | FutureArgument] = []
         self._references: Sequence[Any] = ()
         """Those of the reports that are being completed."""
         self._execution = b""
@@ -134,6 +135,7 @@ class EngineBatch(EngineCall):
             orders=msgspec.msgpack.encode(orders),
             calls=packer.pack(self._context()),
             values=packer.values,
+            futures=[each.name for each in packer.futures],
             code=packer.code(),
             cache=cache,
             reads_cache=packer.reads_cache,
@@ -145,11 +147,12 @@ class EngineBatch(EngineCall):
             leaves_values=calls.objects.holds_engine_values,
             is_copied=adapter.copies_values and len(orders) == 1,
         )
-        self.has_begun, self._inputs = False, list(packer.inputs)
+        self.has_begun, self._inputs = False, [*packer.inputs, *packer.futures]
+        references = [*packer.references, *(each.future for each in packer.futures)]
         call = table.calls[first.call]
         name = "task" if call is None else name_of(call.fn)
         wishes = _priority(first), dict(first.resources), table.settings.annotations
-        return Job(name, job, packer.references, self._receive, len(orders), *wishes)
+        return Job(name, job, references, self._receive, len(orders), *wishes)
 
     def _return_after(self, count: int) -> None:
         """Give the orders after the first few back to the masters."""

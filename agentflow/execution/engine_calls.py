@@ -21,6 +21,12 @@ from agentflow.execution.cache.values import CachedValue, loaded
 from agentflow.execution.call_runner import CallRunner, InputsLost, inputs_lost
 from agentflow.execution.compile import CallTable
 from agentflow.execution.engine_job import LARGE_BYTES, parcel_of, read_input, read_item
+from agentflow.execution.future_arguments import (
+    FutureArgument,
+    checked_futures,
+    count_sharing,
+    pickled_by_name,
+)
 from agentflow.execution.run_code import CodeRecorder
 from agentflow.execution.sent_calls import pack_calls, taken_by
 from agentflow.execution.stored_flow import SentHandles
@@ -76,6 +82,8 @@ class Packer:
         As in `EngineJob`.
     inputs, references
         The values on the engine that the job refers to, with their positions, and their references.
+    futures : list of FutureArgument
+        The futures among the arguments whose values the engine has.
     reads_cache : bool
         Whether the job has to read the run's cache, which it does only if it `may_read_cache`.
     """
@@ -87,6 +95,7 @@ class Packer:
         self.values: dict[AttemptId | tuple[AttemptId, int], Parcel] = {}
         self.inputs: dict[EngineValue, int] = {}
         self.references: list[Any] = []
+        self.futures: list[FutureArgument] = []
         self.reads_cache = False
         self._adapter = adapter
         self._objects = calls.objects
@@ -105,6 +114,13 @@ class Packer:
 
     def add(self, orders: Sequence[Order]) -> None:
         """Take orders for as long as they belong in one job. Raise the error of the first, if it cannot be sent."""
+        futures = checked_futures(self._table, orders[0].call)
+        self.futures = [each for each in futures if self._adapter.has_future(each.future)]
+        # Another future would delay the job, draw its data to the job's worker, or fail with it.
+        with pickled_by_name(self.futures):
+            self._add_fitting(orders[: 1 + count_sharing(self._table, futures, orders[1:])])
+
+    def _add_fitting(self, orders: Sequence[Order]) -> None:
         made_here = {order.attempt for order in orders}
         self._add(orders[0], made_here)
         self.count, limit = 1, self._bytes + JOINED_BYTES
@@ -143,7 +159,8 @@ class Packer:
         """Return the `EngineJob.calls` of the orders."""
         positions, calls = list(self._sent_calls), list(self._sent_calls.values())
         rows = pack_calls(self._table, positions, calls, is_reused=self.count > 1)
-        return parcel_of((rows, context, self._table.settings._replace(annotations={})), "the call")
+        with pickled_by_name(self.futures):
+            return parcel_of((rows, context, self._table.settings._replace(annotations={})), "the call")
 
     def code(self) -> bytes | int:
         """Return the user's modules, or their position among the inputs."""

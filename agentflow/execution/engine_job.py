@@ -29,6 +29,7 @@ from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.call_runner import CallRunner, HeldInputs
 from agentflow.execution.compile import CallTable
 from agentflow.execution.current_task import enter, follow_libraries, stamp_records
+from agentflow.execution.future_arguments import values_by_name
 from agentflow.execution.global_state.hooks import follow_global_state
 from agentflow.execution.inline_charts import follow_inline_backend
 from agentflow.execution.live_output import OutputBoard
@@ -96,6 +97,8 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
         The output of `pack_calls`, the `BatchContext` and the `CallerSettings`.
     values : dict
         The results that the orders read, by attempt, and the single items of such results, by attempt and position.
+    futures : list of str
+        The `FutureArgument.name` of each of the last inputs.
     code : bytes or int
         The program's packed `RunCode`, or its position among the inputs.
     cache : FarFolder or None
@@ -119,6 +122,7 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
     orders: bytes
     calls: Parcel
     values: dict[AttemptId | tuple[AttemptId, int], Parcel]
+    futures: list[str]
     code: bytes | int
     cache: FarFolder | None
     reads_cache: bool
@@ -132,6 +136,8 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
 
     def __call__(self, channel: Channel, inputs: Sequence[Any]) -> tuple[bytes, Sequence[Parcel]]:
         """Run the orders. Return the report, and the results that stay here."""
+        first_future = len(inputs) - len(self.futures)
+        inputs, futures = inputs[:first_future], dict(zip(self.futures, inputs[first_future:], strict=True))
         # Dask replaces a lost value by None.
         if missing := [at for at, each in enumerate(inputs) if each is None]:
             return pickle.dumps(InputLost(*missing)), ()
@@ -143,6 +149,7 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
                 stack.enter_context(importing_from(code))
             if not channel.is_wanted():  # it was cancelled while it waited for its turn
                 return b"", ()
+            stack.enter_context(values_by_name(futures))
             execution = _Execution(self, channel, inputs)
             thread = threading.current_thread().name
             outcome, logged = run_captured(execution.run, self.capture, self.program, thread=thread)

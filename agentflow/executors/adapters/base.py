@@ -138,6 +138,10 @@ class Adapter(Protocol):
         """Return a value, or None if it is lost, or raise `TimeoutError`. This also works after `close`."""
         ...
 
+    def has_future(self, future: Any) -> bool:
+        """Return whether a user's future can be among the inputs of a job."""
+        ...
+
     def is_lost(self, reference: Any) -> bool:
         """Return whether a value is known to be lost for good."""
         ...

@@ -14,6 +14,7 @@ import uuid
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import CancelledError
+from operator import methodcaller
 from typing import Any, Final
 
 from agentflow.errors import Closed, Disconnected
@@ -174,6 +175,18 @@ class DaskAdapter:
             if self.is_lost(reference):
                 return None
             raise
+
+    @property
+    def client(self) -> Any:
+        """The `distributed.Client`."""
+        return self._client
+
+    def has_future(self, future: Any) -> bool:  # noqa: D102
+        return getattr(future, "client", None) is self._client
+
+    def export(self, reference: Any) -> Any:
+        """Return a future of the value in a parcel, which Dask's own tasks can read."""
+        return self._client.submit(methodcaller("open"), reference, key=f"persisted-{uuid.uuid4().hex}")
 
     def is_lost(self, reference: Any) -> bool:  # noqa: D102
         return reference.status in ("cancelled", "error", "lost") or reference.type is type(None)

@@ -166,6 +166,9 @@ class RayAdapter:
         except self._ray.exceptions.ObjectLostError:
             return None
 
+    def has_future(self, future: Any) -> bool:  # noqa: D102
+        return isinstance(future, self._ray.ObjectRef)
+
     def is_lost(self, reference: Any) -> bool:
         """Return False: Ray reports a loss only to a reader."""
         return False
