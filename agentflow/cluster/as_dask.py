@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import sys
 import warnings
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, Self
 
+from agentflow.cluster.dask_futures import ClientStandIn, DaskClients
 from agentflow.cluster.feeder import cancelled_if_interrupted, common_settings, retried_after_a_crash
 from agentflow.cluster.results import raised_by, wait_for
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.run import Run, progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.core.scheduling import TaskHandle, Workflow
 from agentflow.errors import AgentflowError, MissingExtra, Refused, TaskFailed
+from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.dask_tasks import DaskData
 from agentflow.ids import TaskId
 from agentflow.observe.waiting import Watcher
 
 try:
+    import dask.base
     import dask.config
     from dask.core import flatten
     from dask.utils import get_default_shuffle_method
@@ -53,8 +57,19 @@ class DaskScheduler:
     def __repr__(self) -> str:
         return "<Dask scheduler: pass it as scheduler=, or use it in a with statement>"
 
+    @property
+    def __self__(self) -> object:
+        """The object in which Dask and xarray look for a client, as if this were a bound method."""
+        client = self._clients().common
+        return self if client is None else ClientStandIn(client, self._persist)
+
+    def _clients(self) -> DaskClients:
+        return DaskClients(self._runs.backend.executors().values())
+
     def __enter__(self) -> Self:
-        config: dict[str, Any] = {"scheduler": self}
+        block, config = contextlib.ExitStack(), dict[str, Any](scheduler=self)
+        if (client := self._clients().common) is not None:
+            block.enter_context(client.as_current())  # xarray's locks need it
         # By default Dask shuffles through a local folder. That is faster, but can be neither cached nor repeated.
         needs_tasks = self._runs.cache is not None or self._settings.get("retries")
         # Once the program has a Dask client, the default is "p2p", which needs Dask's own scheduler.
@@ -62,7 +77,6 @@ class DaskScheduler:
             config[_SHUFFLE] = "tasks"
         if dask.config.get(_RECHUNK, None) is None:  # likewise for large arrays
             config[_RECHUNK] = "tasks"
-        block = contextlib.ExitStack()
         block.enter_context(dask.config.set(config))
         self._blocks.append(block)
         return self
@@ -72,31 +86,52 @@ class DaskScheduler:
 
     def __call__(self, graph: Any, keys: Any, num_workers: int | None = None, **ignored: Any) -> Any:
         """Return the values of a key or of nested lists of keys. Dask also passes its optimizers' options here."""
-        backend = self._runs.backend
+        return self._compute(graph, keys, num_workers, persists=False)
+
+    def _persist(self, collections: Sequence[Any], **options: Any) -> Sequence[Any]:
+        """Compute collections, and return ones whose large parts are futures."""
+        scheduler = functools.partial(self._compute, persists=True)
+        persisted: Sequence[Any] = dask.base.persist(*collections, scheduler=scheduler, **options)
+        return persisted
+
+    def _compute(
+        self, graph: Any, keys: Any, num_workers: int | None = None, *, persists: bool, **ignored: Any
+    ) -> Any:
+        backend, clients = self._runs.backend, self._clients()
         backend.check_can_wait()
         if num_workers is not None:
             advice = f"af.Cluster(workers=1, max_tasks={num_workers})"
-            warnings.warn(f"num_workers= has no effect on a cluster; write {advice}", stacklevel=3)
+            warnings.warn(
+                f"num_workers= has no effect on a cluster; write {advice}", stacklevel=level_of_caller()
+            )
         wanted, is_sent = list(flatten([keys])), backend.sends_functions()
         flow, made = translate(
             graph if isinstance(graph, Mapping) else graph.__dask_graph__(),
             wanted,
             retried_after_a_crash(self._settings) if is_sent else self._settings,
+            clients,
             is_sent=is_sent,
         )
         tasks = [each.id for key in wanted if isinstance(each := made[key], TaskHandle)]
-        results = self._results(flow, tasks) if tasks else {}
+        results = self._results(flow, tasks, clients if persists else None) if tasks else {}
 
         def value_of(key: Any) -> Any:
             if isinstance(key, list):
                 return tuple(map(value_of, key))
             source = made[key]
-            return source.value if isinstance(source, DaskData) else results[source.id]
+            if isinstance(source, TaskHandle):
+                return results[source.id]
+            if isinstance(source, DaskData):
+                return source.value
+            return source if persists else source.result()
 
         return value_of(keys)
 
-    def _results(self, flow: Workflow, tasks: list[TaskId]) -> dict[TaskId, Any]:
-        """Run a workflow and return results. As in Dask, the first failure or an interrupt ends the computation."""
+    def _results(self, flow: Workflow, tasks: list[TaskId], left_on: DaskClients | None) -> dict[TaskId, Any]:
+        """Run a workflow and return results, with futures for those that are `left_on` Dask.
+
+        As in Dask, the first failure or an interrupt ends the computation.
+        """
         with cancelled_if_interrupted(self._runs) as key:
             run = self._runs.submit(flow, key, keep=tasks, is_reusable=False)
             progress = progress_of(run)
@@ -110,7 +145,9 @@ class DaskScheduler:
             )
             with progress.changed:
                 failed = [progress.ids[at] for at in progress.errors]
-            return {task: run.result(task, progress=False) for task in dict.fromkeys(failed + tasks)}
+            futures = {} if failed or left_on is None else self._futures(run, tasks, left_on)
+            fetched = [task for task in dict.fromkeys(failed + tasks) if task not in futures]
+            return futures | {task: run.result(task, progress=False) for task in fetched}
         except TaskFailed as failure:
             error = raised_by(failure)
         except KeyboardInterrupt:
@@ -121,3 +158,11 @@ class DaskScheduler:
             except AgentflowError as refusal:  # raising it would hide the reason for stopping
                 error.add_note(f"{run.id} may still be running: {refusal}")
         raise error
+
+    def _futures(self, run: Run, tasks: list[TaskId], clients: DaskClients) -> dict[TaskId, Any]:
+        """Return a future for each result that is on Dask."""
+        objects, made = self._runs.backend.calls.objects, run.values_made()
+        found = {
+            task: clients.future_of(objects.on_engine(("value", made[task]))) for task in made.keys() & tasks
+        }
+        return {task: future for task, future in found.items() if future is not None}

@@ -17,6 +17,7 @@ from dask.core import convert_legacy_graph, toposort  # type: ignore[attr-define
 from dask.utils import key_split
 
 from agentflow._util.text import a_kind, shorten
+from agentflow.cluster.dask_futures import DaskClients
 from agentflow.core.scheduling import TaskHandle, Workflow
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.core.value_copies import library_of
@@ -39,20 +40,25 @@ _WRITERS: Final = frozenset({"load_store_chunk", "store_chunk"})
 
 
 def translate(
-    graph: Mapping[Hashable, Any], wanted: list[Hashable], settings: dict[str, Any], *, is_sent: bool
-) -> tuple[Workflow, dict[Hashable, TaskHandle | DaskData]]:
-    """Return a workflow that computes the wanted keys, and the task or the data of each key that they need.
+    graph: Mapping[Hashable, Any],
+    wanted: list[Hashable],
+    settings: dict[str, Any],
+    clients: DaskClients,
+    *,
+    is_sent: bool,
+) -> tuple[Workflow, dict[Hashable, Any]]:
+    """Return a workflow that computes the wanted keys, and the task, `DaskData` or future of each key that they need.
 
     `settings` are fields of every `TaskNode`. `is_sent` means that tasks may run in other processes.
     """
-    nodes = _needed(convert_legacy_graph(graph), wanted)
+    nodes, missing = _needed(convert_legacy_graph(graph), wanted)
     flow, calls, counts = Workflow("dask"), functools.cache(DaskCall), Counter[str]()
-    made: dict[Hashable, TaskHandle | DaskData] = {}
+    made = _persisted(missing, clients, is_sent=is_sent)
     shuffle_folders: set[TaskHandle] = set()
     # If a version has renamed the functions, any task may use storage.
     arrays = sys.modules.get("dask.array.core")
     hides_storage = arrays is not None and not vars(arrays).keys() >= {"getter", "load_store_chunk"}
-    for key in toposort(nodes, {key: node.dependencies for key, node in nodes.items()}):
+    for key in toposort(nodes, {key: node.dependencies - missing for key, node in nodes.items()}):
         node = nodes[key]
         if isinstance(node, Alias | DataNode):
             made[key] = made[node.target] if isinstance(node, Alias) else DaskData(node.value)
@@ -63,35 +69,49 @@ def translate(
                 "this version of Dask does not show where the computation stores its result, so nothing was written; "
                 "upgrade agentflow, or use a cluster on threads"
             )
-        if is_sent:
-            _check_targets(steps.arguments(_WRITERS, 1))
+        targets = steps.arguments(_WRITERS, 1) if is_sent else []
+        _check_targets(targets, is_on_dask=clients.common is not None)
+        writes_netcdf = any(map(_is_netcdf_for_dask, targets))
         inputs = [made[each] for each in steps.inputs]
         is_shuffle = steps.makes_folder or not shuffle_folders.isdisjoint(inputs)
         host = socket.gethostname() if is_shuffle else ""
-        call = DaskNode(node, tuple(steps.inputs), host, steps.parts(), steps.data_bytes)
+        call = DaskNode(node, tuple(steps.inputs), host, writes_netcdf, steps.parts(), steps.data_bytes)
         handle = made[key] = flow.add(calls(name), call, *inputs, id=f"{name}[{counts[name]}]")
         counts[name] += 1
         if steps.makes_folder:
             shuffle_folders.add(handle)
         for setting, value in settings.items():
             setattr(handle.node, setting, value)
-        if is_shuffle or hides_storage or steps.uses_storage:
+        reads_future = not all(isinstance(each, TaskHandle | DaskData) for each in inputs)
+        if is_shuffle or hides_storage or steps.uses_storage or reads_future:
             handle.node.cache = False
         if name != "finalize":
             flow.name = f"dask {name}"
     return flow, made
 
 
-def _needed(nodes: Mapping[Hashable, Any], wanted: list[Hashable]) -> dict[Hashable, Any]:
-    """Return the nodes on which the wanted keys depend."""
+def _needed(
+    nodes: Mapping[Hashable, Any], wanted: list[Hashable]
+) -> tuple[dict[Hashable, Any], set[Hashable]]:
+    """Return the nodes on which the wanted keys depend, and the keys among those that have no node."""
     found, waiting = set(), list(wanted)
     while waiting:
         if (key := waiting.pop()) not in found:
-            if key not in nodes:
-                raise KeyError(f"{key!r} is not a key of the Dask graph, so nothing was submitted")
             found.add(key)
-            waiting += nodes[key].dependencies
-    return {key: node for key, node in nodes.items() if key in found}
+            waiting += nodes[key].dependencies if key in nodes else ()
+    return {key: node for key, node in nodes.items() if key in found}, found - nodes.keys()
+
+
+def _persisted(keys: Iterable[Hashable], clients: DaskClients, *, is_sent: bool) -> dict[Hashable, Any]:
+    """Return the future of each key. Tasks on threads would receive a future as it is, so they get its value."""
+    futures = {key: clients.find(key) for key in keys}
+    for key, future in futures.items():
+        if future is None:
+            raise KeyError(
+                f"{key!r} is neither a key of the Dask graph nor a future of the cluster's or the default Dask client, "
+                "so nothing was submitted; if the data was persisted, persist it again on one of those"
+            )
+    return futures if is_sent else {key: DaskData(each.result()) for key, each in futures.items()}
 
 
 def _task_name(key: Hashable) -> str:
@@ -124,7 +144,7 @@ class _Steps:
         The size of its constants.
     """
 
-    def __init__(self, node: Any, made: Mapping[Hashable, TaskHandle | DaskData]) -> None:
+    def __init__(self, node: Any, made: Mapping[Hashable, Any]) -> None:
         self.inputs: dict[Hashable, int] = {}
         self.makes_folder = False
         self.data_bytes = 0
@@ -223,13 +243,25 @@ def _origin(fn: Any) -> tuple[str, str]:
     return name_of(fn), str(getattr(fn, "__module__", "")).partition(".")[0]
 
 
-def _check_targets(targets: Iterable[Any]) -> None:
+def _check_targets(targets: Iterable[Any], *, is_on_dask: bool) -> None:
     """Refuse to store into a target of which another process would get a copy, or whose lock it would not share."""
     for target in targets:
+        if is_on_dask and _is_netcdf_for_dask(target):
+            continue
         store = getattr(target, "store", None)
         is_in_memory = any(word in type(store).__name__ for word in ("Memory", "KVStore"))
         if target is not None and (library_of(type(target)) not in ("tiledb", "zarr") or is_in_memory):
             raise Refused(
                 f"tasks in other processes cannot store into {a_kind(target)} of this one, so nothing was written; "
-                "call .compute() and write the result, use .to_zarr(path), or use a cluster on threads"
+                "call .compute() and write the result, use .to_zarr(path), or use a cluster on threads. On a cluster of "
+                "one Dask client, call to_netcdf inside `with cluster.as_dask():`"
             )
+
+
+def _is_netcdf_for_dask(target: Any) -> bool:
+    """Return whether xarray has prepared a variable of a file for Dask's workers, which open it under Dask's lock."""
+    store: Any = getattr(target, "datastore", None)
+    if library_of(type(target)) != "xarray" or not getattr(store, "autoclose", False):
+        return False
+    locks = getattr(store.lock, "locks", [store.lock])
+    return any(library_of(type(each)) == "distributed" for each in locks)

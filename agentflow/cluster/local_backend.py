@@ -155,7 +155,7 @@ class LocalBackend(RealtimeBackend):
                 headroom=calls.objects.headroom if isinstance(calls.objects, MemoryStore) else None,
             ),
         )
-        self._telemetry = LocalTelemetry(self.launcher, self._executors, lambda: self.driver.is_on_loop)
+        self._telemetry = LocalTelemetry(self.launcher, self.executors, lambda: self.driver.is_on_loop)
         self._engines = EngineSlots(lambda: self._deployment, self.read, self._tell)
         try:
             self._deployment = self.driver.call(
@@ -249,7 +249,7 @@ class LocalBackend(RealtimeBackend):
         return self._is_max_tasks_default and spec is not None and spec.max_tasks == MAX_TASKS
 
     def _may_grow(self, worker_id: NodeId) -> bool:
-        return worker_id in self._default_workers and self._executors().get(worker_id) == "threads"
+        return worker_id in self._default_workers and self.executors().get(worker_id) == "threads"
 
     def adds_slots(self, group: str | None) -> bool:  # noqa: D102
         specs = self._deployment.worker_specs.copy()
@@ -258,8 +258,7 @@ class LocalBackend(RealtimeBackend):
     def _tell(self, worker_id: NodeId, request: object) -> None:
         self.ask(worker_id, request, ignore_reply)
 
-    def _executors(self) -> dict[NodeId, Any]:
-        """Return the executor of each worker."""
+    def executors(self) -> dict[NodeId, Any]:  # noqa: D102
         deployment = self._deployment
         return {
             worker: deployment.executor_of(spec) for worker, spec in deployment.worker_specs.copy().items()
@@ -272,7 +271,7 @@ class LocalBackend(RealtimeBackend):
         self.launcher.retire(node_id)
 
     def sends_functions(self) -> bool:  # noqa: D102
-        return not all(map(stays_in_process, self._executors().values()))
+        return not all(map(stays_in_process, self.executors().values()))
 
     def still_running(self, run: RunId) -> list[str]:  # noqa: D102
         def is_on_workers() -> bool:
@@ -287,7 +286,7 @@ class LocalBackend(RealtimeBackend):
     def diagnostics(self) -> dict[str, Any]:  # noqa: D102
         if self.closed:
             return {}
-        launcher, executors = self.launcher, self._executors()
+        launcher, executors = self.launcher, self.executors()
         return {
             "speed": self.driver.speed,
             "threads": frozenset(

@@ -254,6 +254,10 @@ class Backend(BackendView, Protocol):
         """Return whether workers of a group, or any, get more slots to reach a `max_running=`; see `extra_slots`."""
         return False
 
+    def executors(self) -> dict[NodeId, Any]:
+        """Return the executor of each worker that was created in this process."""
+        return {}
+
     def sends_functions(self) -> bool:
         """Return whether some tasks run in other processes, on copies of the objects that they refer to."""
         return False

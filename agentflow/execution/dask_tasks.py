@@ -6,10 +6,13 @@ This module does not import Dask; see `agentflow.cluster.dask_graph` for the tra
 
 from __future__ import annotations
 
+import contextlib
 import socket
+import threading
 from collections.abc import Callable, Hashable
 from typing import Any, Final
 
+from agentflow._util.forks import free_in_children
 from agentflow.errors import Refused
 from agentflow.execution.current_task import current_task
 from agentflow.objects.copying import IMMUTABLE, register_shared
@@ -18,6 +21,9 @@ from agentflow.objects.lending import StoredValue
 __all__ = ["DaskCall", "DaskData", "DaskNode", "batch_execute_tasks"]
 
 _SHUFFLE_BY_TASKS: Final = 'build it again after dask.config.set({"dataframe.shuffle.method": "tasks"})'
+
+_netcdf_turn: Final = free_in_children(threading.Lock())
+"""xarray 2026.9 orders a file's locks by their `id`, so two writers in one process can deadlock on their copies."""
 
 
 class DaskCall:
@@ -31,7 +37,8 @@ class DaskCall:
         if node.shuffle_host:
             _check_disk_shuffle(node.shuffle_host)
         values = (each.value if type(each) is DaskData else each for each in inputs)
-        result = node.node(dict(zip(node.inputs, values, strict=True)))
+        with _netcdf_turn if node.writes_netcdf else contextlib.nullcontext():
+            result = node.node(dict(zip(node.inputs, values, strict=True)))
         is_sent = node.steps is None  # then the result is pickled in any case
         return result if is_sent or type(result) in IMMUTABLE else StoredValue(result)
 
@@ -47,6 +54,8 @@ class DaskNode:
         The keys of its dependencies, in the order of the task's arguments.
     shuffle_host : str
         If it uses the folder of a shuffle on disk, the machine that has the folder.
+    writes_netcdf : bool
+        Whether it writes to a netCDF file from a worker of Dask.
     steps : tuple
         What it computes, without keys, for the cache. Only the process that submits it has them.
     nbytes : int
@@ -54,24 +63,27 @@ class DaskNode:
     """
 
     # Without a `__dict__`, a submission does not search Dask's objects for code.
-    __slots__ = ("inputs", "nbytes", "node", "shuffle_host", "steps")
+    __slots__ = ("inputs", "nbytes", "node", "shuffle_host", "steps", "writes_netcdf")
 
     def __init__(
         self,
         node: Any,
         inputs: tuple[Hashable, ...],
         shuffle_host: str,
+        writes_netcdf: bool = False,
         steps: tuple[Any, ...] | None = None,
         nbytes: int = 0,
     ) -> None:
         self.node = node
         self.inputs = inputs
         self.shuffle_host = shuffle_host
+        self.writes_netcdf = writes_netcdf
         self.steps = steps
         self.nbytes = nbytes
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return DaskNode, (self.node, self.inputs, self.shuffle_host)
+        parts = self.node, self.inputs, self.shuffle_host
+        return DaskNode, (*parts, True) if self.writes_netcdf else parts  # earlier releases take three
 
     def __repr__(self) -> str:
         return f"<Dask task {self.node.key!r}>"

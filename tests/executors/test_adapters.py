@@ -16,12 +16,13 @@ import sys
 import threading
 import time
 import warnings
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 import cloudpickle
 import numpy as np
 import process_state
 import pytest
+from local_dask import local_dask
 from local_ray import local_ray, ray_node
 from polling import SOON, until
 
@@ -57,16 +58,6 @@ def nothing_left_behind(watched):
 def lingering(monkeypatch):
     """The unreferenced runs of one test are not fetched during another."""
     monkeypatch.setattr(engine_leftovers, "LINGER_SECS", 3600.0)
-
-
-@contextmanager
-def local_dask(**settings):
-    ports = {"dashboard_address": None, "scheduler_kwargs": {"dashboard_address": "127.0.0.1:0"}}
-    with (
-        distributed.LocalCluster(host="127.0.0.1", protocol="tcp", **ports, **settings) as local,
-        distributed.Client(local, set_as_default=False) as client,
-    ):
-        yield client
 
 
 @pytest.fixture(scope="module", params=["dask", "ray"])
