@@ -34,7 +34,7 @@ def test_batches_are_sized_for_the_calls_that_the_engine_runs_and_not_for_its_qu
         ends = [Completion(each.attempt, Settlement.COMPLETED, 0.0, 0.01) for each in bench.take()]
         bench.apply(Report(name, 1, tuple(ends)))
         bench.take()
-        sizes.append(max(bench.plane.workers[name].batches.values()))
+        sizes.append(max(bench.plane.workers[name].batches.values(), default=1))
     assert sizes[0] * 3 < sizes[1]
 
 
