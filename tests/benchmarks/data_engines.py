@@ -74,7 +74,13 @@ def dask_on(**scheduler: Any) -> Iterator[Prepare]:
     def add(fn: Callable[..., Any], *args: Any) -> Any:
         return dask.delayed(fn)(*args)
 
-    yield lambda job: functools.partial(job.build(add).compute, **scheduler)
+    def prepare(job: Graph | Calls) -> Callable[[], Any]:
+        if isinstance(job, Graph):
+            return functools.partial(job.build(add).compute, **scheduler)
+        client = sys.modules["distributed"].default_client()
+        return lambda: client.gather(client.map(job.fn, [job.item] * job.count, pure=False))
+
+    yield prepare
 
 
 @contextlib.contextmanager
@@ -96,7 +102,13 @@ def ray_cluster() -> Iterator[Prepare]:
 
     with ray_here(num_cpus=SLOTS) as ray:
         remote = functools.cache(ray.remote)
-        yield lambda job: lambda: ray.get(job.build(lambda fn, *args: remote(fn).remote(*args)))
+
+        def prepare(job: Graph | Calls) -> Callable[[], Any]:
+            if isinstance(job, Graph):
+                return lambda: ray.get(job.build(lambda fn, *args: remote(fn).remote(*args)))
+            return lambda: ray.get([remote(job.fn).remote(job.item) for _ in range(job.count)])
+
+        yield prepare
 
 
 @contextlib.contextmanager
@@ -202,6 +214,15 @@ class Engine:
         """Run a job; return the seconds and the result."""
         self._prepare(job)
         return self._run()
+
+    def cpu_secs(self, job: Graph | Calls) -> float:
+        """Run a job; return the CPU time of all the engine's processes, including what they put off."""
+        self._prepare(job)
+        root = psutil.Process(self._process.pid)
+        processes = [root, *root.children(recursive=True)]
+        before = sum(sum(each.cpu_times()[:2]) for each in processes)
+        self._run()
+        return sum(sum(each.cpu_times()[:2]) for each in processes) - before
 
     def peak_bytes(self, job: Graph, runs: int = 1) -> int:
         """Run a job some times; return how far the memory of all the engine's processes rose, sampled every 5 ms.

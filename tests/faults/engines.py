@@ -1,10 +1,11 @@
 """Run a job of ten times the notebook's memory on Dask on other "machines", and kill a worker and the leader.
 
-    python tests/faults/engines.py [--cap-mb 300]
+    python tests/faults/engines.py [--cap-mb 300] [--cache FOLDER]
 
 The notebook, a `dask scheduler` and two `dask worker`s each get a network namespace, and an empty folder as their
 working, home and temporary folder. Their bridge is in a namespace too, so nothing reaches the real network. The job's
-module exists only in the notebook's folder. The notebook is killed if its resident memory exceeds the cap.
+module exists only in the notebook's folder. The notebook is killed if its resident memory exceeds the cap. With `--cache`,
+the cluster has a cache in that folder, which all machines see.
 
 The status is 0 if the result is right and less than 5 MB crossed the notebook's link. It needs Linux with user
 namespaces, `ip`, `unshare` and `nsenter`. `tests/executors/test_adapters.py` has a small version for Dask and Ray.
@@ -45,7 +46,7 @@ def hang(): print("hanging"); time.sleep(4)
 """
 
 
-def notebook(cap_mb: int) -> None:
+def notebook(cap_mb: int, cache: str | None) -> None:
     """Run the job. All parts are needed at once, since the second pass starts when the first has ended."""
     from distributed import Client
 
@@ -59,7 +60,10 @@ def notebook(cap_mb: int) -> None:
     parts = [flow.add(steps.double, flow.add(steps.load, i)) for i in range(count)]
     means = [flow.add(steps.mean, part) for part in parts]
     flow.add(sum, [flow.add(steps.spread, part, means) for part in parts], id="total")
-    with Client(SCHEDULER, timeout=PATIENCE_SECS) as client, af.Cluster(executor=client) as cluster:
+    with (
+        Client(SCHEDULER, timeout=PATIENCE_SECS) as client,
+        af.Cluster(executor=client, cache=cache) as cluster,
+    ):
         client.wait_for_workers(2)
         run = cluster.submit(flow)
         run.result(means[count // 2])
@@ -136,10 +140,11 @@ def network(cap_mb: int) -> bool:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--cap-mb", type=int, default=300)
+    parser.add_argument("--cache", help="an absolute path")
     parser.add_argument("--role", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.role == "notebook":
-        notebook(options.cap_mb)
+        notebook(options.cap_mb, options.cache)
     elif options.role == "network":
         sys.exit(not network(options.cap_mb))
     else:

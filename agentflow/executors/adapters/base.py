@@ -169,6 +169,8 @@ def version_guard(engine: str) -> Callable[..., Any]:
     version, hint = importlib.import_module("agentflow").__version__, install_hint()
 
     def enter(pickled: bytes, *args: Any) -> Any:
+        # It has no globals, since cloudpickle searches all imported modules for the submodules of each.
+        import importlib
         import pickle
         import socket
 
