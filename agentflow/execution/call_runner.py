@@ -609,7 +609,8 @@ class CallRunner:
     def _without_inputs(self, order: Order, outcome: CallOutcome, lost: tuple[int, ...]) -> Completion:
         """Report lost inputs.
 
-        A power failure damages many files, so in a shared store all inputs are checked at once.
+        A power failure damages many files, so in a shared store all inputs are checked at once. Likewise an engine loses
+        many values with a worker, so the report has all that are known to be lost.
         """
         values: dict[int, AttemptId] = {}
         if self._is_store_shared:
@@ -619,6 +620,8 @@ class CallRunner:
                     maker < first_of_batch and not self.objects.is_intact(("value", maker))
                 ):
                     values[task + order.base] = maker
+        elif values := self._lost_on_engines(order):
+            values |= {task + order.base: maker for task, maker in order.inputs if task + order.base in lost}
         return Completion(
             order.attempt,
             Settlement.FAILED,
@@ -628,6 +631,14 @@ class CallRunner:
             lost=tuple(values) or lost,
             lost_values=tuple(values.values()),
         )
+
+    def _lost_on_engines(self, order: Order) -> dict[int, AttemptId]:
+        try:
+            made = self.table(order).left_on_engines.copy()
+        except AgentflowError:  # the run was released meanwhile
+            return {}
+        held = {task: self.objects.on_engine(("value", attempt)) for task, attempt in made.items()}
+        return {task: made[task] for task, value in held.items() if value is not None and value.is_lost}
 
     def _store(
         self, order: Order, outcome: CallOutcome, stdout: str, keep: bool, pending: PendingEntries | None

@@ -106,6 +106,8 @@ class CallTable:
         The packed `RunCode` of the program that submitted the run to a home; otherwise empty.
     shipped : dict
         What was sent of this table to processes and to each engine. It is a cache, which any thread may fill or clear.
+    left_on_engines : dict
+        For each task that has left its result on Dask or Ray, by its position in the run, the attempt.
     snapshot_secs : float
         For a single call, the CPU time that it took to copy its arguments at submission. It is not pickled.
     with_futures : set of int or None
@@ -123,6 +125,7 @@ class CallTable:
         "code",
         "ends",
         "hints",
+        "left_on_engines",
         "lent",
         "position",
         "retry_on",
@@ -157,6 +160,7 @@ class CallTable:
         self.classes: Classes = {}
         self.code = b""
         self.shipped: dict[object, Any] = {}
+        self.left_on_engines: dict[int, AttemptId] = {}
         self.snapshot_secs = 0.0
         self.with_futures: set[int] | None = None
         self._reader_counts: Counter[int] | None = None

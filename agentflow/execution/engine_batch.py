@@ -264,7 +264,9 @@ class EngineBatch(EngineCall):
             written=written,
             is_final=self._is_final(order),
         )
-        if written is None and self._calls.table(order).cache is not None:
+        table = self._calls.table(order)
+        table.left_on_engines[order.task] = order.attempt
+        if written is None and table.cache is not None:
             outcome.warnings += self._count_fetched(order, size, "cache=")
 
     def _count_fetched(self, order: Order, size: int, store: str) -> tuple[TaskWarning, ...]:

@@ -283,6 +283,28 @@ def test_a_lost_value_is_recomputed_by_the_cluster_without_the_rest_of_its_batch
     assert sorted(map(int, (tmp_path / "calls").read_text().split())) == sorted([*range(100), 90])
 
 
+def test_the_values_of_a_lost_dask_worker_are_recomputed_in_one_round(tmp_path):
+    flow = af.Workflow("two passes")
+    parts = [flow.add(load, i) for i in range(12)]
+    total = flow.add(sum, [flow.add(first, part) for part in parts])
+    gate = flow.add(lambda _: hold(tmp_path / "go"), total)
+    flow.add(sum, [flow.add(lambda part, *_: part[0], part, total, gate) for part in parts], id="last")
+    with (
+        local_dask(n_workers=1, threads_per_worker=1, processes=False) as client,
+        af.Cluster(masters=1, executor=client, max_tasks=1) as cluster,
+    ):
+        run = cluster.submit(flow)
+        try:
+            run.result(total, timeout=SOON)
+            client.cancel(
+                [distributed.Future(key, client) for key in client.futures.copy() if key.startswith("load-")]
+            )
+        finally:
+            (tmp_path / "go").touch()
+        assert run.result("last", timeout=SOON) == 66
+        assert run.frames.attempts().task.value_counts().max() == 2
+
+
 @pytest.mark.parametrize("way", ["argument", "nested", "closure", "partial", "loop"])
 def test_a_large_argument_is_sent_once(cluster, moved, way):
     table = np.random.default_rng(list(way.encode())).random(N)

@@ -409,7 +409,8 @@ class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_de
     items : int
         The number of items that an expander found, or -1 for other tasks.
     lost : tuple of int
-        The dependencies whose values were missing, if that is why the attempt failed.
+        The dependencies whose values were missing, if that is why the attempt failed, and any other tasks whose values
+        were lost with them.
     grown : Grown or None
         The workflow that the task returned.
     pause : float
@@ -417,8 +418,8 @@ class Completion(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_de
     is_unstored : bool
         Whether the value was never stored because a later task of the batch consumed it.
     lost_values : tuple of int
-        The attempts that produced the values in `lost`. Only worker processes report them, and logs of
-        disk format 1 have none.
+        The attempts that produced the values in `lost`. Only worker processes and engines report them, and logs
+        of disk format 1 have none.
     peak_bytes : int
         The peak resident memory of the attempt's process, or 0 if it is unknown.
     is_cached : bool

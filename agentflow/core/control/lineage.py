@@ -9,15 +9,17 @@ tasks need their other inputs in turn, and an input that was released has to be 
 from __future__ import annotations
 
 import graphlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 
 from agentflow.core.control.added_tasks import grafted_tasks, origin_of
-from agentflow.core.control.runs import RunState, StateCode
+from agentflow.core.control.runs import SETTLED, RunState, StateCode
 from agentflow.ids import AttemptId
 
 
 class Affected:
     """What it takes to run some tasks again. Finding that out does not change the run.
+
+    The values of the tasks in `lost` count as released.
 
     Attributes
     ----------
@@ -27,7 +29,8 @@ class Affected:
         The tasks among them that returned a workflow, and built it from a value that is replaced.
     """
 
-    def __init__(self, run: RunState, tasks: Iterable[int]) -> None:
+    def __init__(self, run: RunState, tasks: Iterable[int], lost: Container[int] = ()) -> None:
+        self._lost = lost
         self.tasks: set[int] = set()
         self.grafts: set[int] = set()
         self._run = run
@@ -51,7 +54,7 @@ class Affected:
             self._to_outdate.append(task)
 
     def _need(self, inputs: Sequence[int]) -> None:
-        self._to_run += [each for each in inputs if each in self._run.released]
+        self._to_run += [each for each in inputs if each in self._run.released or each in self._lost]
 
     def _outdate(self, task: int) -> None:
         run = self._run
@@ -82,6 +85,13 @@ def _has_used_inputs(run: RunState, task: int) -> bool:
     if run.state[task] == StateCode.SKIPPED:
         return task not in run.root
     return run.state[task] in (StateCode.COMPLETED, StateCode.RUNNING)
+
+
+def needed_among(run: RunState, lost: Collection[int]) -> set[int]:
+    """Return those lost values that the run needs to finish, also for the tasks that their replacements outdate."""
+    readers = {reader for task in lost for reader in run.after(task) if run.state[reader] not in SETTLED}
+    wanted = {each for reader in readers for each in run.inputs(reader) if each in lost}
+    return Affected(run, wanted, lost).tasks.intersection(lost)
 
 
 def descendants(run: RunState, tasks: Iterable[int]) -> set[int]:

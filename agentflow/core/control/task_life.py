@@ -25,6 +25,7 @@ from agentflow.core.control.commands import (
     TaskKind,
 )
 from agentflow.core.control.lending import reclaim_slots
+from agentflow.core.control.lineage import needed_among
 from agentflow.core.control.poison import enqueue_or_isolate
 from agentflow.core.control.prefetch import pace_after
 from agentflow.core.control.rates import STALE_SECS
@@ -243,7 +244,11 @@ def _recover_inputs(
     tables: Tables, run: RunState, task: int, lost: tuple[int, ...], values: tuple[AttemptId, ...]
 ) -> None:
     """Recompute the input values that an attempt could not find, and then rerun its task."""
-    gone = still_lost(run, lost, values)
+    gone, others = still_lost(run, lost, values), []
+    # One at a time, each further loss would outdate the same readers again.
+    if beyond_inputs := set(gone).difference(run.dependencies[task]):
+        others = sorted(beyond_inputs & needed_among(run, set(gone)))
+        gone = [*(each for each in gone if each not in beyond_inputs), *others]
     # A task of a lean run may have consumed a value just before this run asked for it.
     sources = [tables.runs.get(run.borrowed[each][0]) for each in gone if each in run.borrowed]
     asks_sources = bool(values) or all(source is not None and source.is_lean for source in sources)
@@ -255,7 +260,7 @@ def _recover_inputs(
     if asks_sources:
         recompute_sources(tables, run, gone)
     run.released.update(dict.fromkeys(gone))
-    rerun(tables, run, [task])
+    rerun(tables, run, [task, *others])
 
 
 def recompute_sources(tables: Tables, run: RunState, lost: Iterable[int]) -> None:

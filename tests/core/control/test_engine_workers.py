@@ -1,5 +1,7 @@
 """What the plane gives a worker whose executor is Dask or Ray."""
 
+from collections import Counter
+
 from agentflow.core.control.commands import (
     Completion,
     EngineOffer,
@@ -8,6 +10,7 @@ from agentflow.core.control.commands import (
     Settlement,
     TaskOptions,
 )
+from agentflow.core.control.rules import RULES
 
 ON_GPU = TaskOptions(resources=(("GPU", 1.0),))
 
@@ -58,3 +61,20 @@ def test_the_engine_is_asked_only_for_the_resources_that_it_has(bench):
     worker = bench.plane.workers["worker-1"]
     assert worker.left_to_engine(TaskOptions(resources=(("GPU", 1.0), ("licence", 1.0)))) == ON_GPU.resources
     assert worker.total["GPU"] == 1, "the user's amount is a limit"
+
+
+def test_values_that_are_lost_together_are_recomputed_together_if_the_run_needs_them(bench):
+    bench.workers(slots=1)
+    tasks = {"spare": [], "a": [], "b": [], "c": [], "read spare": ["spare"], "all": ["a", "b", "c"]}
+    tasks |= {f"again {name}": [name, "all", "read spare"] for name in "abc"}
+    bench.submit(tasks, rules=RULES)
+    started = []
+    while starts := bench.take():
+        (start,) = starts
+        started.append(name := start.run.ids[start.task])
+        if name == "again b" and started.count(name) == 1:
+            lost = Completion(start.attempt, Settlement.FAILED, 0.0, 0.0, lost=(0, 1, 2, 3))
+            bench.apply(Report("worker-1", 1, (lost,)))
+        else:
+            finish(bench, starts)
+    assert Counter(started) == {**dict.fromkeys(tasks, 2), "spare": 1, "read spare": 1, "again c": 1}
