@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
+from typing import Final
 
 from agentflow._util.text import plural
 from agentflow.core.control.commands import Cap, SubmitRun
@@ -11,6 +12,9 @@ from agentflow.deploy.backend import Backend
 from agentflow.deploy.extra_slots import MAX_THREADS
 
 __all__ = ["SlotShortage", "count_slots"]
+
+ENGINE_DEPTH: Final = 4
+"""The slots that count for each call that an engine runs. Its further ones hold a backlog, which must not feed itself."""
 
 _log = logging.getLogger("agentflow")
 
@@ -57,7 +61,8 @@ def count_slots(backend: Backend, group: str | None) -> int:
     def count() -> int:
         specs, workers = backend.deployment.worker_specs, backend.plane().workers
         if specs.keys() <= workers.keys():
-            return sum(each.slots for each in workers.values() if each.alive and group in (None, each.group))
+            able = [each for each in workers.values() if each.alive and group in (None, each.group)]
+            return sum(min(each.slots, ENGINE_DEPTH * each.parallelism) for each in able)
         # Workers register a moment after the cluster has started.
         return sum(each.max_tasks for each in specs.values() if group in (None, each.group))
 

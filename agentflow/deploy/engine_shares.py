@@ -7,7 +7,7 @@ function is known, and so without batching. If tasks keep waiting, the depth gro
 from __future__ import annotations
 
 import math
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Collection, Mapping
 from typing import Final
 
@@ -24,7 +24,7 @@ MIN_SLOTS: Final = 4
 """The slots for an engine without workers. Calls must wait there, or it would not start any."""
 
 PATIENT_POLLS: Final = 2
-"""The depth grows only after this many polls with waiting tasks. A first call often takes that long to import."""
+"""The depth grows only once a task has waited for this many polls. A first call often takes that long to import."""
 
 
 def share_of(capacity: Capacity, depth: int, workers: int) -> tuple[int, EngineOffer]:
@@ -50,19 +50,21 @@ class Backlog:
 
     def __init__(self) -> None:
         self._depth = 0
-        self._polls = 0
-        """The consecutive polls at which tasks were waiting for the engine."""
+        self._polled_at = deque([-math.inf], maxlen=PATIENT_POLLS)
+        """The plane's time at the latest polls."""
 
     def follow(self, capacity: Capacity, plane: Plane, workers: Collection[NodeId]) -> int:
         """Return the depth after a poll. `workers` are those that use the engine."""
         own = [state for name, state in plane.workers.items() if state.alive and name in workers]
         others = [state for name, state in plane.workers.items() if state.alive and name not in workers]
         waiting = [each for each in plane.admitted(_queued(plane)) if any(one.meets(each) for one in own)]
+        entered = [lane.tasks[0].at for each in waiting for lane in plane.queue.lanes_of(each)]
+        has_waited = min(entered, default=math.inf) <= self._polled_at[0]
+        self._polled_at.append(plane.at)
         # What waits in the engine could not go to another worker that becomes free.
         is_shared = any(other.meets(each) for each in waiting for other in others)
         calls = max(capacity.calls, 1)
-        self._polls = self._polls + 1 if waiting and not is_shared else 0
-        if self._polls > PATIENT_POLLS:
+        if has_waited and not is_shared:
             self._depth = 2 * max(self._depth, capacity.depth)
         elif is_shared or (not waiting and sum(each.busy for each in own) <= capacity.depth * calls):
             self._depth = 0

@@ -24,7 +24,14 @@ from agentflow.execution.cache.serving import Serving
 from agentflow.execution.call_runner import BatchLost, CallRunner
 from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
 from agentflow.execution.engine_calls import Packer
-from agentflow.execution.engine_job import LARGE_BYTES, EngineJob, FolderUnseen, LeftOnEngine, Progress
+from agentflow.execution.engine_job import (
+    LARGE_BYTES,
+    EngineJob,
+    FolderUnseen,
+    LeftOnEngine,
+    Progress,
+    Running,
+)
 from agentflow.execution.future_arguments import FutureArgument
 from agentflow.execution.live_output import LiveOutput, OutputBoard
 from agentflow.execution.shipping import Pickled
@@ -104,6 +111,7 @@ class EngineBatch(EngineCall):
         """Those of the reports that are being completed."""
         self._execution = b""
         self._probe = ""
+        self._was_sent = False
 
     @property
     def running(self) -> AttemptId | None:
@@ -139,6 +147,7 @@ class EngineBatch(EngineCall):
             code=packer.code(),
             cache=cache,
             reads_cache=packer.reads_cache,
+            is_suspect=self._was_sent or first.number > 1,
             sender=process_id(),
             program=dumps(settings()),
             capture=capture,
@@ -147,6 +156,7 @@ class EngineBatch(EngineCall):
             leaves_values=calls.objects.holds_engine_values,
             is_copied=adapter.copies_values and len(orders) == 1,
         )
+        self._was_sent = True
         self.has_begun, self._inputs = False, [*packer.inputs, *packer.futures]
         references = [*packer.references, *(each.future for each in packer.futures)]
         call = table.calls[first.call]
@@ -182,13 +192,13 @@ class EngineBatch(EngineCall):
     # --- Receiving --------------------------------------------------------------------------------------------
 
     def _receive(self, posted: Returned) -> None:
-        self.has_begun = True
         message = pickle.loads(posted.report)
+        self.has_begun = message.is_running if isinstance(message, Running) else True
         if isinstance(message, Progress):  # storing its results may block
             Alarms.aside(self._report_early, _Received(message, posted.references, self._calls.clock()))
         elif isinstance(message, LiveOutput):
             self._board.put(message)
-        elif message is not None and self._work.stopwatch is not None:
+        elif isinstance(message, int) and self._work.stopwatch is not None:
             self._work.stopwatch.mark(message)
 
     def _report_early(self, received: _Received) -> None:

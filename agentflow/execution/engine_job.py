@@ -82,12 +82,18 @@ class Progress(NamedTuple):
     execution: bytes
 
 
+class Running(NamedTuple):
+    """Says that a job has begun, or that its calls have ended."""
+
+    is_running: bool
+
+
 class FolderUnseen(InputLost):
     """A job did not begin, because it has inputs in a cache that its machine does not see."""
 
 
 class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
-    """The `Job.run` of a batch. It posts pickles: of its `Progress`, its output, a `Mark`, or None when it has begun.
+    """The `Job.run` of a batch. It posts pickles: of its `Progress`, its output, a `Mark`, or `Running`.
 
     Attributes
     ----------
@@ -105,6 +111,8 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
         The run's cache.
     reads_cache : bool
         Whether some of the `values` are read from that.
+    is_suspect : bool
+        Whether it may end its process at once, so that the program must know first when it runs.
     sender : object
         The `process_id` of the program.
     program, capture
@@ -126,6 +134,7 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
     code: bytes | int
     cache: FarFolder | None
     reads_cache: bool
+    is_suspect: bool
     sender: object
     program: bytes
     capture: int
@@ -149,6 +158,9 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
                 stack.enter_context(importing_from(code))
             if not channel.is_wanted():  # it was cancelled while it waited for its turn
                 return b"", ()
+            if self.is_suspect:
+                channel.post(pickle.dumps(Running(True)), waits=True)
+                stack.callback(channel.post, pickle.dumps(Running(False)), waits=True)
             stack.enter_context(values_by_name(futures))
             execution = _Execution(self, channel, inputs)
             thread = threading.current_thread().name
@@ -333,7 +345,8 @@ def _watched(
             board.refresh_own()
             _alarms.set(tick, POST_SECS)
         if (output := board and board.get(running() or 0)) != posted:
-            channel.post(pickle.dumps(posted := output))
+            posted = output
+            channel.post(pickle.dumps(output or Running(True)))
 
     if isinstance(context.mark, MarkFile) and not context.mark.is_usable:
         context = msgspec.structs.replace(context, mark=mark)

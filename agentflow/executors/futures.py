@@ -211,7 +211,8 @@ class ExecutorRunner:
             self._dispatcher.close(1.0)
         if self._owns:
             self._executor.shutdown(wait=not left)
-        return [] if self._engine.cancelled == "killed" else [f"{self.name}, call {key}" for key in left]
+        running = [key for key, each in left.items() if not isinstance(each, Flight) or each.call.has_begun]
+        return [] if self._engine.cancelled == "killed" else [f"{self.name}, call {key}" for key in running]
 
     def _submit_queued(self) -> None:
         """Submit queued calls while slots are free.

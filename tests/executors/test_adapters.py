@@ -555,6 +555,34 @@ def test_a_slow_call_holds_up_no_result_of_its_batch_and_none_runs_twice(cluster
     assert sorted(map(int, (tmp_path / "calls").read_text().split())) == list(range(300))
 
 
+def test_a_stream_of_short_calls_goes_in_batches(cluster, jobs):
+    assert list(cluster.imap(abs, range(3000))) == list(range(3000))
+    assert len(jobs) < 1500
+
+
+def test_only_the_call_that_ends_its_process_fails_and_not_those_that_wait_behind_it(tmp_path):
+    def parse(i):
+        if i == 0:
+            hold(tmp_path / "go")
+        if i == 1:
+            os._exit(1)
+        return i
+
+    with (
+        sys.modules["dask"].config.set(
+            {"distributed.scheduler.allowed-failures": 0, "distributed.scheduler.worker-saturation": "inf"}
+        ),
+        local_dask(n_workers=1, threads_per_worker=1) as client,
+        af.Cluster(masters=1, executor=client) as cluster,
+    ):
+        runs = [cluster.submit(parse, i, priority="high" if i < 2 else "low") for i in range(4)]
+        until(lambda: sum(map(len, client.processing().values())) == 4)
+        (tmp_path / "go").touch()
+        assert [run.result(timeout=SOON) for run in runs[2:]] == [2, 3]
+        with pytest.raises(af.TaskFailed, match="died"):
+            runs[1].result(timeout=SOON)
+
+
 def test_only_the_call_of_a_batch_that_cannot_be_pickled_fails(cluster):
     items = [*range(300), threading.Lock(), *range(20)]
     found = list(cluster.map(bool, items).results("return", SOON).values())

@@ -18,6 +18,7 @@ __all__ = [
     "Job",
     "JobLost",
     "Returned",
+    "WorkersDied",
     "has_resources",
     "install_hint",
     "version_guard",
@@ -91,6 +92,10 @@ class JobLost(Exception):
         super().__init__(error, tries)
         self.error = error
         self.tries = tries
+
+
+class WorkersDied(JobLost):
+    """The engine gave a job up because several workers died that had it, even if it only waited there."""
 
 
 class Capacity(NamedTuple):

@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager, suppress
 from typing import Final
 
 from agentflow.errors import Closed
-from agentflow.executors.adapters.base import Adapter, InputLost, Job, JobLost, Returned
+from agentflow.executors.adapters.base import Adapter, InputLost, Job, JobLost, Returned, WorkersDied
 from agentflow.executors.base import CallOutcome
 from agentflow.executors.remote import SentOutcome
 from agentflow.executors.threads import ThreadRunner
@@ -155,7 +155,8 @@ class Dispatcher:
             flight.call.lose(lost.args)
         except JobLost as lost:
             flight.losses += 1
-            if flight.losses >= (lost.tries or MAX_LOSSES) or not flight.call.may_resubmit:
+            is_to_blame = isinstance(lost, WorkersDied) and flight.call.has_begun
+            if is_to_blame or flight.losses >= (lost.tries or MAX_LOSSES) or not flight.call.may_resubmit:
                 raise lost.error from None
             log.info("%s lost a call of %s, which is submitted again", self.adapter.name, self._name)
         self._step(self._sender, self._send, flight)

@@ -24,6 +24,7 @@ from agentflow.executors.adapters.base import (
     Job,
     JobLost,
     Returned,
+    WorkersDied,
     has_resources,
     version_guard,
 )
@@ -133,7 +134,7 @@ class DaskAdapter:
             ended(running.report)
         except BaseException as error:
             if not future.cancelled():
-                ended(error)
+                ended(WorkersDied(error) if isinstance(error, distributed.KilledWorker) else error)
                 return
             await self._cancelled.wait(future)
             fact = "Dask lost this call with its scheduler or an input; it may have finished, or still run"

@@ -118,6 +118,8 @@ class RayAdapter:
                 data, count = future.result()
                 ended(Returned(data, references[:count]))
             else:
+                for each in references:
+                    each.future()  # Ray logs every error that nobody has asked for
                 ended(self._explain(error, inputs))
 
         report.future().add_done_callback(finish)

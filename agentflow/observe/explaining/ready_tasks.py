@@ -180,9 +180,12 @@ def _lacking(
     lacks = _unmet(closest, options)
     what = ", ".join(wants) or "no single worker has all of them"
     near = f" {closest.id} comes closest but lacks {' and '.join(lacks)}." if len(lacks) != len(wants) else ""
+    remedy = f"{_add_worker_call(snapshot, options)} adds one that fits."
+    if all(worker.engine for worker in workers) and not options.requires and "cpu" not in missing:
+        remedy = "It starts when a worker of the engine declares them, as with `dask worker --resources` or `ray start --resources`."
     return Finding(
         "lacking",
-        f"{waited}: no worker meets its requirements: {what}.{near} {_add_worker_call(snapshot, options)} adds one that fits.",
+        f"{waited}: no worker meets its requirements: {what}.{near} {remedy}",
         {**facts, "missing": missing, "closest": closest.id, "closest_lacks": lacks},
     )
 
