@@ -27,6 +27,7 @@ from agentflow.core.raft.quorum import majority
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import InvalidConfig
+from agentflow.executors.variables import variables_here
 from agentflow.ids import NodeId
 from agentflow.remote.home import Home, HomeSettings
 from agentflow.remote.home_repair import certify
@@ -182,7 +183,10 @@ class HomeNodes(RemoteNodes):
             self.mirrors.forget(node_id)
         command = [sys.executable, "-m", "agentflow.server", str(self.home.folder), *nodes]
         self._launchers = [each for each in self._launchers if each.poll() is None]
-        self._launchers.append(start_detached(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL))
+        # Native libraries set variables that `os.environ` lacks. With those, a worker would suit none of our runs.
+        self._launchers.append(
+            start_detached(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, env=variables_here())
+        )
 
     @property
     def has_majority(self) -> bool:

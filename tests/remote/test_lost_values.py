@@ -135,9 +135,8 @@ def test_a_key_that_is_used_again_after_a_release_runs_the_new_work(cluster):
 
 
 def test_a_map_syncs_one_file_and_its_folder(cluster, monkeypatch):
-    cluster.submit(int).wait(
-        timeout=SOON
-    )  # it stores the environment variables, in which pytest names the test
+    # This stores the environment variables, in which pytest names the test.
+    cluster.submit(int).wait(timeout=SOON)
     synced = []
     monkeypatch.setattr(os, "fsync", synced.append)
     assert cluster.map(abs, range(200)).result(timeout=SOON) == list(range(200))

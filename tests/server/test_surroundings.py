@@ -137,6 +137,19 @@ def test_a_run_whose_folder_is_gone_is_refused_until_it_is_back(cluster, tmp_pat
     assert run.result(timeout=120) == ["data.txt"]
 
 
+def test_a_variable_that_native_code_has_set_does_not_cost_each_worker_another_process(tmp_path):
+    os.putenv("SET_BY_A_LIBRARY", "1")
+    try:
+        cluster = af.Cluster(home=tmp_path / "home", masters=1, workers=1)
+    finally:
+        os.unsetenv("SET_BY_A_LIBRARY")
+    try:
+        worker = int((cluster.home.folder / "nodes/worker-1.lock").read_text())
+        assert cluster.submit(os.getpid).result(timeout=60) == worker
+    finally:
+        cluster.shutdown()
+
+
 def contents(path):
     """Yield the bytes of a file, and of whatever is compressed in it."""
     yield (data := path.read_bytes())
