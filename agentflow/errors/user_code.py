@@ -69,7 +69,7 @@ def _library_folders() -> tuple[str, ...]:
 def _installation_folders() -> tuple[str, ...]:
     import sysconfig
 
-    # On Windows the site folders include the prefix itself, which may contain the user's project.
-    folders = {*site.getsitepackages(), site.getusersitepackages()} - {sys.prefix}
+    # On Windows the site folders include the prefix itself, which may contain the user's project. Pyodide has no user folder.
+    folders = {*site.getsitepackages(), site.getusersitepackages() or sys.prefix} - {sys.prefix}
     folders |= {sysconfig.get_path("scripts"), os.path.join(sys.base_prefix, "DLLs"), os.path.abspath(_OURS)}
     return (*_library_folders(), *(os.path.join(folder, "") for folder in folders))
