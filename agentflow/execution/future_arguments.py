@@ -65,7 +65,7 @@ class FutureArgument:
 
     def __init__(self, future: Any) -> None:
         self._is_dask = isinstance(future, getattr(sys.modules.get("distributed"), "Future", ()))
-        if self._is_dask and future.status not in (None, "cancelled"):
+        if self._is_dask and _status_of(future) not in (None, "cancelled"):
             future = type(future)(future.key, future.client)  # the program may `release()` its own
         self.future = future
         self.name = uuid.uuid4().hex
@@ -91,8 +91,7 @@ class FutureArgument:
         """What is known of the value, in Dask's words. Ray tells only those who read it."""
         if self._fetched:
             return "finished"
-        status: str | None = self.future.status if self._is_dask else self._status_on_ray
-        return status
+        return _status_of(self.future) if self._is_dask else self._status_on_ray
 
     @property
     def is_lost(self) -> bool:
@@ -140,6 +139,11 @@ class FutureArgument:
             ):
                 error.add_note(note)  # Dask raises the same object every time
             raise
+
+
+def _status_of(future: Any) -> str | None:
+    """Return the status of a Dask future, or None if it has no client. Dask 2025.1 raises `AttributeError` then."""
+    return getattr(future, "status", None)
 
 
 def _copier_of(kind: type) -> Copier | None:
