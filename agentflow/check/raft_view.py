@@ -245,9 +245,7 @@ class RaftView:
             return None
         while node.writes:
             number, write = node.writes.popleft()
-            node.durable.write(write)
-            if write.hard_state is not None:
-                node.durable_hard, node.vote_told = write.hard_state, True
+            node.confirm(write)
             if number == record.type:
                 break
         return "persisted"
@@ -337,6 +335,7 @@ class NodeView:
         "durable_hard",
         "failed",
         "first_conf",
+        "first_turn",
         "fresh",
         "hard",
         "has_run",
@@ -391,6 +390,8 @@ class NodeView:
         self.highest_applied: Index = 0
         self.fresh = True
         """Whether it has applied nothing since its last start."""
+        self.first_turn: tuple[LogView, HardState, list[Write]] | None = None
+        """From a restart until `Started`: what the disk had confirmed then, and the writes that it has confirmed since."""
         self.lost: str = ""
         """A description of confirmed data that was missing from its disk at the last restart; empty if none was."""
 
@@ -404,6 +405,14 @@ class NodeView:
         disk = self.durable
         return index <= disk.base or disk.open or disk.term(index) == term
 
+    def confirm(self, write: Write) -> None:
+        """Record that its disk has confirmed a write."""
+        self.durable.write(write)
+        if write.hard_state is not None:
+            self.durable_hard, self.vote_told = write.hard_state, True
+        if self.first_turn is not None:
+            self.first_turn[2].append(write)
+
     def restart(self) -> None:
         """Restart from the state that the disk has confirmed."""
         self.alive, self.paused = True, False
@@ -413,6 +422,7 @@ class NodeView:
         # Keep the older orphans: the node may have crashed again before it reported its disk.
         self.orphans += self.failed + self.writes
         self.writes, self.failed = deque(), deque()
+        self.first_turn = self.durable.copy(), self.durable_hard, []
         self._reload()
 
     def restart_from(self, found: Stored) -> None:
@@ -427,13 +437,27 @@ class NodeView:
         self.orphans.clear()
         if snapshot.conf.voters:
             self.conf = snapshot.conf
+        self.first_turn = self.durable.copy(), self.durable_hard, []
         self._reload()
 
     def match_disk(self, told: Started) -> None:
         """Reconcile the state that a restarted node reports with the writes that it made before the crash.
 
-        A write may have reached the disk without being confirmed.
+        A write may have reached the disk without being confirmed. The node reports its state at the start, but only
+        after its first turn, whose writes a disk in memory has already confirmed.
         """
+        first_turn, self.first_turn, since = self.first_turn, None, list[Write]()
+        if first_turn is not None:
+            self.durable, self.durable_hard, since = first_turn
+        self._match(told)
+        for write in since:
+            self.confirm(write)
+        if since:
+            commit, applied = self.commit, self.applied
+            self._reload()
+            self.commit, self.applied = max(commit, self.commit), applied
+
+    def _match(self, told: Started) -> None:
         found = (told.term, told.last_index, told.last_term)
         disk, hard = self.durable.copy(), self.durable_hard
         orphans, self.orphans = self.orphans, deque()

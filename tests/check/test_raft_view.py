@@ -1,10 +1,12 @@
 """A log as its writes made it, also where the first of them were not seen."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agentflow.check.raft_view import LogView
-from agentflow.core.raft.messages import Entry, Snapshot, Write
+from agentflow.check.raft_view import LogView, NodeView
+from agentflow.core.raft.events import Started
+from agentflow.core.raft.messages import Entry, HardState, Snapshot, Write
 
 STEPS = st.lists(
     st.tuples(
@@ -75,3 +77,15 @@ def test_a_log_that_is_seen_from_its_first_entry_is_not_vague(steps):
         seen.write(write)
         assert (seen.base, seen.base_term, seen.entries) == (whole.base, whole.base_term, whole.entries)
         assert not seen.vague
+
+
+@pytest.mark.parametrize(("last_index", "has_lost"), [(2, False), (1, True)])
+def test_a_write_of_the_first_turn_after_a_restart_is_not_taken_for_lost_data(last_index, has_lost):
+    node = NodeView("master-1")
+    node.has_run = True
+    node.confirm(Write(HardState(3, None, 1), (Entry(1, 3), Entry(2, 3)), None))
+    node.restart()
+    node.confirm(Write(HardState(4, None, 1), (Entry(3, 4),), None))
+    node.match_disk(Started(voters=(), term=3, commit=1, applied=0, last_index=last_index, last_term=3))
+    assert bool(node.lost) == has_lost
+    assert (node.durable_hard.term, node.durable.last, node.log.last) == (4, 3, 3)
