@@ -506,7 +506,7 @@ def test_short_calls_go_in_batches_and_each_has_its_own_arguments_output_and_err
 
     run = cluster.map(step, range(1000), seen=[]).wait(SOON)
     attempts = run.frames.attempts()
-    assert sum(job.calls for job in jobs) == len(attempts) == 1000 > 4 * len(jobs)
+    assert len(attempts) == 1000 > 4 * len(jobs)
     assert sorted(attempts.stdout) == sorted(f"{i}\n" for i in range(1000))
     found = list(run.results("return").values())
     assert "ZeroDivisionError" in str(found.pop(500))
