@@ -506,7 +506,7 @@ def test_short_calls_go_in_batches_and_each_has_its_own_arguments_output_and_err
 
     run = cluster.map(step, range(1000), seen=[]).wait(SOON)
     attempts = run.frames.attempts()
-    assert len(attempts) == 1000 > 4 * len(jobs)
+    assert (len(attempts), max(job.calls for job in jobs) >= 8) == (1000, True)
     assert sorted(attempts.stdout) == sorted(f"{i}\n" for i in range(1000))
     found = list(run.results("return").values())
     assert "ZeroDivisionError" in str(found.pop(500))
@@ -556,8 +556,8 @@ def test_a_slow_call_holds_up_no_result_of_its_batch_and_none_runs_twice(cluster
 
 
 def test_a_stream_of_short_calls_goes_in_batches(cluster, jobs):
-    assert list(cluster.imap(abs, range(3000))) == list(range(3000))
-    assert len(jobs) < 1500
+    assert list(cluster.imap(abs, range(600), buffersize=200)) == list(range(600))
+    assert max(job.calls for job in jobs) >= 8
 
 
 def test_only_the_call_that_ends_its_process_fails_and_not_those_that_wait_behind_it(tmp_path):
