@@ -31,6 +31,7 @@ The other modules:
 
 - `cluster`: the constructor, which picks a backend, and `connect`. `one_per_cell` reuses a cluster when its
   cell is rerun. `kernel_activity` keeps a Jupyter server from culling a kernel whose tasks execute.
+- `pending_run`: submitting from an agent's coroutine, which must not block the cluster's loop.
 - `engine_leftovers`: taking the values of unreferenced runs off Dask and Ray.
 - `retention`, `reuse`, `shared_runs`: freeing results, reusing those of an earlier run, and the runs of other programs.
 - `pruning`: deleting the old runs of programs that have ended.

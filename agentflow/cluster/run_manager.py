@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextvars
 import functools
 import logging
 import math
 import secrets
 import threading
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeVar, cast
 
 import msgspec
@@ -18,6 +17,7 @@ from agentflow._util.garbage import CollectionWatcher
 from agentflow.cluster.cache import Cache
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.freed import call_here, freed_error, restore, restore_sources, with_restored
+from agentflow.cluster.pending_run import PendingRun
 from agentflow.cluster.results import COMPLETED, wait_for
 from agentflow.cluster.retention import Retention, RunRegistry, delete_stored, exclusive_attempts, side_keys
 from agentflow.cluster.reuse import Reusable, reusable, some_of, tables_of
@@ -817,35 +817,6 @@ class _Submission:
             objects.delete(("facts", self._progress.key))
         for attempt in self._progress.cache_hits or ():
             objects.delete(("value", attempt))
-
-
-class PendingRun:
-    """What `submit` returns to a coroutine on the cluster's own loop, such as an agent's handler.
-
-    Blocking that loop would stop the masters, so the workflow is submitted on a thread, whether or not this object is
-    awaited. Awaiting it returns the finished run.
-    """
-
-    def __init__(self, submit: Callable[[], Run]) -> None:
-        from agentflow.agents.thread import HandlerThread
-
-        thread = HandlerThread("agentflow-submit", asyncio.get_running_loop())
-        self._run = thread.run(contextvars.copy_context().run, submit)
-        thread.close()
-
-    def __await__(self) -> Generator[Any, None, Run]:
-        # Shielded, so that cancelling the wait does not cancel the submission.
-        run: Run = yield from asyncio.shield(self._run).__await__()
-        return (yield from run.__await__())
-
-    def __getattr__(self, name: str) -> Any:
-        raise AttributeError(
-            f"there is no {name!r} yet: in a coroutine of an agent, await the run first, as in "
-            "run = await cluster.submit(...)"
-        )
-
-    def __repr__(self) -> str:
-        return "<run being submitted; await it>"
 
 
 def _is_freed_or_final(run: RunProgress, at: int) -> bool:

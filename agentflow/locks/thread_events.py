@@ -100,7 +100,7 @@ async def finished(future: Future[T]) -> T:
     return future.result()
 
 
-def in_thread(work: Callable[[], T]) -> Future[T]:
+def in_thread(work: Callable[[], T], name: str = "agentflow-lock-close") -> Future[T]:
     """Run `work` in a new thread that, unlike those of `asyncio.to_thread`, does not keep the interpreter from exiting."""
     future: Future[T] = Future()
 
@@ -110,5 +110,5 @@ def in_thread(work: Callable[[], T]) -> Future[T]:
         except BaseException as error:
             future.set_exception(error)
 
-    threading.Thread(target=run, name="agentflow-lock-close", daemon=True).start()
+    threading.Thread(target=run, name=name, daemon=True).start()
     return future

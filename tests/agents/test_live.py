@@ -1,6 +1,8 @@
 """Agents in real time: any loop, any thread, cells, blocking handlers, and a clean end."""
 
 import asyncio
+import gc
+import logging
 import threading
 import time
 
@@ -331,7 +333,7 @@ def test_a_failure_that_nobody_looks_at_is_logged(kernel, caplog):
 
 
 def test_a_coroutine_of_an_agent_submits_work_and_takes_locks_and_is_told_where_it_would_block_the_masters():
-    held = []
+    held, ran = [], threading.Event()
     with af.Cluster(masters=1, workers=1) as cluster:
         clerk, customer = cluster.agent("clerk"), cluster.agent("customer")
 
@@ -344,7 +346,7 @@ def test_a_coroutine_of_an_agent_submits_work_and_takes_locks_and_is_told_where_
 
         @clerk.on("resource_query")
         async def forget_to_await(message):
-            return cluster.submit(len, "four").id
+            return cluster.submit(ran.set).id
 
         @clerk.on("collaboration_request")
         async def ask_the_masters(message):
@@ -355,8 +357,31 @@ def test_a_coroutine_of_an_agent_submits_work_and_takes_locks_and_is_told_where_
             assert lock.token > held[0]
         with pytest.raises(af.RemoteError, match=r"run = await cluster\.submit"):
             customer.request("clerk", msg_type="resource_query", timeout_ms=60_000).result(60)
+        assert ran.wait(60)
         with pytest.raises(af.RemoteError, match="to_thread"):
             customer.request("clerk", msg_type="collaboration_request", timeout_ms=60_000).result(60)
+
+
+@pytest.mark.parametrize("is_awaited", [False, True])
+def test_a_submission_of_a_coroutine_that_fails_is_raised_or_else_logged_once(kernel, caplog, is_awaited):
+    def logged():
+        gc.collect()
+        return [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING]
+
+    with af.Cluster(masters=1, workers=1) as cluster:
+        cluster.submit(len, "one", idempotency_key="taken").result()
+
+        async def submit_another():
+            pending = cluster.submit(abs, -1, idempotency_key="taken")
+            if is_awaited:
+                with pytest.raises(af.Refused, match="taken"):
+                    await pending
+
+        cluster.agent("clerk").start(submit_another).result(60)
+        assert is_awaited or kernel.until(logged)
+    assert [text.partition(": ")[0] for text in logged()] == (
+        [] if is_awaited else ["a submission failed and nothing awaited it"]
+    )
 
 
 def test_a_lock_is_listed_under_the_agent_that_holds_it():
