@@ -257,10 +257,13 @@ class CallRunner:
 
         The masters batch the tasks of a run, but each workflow that a task has returned has its own table of calls.
         """
-        payload, now = orders[0].payload, self.clock()
-        own = list(takewhile(lambda order: order.payload == payload, orders))
-        returned = [Completion(order.attempt, Settlement.RETURNED, now, now) for order in orders[len(own) :]]
-        return returned, own
+        own = list(takewhile(lambda order: order.payload == orders[0].payload, orders))
+        return self.give_back(orders[len(own) :]), own
+
+    def give_back(self, orders: Sequence[Order]) -> list[Completion]:
+        """Return the completions that put orders back into the masters' queue."""
+        now = self.clock()
+        return [Completion(order.attempt, Settlement.RETURNED, now, now) for order in orders]
 
     def serve(self, orders: Sequence[Order]) -> tuple[list[Completion], Sequence[Order]]:
         """Complete the orders of a batch that are in the cache; return their completions, and the rest as a batch.

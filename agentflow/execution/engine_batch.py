@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from agentflow.core.control.commands import Completion, Ended, Settlement, TaskKind, TaskWarning
+from agentflow.core.control.commands import Completion, Ended, TaskKind, TaskWarning
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import TaskPriority
 from agentflow.core.scheduling.signatures import name_of
@@ -166,12 +166,12 @@ class EngineBatch(EngineCall):
 
     def _return_after(self, count: int) -> None:
         """Give the orders after the first few back to the masters."""
-        work, now = self._work, self._calls.clock()
+        work = self._work
         with self._lock:
             rest, work.orders = work.orders[count:], work.orders[:count]
             for each in rest:
                 del self._reports.left[each.attempt]
-            self._report([Completion(each.attempt, Settlement.RETURNED, now, now) for each in rest])
+            self._report(self._calls.give_back(rest))
 
     def _far_folder(self, table: CallTable) -> FarFolder | None:
         """Return the run's cache without keys, unless the engine's workers cannot use it."""

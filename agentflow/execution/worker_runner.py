@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from agentflow.core.control.commands import CompletedRange, Completion, Ended, Settlement
+from agentflow.core.control.commands import CompletedRange, Completion, Ended
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Exited, Notice, Wait
 from agentflow.errors import InvalidConfig, LockHeld
@@ -448,8 +448,7 @@ class WorkerRunner:
         if work.runner.abandon(key):
             self._forget(work)
             self._gate.leave(key)
-            now = self._calls.clock()
-            self._report([Completion(each.attempt, Settlement.RETURNED, now, now) for each in work.orders])
+            self._report(self._calls.give_back(work.orders))
         elif len(work.orders) > 1:
             batch.recall()
 
