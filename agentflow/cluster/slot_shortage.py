@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from typing import Final
 
 from agentflow._util.text import plural
 from agentflow.core.control.commands import Cap, SubmitRun
 from agentflow.deploy.backend import Backend
 from agentflow.deploy.extra_slots import MAX_THREADS
+from agentflow.executors.adapters.base import MAX_DEPTH
 
 __all__ = ["SlotShortage", "count_slots"]
-
-ENGINE_DEPTH: Final = 4
-"""The slots that count for each call that an engine runs. Its further ones hold a backlog, which must not feed itself."""
 
 _log = logging.getLogger("agentflow")
 
@@ -62,7 +59,8 @@ def count_slots(backend: Backend, group: str | None) -> int:
         specs, workers = backend.deployment.worker_specs, backend.plane().workers
         if specs.keys() <= workers.keys():
             able = [each for each in workers.values() if each.alive and group in (None, each.group)]
-            return sum(min(each.slots, ENGINE_DEPTH * each.parallelism) for each in able)
+            # The slots of an engine's backlog do not count, or a stream would grow to fill them, and they with it.
+            return sum(min(each.slots, MAX_DEPTH * each.parallelism) for each in able)
         # Workers register a moment after the cluster has started.
         return sum(each.max_tasks for each in specs.values() if group in (None, each.group))
 

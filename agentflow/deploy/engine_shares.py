@@ -105,4 +105,5 @@ def trouble_of(plane: Plane, worker: NodeId, spec: WorkerSpec, capacity: Capacit
 
 
 def _queued(plane: Plane) -> list[Demand]:
+    # Not `ReadyQueue.demands`, which prunes the queue: only a command from the log may change the plane.
     return list({demand: None for demand, _ in plane.queue.demand_lanes()})

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 __all__ = [
+    "MAX_DEPTH",
     "Adapter",
     "Capacity",
     "Channel",
@@ -23,6 +24,9 @@ __all__ = [
     "install_hint",
     "version_guard",
 ]
+
+MAX_DEPTH: Final = 4
+"""The largest `Capacity.depth` of any engine. Slots beyond it hold a backlog."""
 
 
 class Channel(Protocol):

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from agentflow.errors import Closed, Disconnected
 from agentflow.executors.adapters.base import (
+    MAX_DEPTH,
     Capacity,
     Ended,
     Job,
@@ -34,9 +35,6 @@ __all__ = ["DaskAdapter"]
 
 SCATTER_BYTES: Final = 1 << 20
 """A smaller value is sent as a task, which needs no worker yet and which Dask can compute again."""
-
-DEPTH: Final = 4
-"""Dask batches its messages, so a round trip lasts as long as several short calls. Readers overtake the queue."""
 
 BACKLOG: Final = 1000
 """An adaptive cluster adds workers by the time that its queued tasks will take."""
@@ -94,7 +92,8 @@ class DaskAdapter:
             for each in able
         )
         nodes = tuple(each["resources"] for each in able)
-        return Capacity(calls, DEPTH, BACKLOG, nodes, f"resources={asked}" if asked else "")
+        # Dask batches its messages, so a round trip lasts as long as several short calls. Readers overtake the queue.
+        return Capacity(calls, MAX_DEPTH, BACKLOG, nodes, f"resources={asked}" if asked else "")
 
     def submit(self, job: Job, ended: Ended) -> Callable[[], None]:  # noqa: D102
         client, key = self._client, f"{job.name}-{uuid.uuid4().hex}"
