@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Container
-from typing import Any
+from typing import Any, NamedTuple
 
 from agentflow.core.raft.events import (
     FOLLOWER,
@@ -317,6 +317,15 @@ class RaftView:
 # --- one master ---------------------------------------------------------------------------------------------
 
 
+class _FirstTurn(NamedTuple):
+    """What a master's disk had confirmed when it restarted, and the writes that it has confirmed since."""
+
+    durable: LogView
+    durable_hard: HardState
+    vote_told: bool
+    writes: list[Write]
+
+
 class NodeView:
     """The state of one master.
 
@@ -390,8 +399,8 @@ class NodeView:
         self.highest_applied: Index = 0
         self.fresh = True
         """Whether it has applied nothing since its last start."""
-        self.first_turn: tuple[LogView, HardState, list[Write]] | None = None
-        """From a restart until `Started`: what the disk had confirmed then, and the writes that it has confirmed since."""
+        self.first_turn: _FirstTurn | None = None
+        """Set from a restart until `Started`."""
         self.lost: str = ""
         """A description of confirmed data that was missing from its disk at the last restart; empty if none was."""
 
@@ -411,7 +420,7 @@ class NodeView:
         if write.hard_state is not None:
             self.durable_hard, self.vote_told = write.hard_state, True
         if self.first_turn is not None:
-            self.first_turn[2].append(write)
+            self.first_turn.writes.append(write)
 
     def restart(self) -> None:
         """Restart from the state that the disk has confirmed."""
@@ -422,7 +431,7 @@ class NodeView:
         # Keep the older orphans: the node may have crashed again before it reported its disk.
         self.orphans += self.failed + self.writes
         self.writes, self.failed = deque(), deque()
-        self.first_turn = self.durable.copy(), self.durable_hard, []
+        self.first_turn = _FirstTurn(self.durable.copy(), self.durable_hard, self.vote_told, [])
         self._reload()
 
     def restart_from(self, found: Stored) -> None:
@@ -437,7 +446,7 @@ class NodeView:
         self.orphans.clear()
         if snapshot.conf.voters:
             self.conf = snapshot.conf
-        self.first_turn = self.durable.copy(), self.durable_hard, []
+        self.first_turn = _FirstTurn(self.durable.copy(), self.durable_hard, self.vote_told, [])
         self._reload()
 
     def match_disk(self, told: Started) -> None:
@@ -448,7 +457,7 @@ class NodeView:
         """
         first_turn, self.first_turn, since = self.first_turn, None, list[Write]()
         if first_turn is not None:
-            self.durable, self.durable_hard, since = first_turn
+            self.durable, self.durable_hard, self.vote_told, since = first_turn
         self._match(told)
         for write in since:
             self.confirm(write)

@@ -89,3 +89,14 @@ def test_a_write_of_the_first_turn_after_a_restart_is_not_taken_for_lost_data(la
     node.match_disk(Started(voters=(), term=3, commit=1, applied=0, last_index=last_index, last_term=3))
     assert bool(node.lost) == has_lost
     assert (node.durable_hard.term, node.durable.last, node.log.last) == (4, 3, 3)
+
+
+def test_a_write_of_the_first_turn_says_nothing_about_a_term_from_before_the_trace():
+    node = NodeView("master-1", partial=True)
+    node.has_run = True
+    node.confirm(Write(None, (Entry(5, 3),), None))
+    node.restart()
+    node.confirm(Write(HardState(4, None, 1), (), None))
+    node.match_disk(Started(voters=(), term=3, commit=1, applied=0, last_index=5, last_term=3))
+    assert not node.lost
+    assert (node.durable_hard.term, node.durable.last) == (4, 5)
