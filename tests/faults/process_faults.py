@@ -71,9 +71,11 @@ class Storm:
 
     def __init__(self, nodes, landed):
         self.nodes, self.cluster, self.landed = nodes, nodes.cluster, landed
+        self.delayed_until = 0.0
+        """When the last delayed message arrives. Links keep their order, so they stay slow until then."""
 
     def rage(self, faults, look):
-        """Strike with all of them; return when the last is mended. `look` is called all the time."""
+        """Strike with all of them; return when the last has no effect any more. `look` is called all the time."""
         began, order = time.monotonic(), count()
         todo = [(fault.at, next(order), kind, fault, None) for kind, fault in faults]
         heapq.heapify(todo)
@@ -89,6 +91,7 @@ class Storm:
             elif (mend := self.strike(kind, fault)) is not None:
                 ends = time.monotonic() - began + fault.seconds
                 heapq.heappush(todo, (ends, next(order), kind, fault, mend))
+        time.sleep(max(0.0, self.delayed_until - time.monotonic()))
 
     def strike(self, kind, fault):
         """Begin a fault; return what ends it, or None if nobody was there to be struck."""
@@ -215,6 +218,8 @@ class Storm:
         def mend():
             for node in slow:
                 self.cluster.slow(node, 0)
+            # A message between two slow nodes has the delays of both.
+            self.delayed_until = time.monotonic() + min(len(slow), 2) * fault.amount / 1000
 
         with_effect = self.counted("delay", "late")
         for node in slow:
