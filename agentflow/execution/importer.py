@@ -115,8 +115,8 @@ class Importer:
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """Load a module from the source that was sent, or else from its file, whose contents are recorded."""
-        sources, finders = self.sources, sys.meta_path
-        if is_engine(name) or self not in finders:
+        sources = self.sources
+        if is_engine(name) or self not in sys.meta_path:
             return None
         if (source := sources.get(name)) is not None:
             self._found.add(name)
@@ -125,10 +125,7 @@ class Importer:
             if not os.path.exists(file) and (here := PathFinder.find_spec(name, path)) and here.origin:
                 file = here.origin
             return importlib.util.spec_from_file_location(name, file, loader=SourceLoader(name, source, file))
-        later = (each for each in finders[finders.index(self) + 1 :] if hasattr(each, "find_spec"))
-        spec: ModuleSpec | None = next(
-            filter(None, (each.find_spec(name, path, target) for each in later)), None
-        )
+        spec = self.find_own(name, path, target)
         if spec is None:
             if any(each.startswith(f"{name}.") for each in sources):  # a folder without `__init__.py`
                 self._found.add(name)
@@ -139,6 +136,15 @@ class Importer:
         elif self.packages:
             self._check_version(name)
         return spec
+
+    def find_own(
+        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        """Find a module as this process would without the sources that were sent."""
+        finders = sys.meta_path.copy()
+        first = finders.index(self) + 1 if self in finders else 0
+        later = (each for each in finders[first:] if hasattr(each, "find_spec"))
+        return next(filter(None, (each.find_spec(name, path, target) for each in later)), None)
 
     def _check_version(self, module: str) -> None:
         wanted, installed, (known, seen, changed) = self.packages, installed_packages(), self._compared

@@ -1,6 +1,8 @@
 """Gives each call in a worker of Dask or Ray the modules of its own program.
 
 Other people may use that process, so `sys.path` is left alone, and the sources are offered only while a call runs.
+Modules that hide other versions in the engine's own path are put aside whenever no call runs. The others stay imported, so
+that the values of the engine's tasks and of the calls have the same classes.
 
 Invariant: calls that run at the same time have the same sources, or come from one program and agree on the modules that
 they share. Other calls take turns, because a process has only one `sys.modules`.
@@ -21,7 +23,7 @@ from typing import Final
 
 from agentflow._util.patching import Patches
 from agentflow.errors import Refused
-from agentflow.execution.importer import IMPORTER, Source, SourceLoader, is_engine
+from agentflow.execution.importer import IMPORTER, Source, SourceLoader, is_current, is_engine
 from agentflow.execution.run_code import RunCode, unpack_code
 from agentflow.executors.own_modules import module_attribute
 
@@ -43,9 +45,15 @@ POLL_SECS: Final = 0.25
 class _Turn:
     """The sources of some calls, and between their turns the modules that they have imported."""
 
-    program: str
-    sources: Mapping[str, Source]
+    program: str = ""
+    sources: Mapping[str, Source] = dataclasses.field(default_factory=dict)
     modules: dict[str, ModuleType] = dataclasses.field(default_factory=dict)
+    hides_own: bool = False
+    """Whether the engine would import another version of one of the sources."""
+
+    def add(self, sources: Mapping[str, Source]) -> None:
+        self.sources = {**self.sources, **sources}
+        self.hides_own |= any(_has_other_version(name, sources[name]) for name in _unloadable(sources))
 
     def suits(self, code: RunCode) -> bool:
         """Return whether a call may use these modules. A program's later runs have the modules that it has imported since."""
@@ -65,7 +73,9 @@ class _Turns:
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
-        self._turn = _Turn("", {})
+        self._turn = _Turn()
+        self._resting = _Turn()
+        """The turn to return to when no call runs, if the present one hides the engine's modules."""
         self._earlier: collections.deque[_Turn] = collections.deque(maxlen=KEPT_TURNS)
         self._running: list[_Call] = []
         self._waiting: list[_Call] = []
@@ -144,7 +154,7 @@ class _Turns:
             self._switch(code)
         turn = self._turn
         if added := self._added_by(code):
-            turn.sources = {**turn.sources, **added}
+            turn.add(added)
         if not self._running:
             turn.program, self._opened_at = code.program, time.monotonic()
         self._running.append(call)
@@ -154,22 +164,36 @@ class _Turns:
             self._patches.add_finder(IMPORTER)
 
     def _switch(self, code: RunCode) -> None:
-        """Put the modules of the last turn aside, and bring back those of the call's own last turn."""
+        """Change to the call's own last turn, or to a new one."""
         last, self._patience_secs = self._turn, PATIENCE_SECS
-        last.modules = IMPORTER.unload(_unloadable(last.sources))
-        suitable = (each for each in self._earlier if each.suits(code))
-        if turn := next(suitable, None):
+        turn = next((each for each in self._earlier if each.suits(code)), None) or _Turn()
+        restored = turn.modules
+        self._resume(turn)
+        turn.add(self._added_by(code))
+        # A turn that will be put aside must not take any of the engine's modules with it.
+        if (turn.hides_own and not restored) or _is_any_imported_otherwise(code.sources):
+            removed = IMPORTER.unload(_unloadable(turn.sources))
+            last.modules |= {name: removed[name] for name in removed.keys() - restored.keys()}
+        if turn.hides_own and not last.hides_own:
+            self._resting = last
+        for each in list(self._earlier):
+            is_outdated = each.program == code.program and not any(
+                each.suits(call.code) for call in self._waiting
+            )
+            if is_outdated or not each.modules:
+                self._earlier.remove(each)
+
+    def _resume(self, turn: _Turn) -> None:
+        """Put the modules of the present turn aside, with those that another turn replaces, and bring that one's back."""
+        if turn in self._earlier:
             self._earlier.remove(turn)
-            IMPORTER.unload(_unloadable(turn.sources))
-            IMPORTER.restore(turn.modules)
-        if _is_any_imported_otherwise(code.sources):
-            IMPORTER.unload(_unloadable({**(turn.sources if turn else {}), **code.sources}))
-        self._turn = _Turn(code.program, turn.sources if turn else code.sources)
-        is_outdated = last.program == code.program and not any(
-            last.suits(each.code) for each in self._waiting
-        )
-        if last.modules and not is_outdated:
-            self._earlier.appendleft(last)
+        if turn is self._resting:
+            self._resting = _Turn()
+        last, self._turn = self._turn, turn
+        self._earlier.appendleft(last)
+        last.modules = IMPORTER.unload(_unloadable({**last.sources, **turn.sources}))
+        IMPORTER.restore(turn.modules)
+        turn.modules = {}
 
     def _end(self, call: _Call) -> None:
         with self._changed:
@@ -179,6 +203,8 @@ class _Turns:
             self._patches.release(call)
             if not self._running:
                 IMPORTER.sources, IMPORTER.program, IMPORTER.has_submitted = {}, "", False
+                if self._turn.hides_own and not self._waiting:
+                    self._resume(self._resting)
             self._changed.notify_all()
 
 
@@ -190,6 +216,19 @@ def _is_any_imported_otherwise(sources: Mapping[str, Source]) -> bool:
     return any(
         _differs(sys.modules[name], sources[name]) for name in _unloadable(sources) if name in sys.modules
     )
+
+
+def _has_other_version(name: str, source: Source) -> bool:
+    """Return whether this process's own path has another text for a module. Nothing is imported."""
+    package, *parts = name.split(".")
+    if (spec := IMPORTER.find_own(package)) is None:
+        return False
+    if parts:
+        stems = [os.path.join(folder, *parts) for folder in spec.submodule_search_locations or ()]
+        files = [file for stem in stems for file in (f"{stem}.py", os.path.join(stem, "__init__.py"))]
+    else:
+        files = [spec.origin] if spec.origin else []
+    return not all(is_current(Source(file, source.text)) for file in files)
 
 
 def _differs(module: ModuleType, source: Source) -> bool:

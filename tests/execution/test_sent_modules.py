@@ -1,8 +1,11 @@
 """In a worker of Dask or Ray, a call sees the modules of its own program and no others."""
 
+import gc
 import importlib
+import random
 import sys
 import threading
+import weakref
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 
@@ -130,3 +133,91 @@ def test_of_two_programs_whose_nested_calls_could_wait_for_each_other_one_is_ref
         worker.call(higher, owner)
     worker.gate.set()
     assert waiting.result(SOON) == "ann"
+
+
+@pytest.fixture
+def own_utils(worker, tmp_path, monkeypatch):
+    """Give the engine a `sent_utils` of its own."""
+    (tmp_path / "sent_utils.py").write_text("OWNER = 'engine'")
+    monkeypatch.syspath_prepend(tmp_path)
+    yield
+    worker.call(code("nobody"), int)  # this may bring back modules that the engine had imported
+    for name in ("sent_utils", "sent_more"):
+        sys.modules.pop(name, None)
+
+
+@pytest.mark.parametrize("is_imported", [False, True])
+def test_the_engines_own_tasks_get_its_module_again_after_a_call(worker, own_utils, is_imported):
+    before = utils() if is_imported else None
+    anns = worker.call(ANN, utils)
+    assert (anns.OWNER, owner()) == ("ann", "engine")
+    own = utils()
+    assert before in (None, own)
+    assert worker.call(BOB, owner) == "bob"
+    assert worker.call(ANN, utils) is anns
+    assert utils() is own
+
+
+def test_a_program_with_the_engines_sources_shares_one_module_with_it(worker, own_utils):
+    same = code("cy", sent_utils="OWNER = 'engine'")
+    shared = worker.call(same, utils)
+    assert worker.call(BOB, owner) == "bob"
+    assert utils() is shared
+    assert worker.call(same, utils) is shared
+
+
+def test_a_module_that_a_later_run_adds_does_not_hide_the_engines_either(worker, own_utils):
+    worker.call(code("ann", sent_more=""), int)
+    assert worker.call(code("ann", sent_more="", sent_utils="OWNER = 'ann'"), owner) == "ann"
+    assert owner() == "engine"
+
+
+def test_a_submodule_does_not_hide_the_engines(worker, tmp_path, monkeypatch):
+    (tmp_path / "sent_folder").mkdir()
+    (tmp_path / "sent_folder/extra.py").write_text("OWNER = 'engine'")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert not hasattr(worker.call(ANN, lambda: importlib.import_module("sent_folder.extra")), "OWNER")
+    assert importlib.import_module("sent_folder.extra").OWNER == "engine"
+    del sys.modules["sent_folder.extra"], sys.modules["sent_folder"]
+
+
+def test_modules_that_the_engine_lacks_stay_for_the_values_that_a_call_has_left(worker):
+    assert worker.call(BOB, utils) is utils()
+
+
+def test_the_engine_keeps_a_module_that_a_program_sent_unchanged_beside_a_changed_one(
+    worker, own_utils, tmp_path
+):
+    (tmp_path / "sent_more.py").write_text("")
+    own = utils()
+    worker.call(code("ann", sent_utils="OWNER = 'engine'", sent_more="EDITED = True"), utils)
+    assert utils() is own
+
+
+def test_the_modules_from_before_an_edit_are_freed(worker, own_utils):
+    before = weakref.ref(worker.call(ANN, utils))
+    assert worker.call(code("ann", sent_utils="OWNER = 'edited'"), owner) == "edited"
+    gc.collect()
+    assert before() is None
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_in_any_order_calls_get_their_sources_and_the_engine_its_files(worker, own_utils, tmp_path, seed):
+    rng, reader = random.Random(seed), "import sent_utils\nOWNER = {!r}"
+    (tmp_path / "sent_more.py").write_text(reader.format("engine"))
+
+    def owners():
+        more = importlib.import_module("sent_more")
+        return owner(), more.OWNER, more.sent_utils.OWNER
+
+    for _ in range(40):
+        first, second = rng.choices(["engine", "one", "two"], k=2)
+        program, texts = rng.choice("abcdef"), {"sent_utils": f"OWNER = {first!r}"}
+        match rng.choice(["both", "both", "one", "native"]):
+            case "both":
+                packed = code(program, **texts, sent_more=reader.format(second))
+                assert worker.call(packed, owners) == (first, second, first)
+            case "one":
+                assert worker.call(code(program, **texts), owner) == first
+            case "native":
+                assert owners() == ("engine",) * 3

@@ -371,6 +371,27 @@ def test_own_modules_reach_the_engine_also_after_an_edit(cluster, tmp_path, monk
         del sys.modules["only_here"], sys.modules["only_here.prices"]
 
 
+@pytest.mark.parametrize("engine", ["dask"], indirect=True)
+def test_dasks_own_tasks_keep_their_version_of_a_module_that_a_run_has_sent(
+    cluster, engine, tmp_path, monkeypatch
+):
+    def owner():
+        return importlib.import_module("two_versions").OWNER
+
+    for name in ("worker", "program"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "two_versions.py").write_text(f"OWNER = {name!r}")
+    engine.run(lambda folder: sys.path.append(folder), str(tmp_path / "worker"))
+    monkeypatch.syspath_prepend(tmp_path / "program")
+    try:
+        assert owner() == "program"
+        for _ in range(2):
+            assert cluster.submit(owner).result(timeout=SOON) == "program"
+            assert engine.submit(owner, pure=False).result(timeout=SOON) == "worker"
+    finally:
+        del sys.modules["two_versions"]
+
+
 def test_a_task_has_the_name_of_its_function_on_the_engine(cluster, engine):
     def clean_orders(is_ray):
         if is_ray:
