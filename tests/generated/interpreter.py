@@ -97,7 +97,7 @@ def is_deserved(warning, source):
         case "FreedResult":
             return thresholds.ALLOWANCE in source
         case "NotCached":
-            causes = {"uuid4": "random", "initializer=": "initializer="}
+            causes = {"uuid4": "random", "initializer=": "initializer=", "put_on_dask": "future"}
             return any(code in source and word in str(warning.message) for code, word in causes.items())
         case "ComputedAgain":
             return "which connection() reads" in str(warning.message)

@@ -12,6 +12,7 @@ import dataclasses
 import functools
 import gc
 import io
+import pickle
 import time
 
 import accounting
@@ -31,8 +32,10 @@ __all__ = [
     "audit_tables",
     "dask_client",
     "drain",
+    "get_from_dask",
     "nothing_called",
     "outcome",
+    "put_on_dask",
     "rows_of",
     "settle",
     "show",
@@ -293,3 +296,16 @@ def dask_client():
         set_as_default=False,
         scheduler_kwargs={"dashboard_address": "127.0.0.1:0"},
     )
+
+
+def put_on_dask(value, how):
+    """Return a future of a copy of the value; on the oracle, the copy itself."""
+    if trial.is_oracle:
+        return copy.deepcopy(value)
+    if how == "scatter":
+        return dask_client().scatter([value], hash=False)[0]
+    return dask_client().submit(pickle.loads, pickle.dumps(value), pure=False)
+
+
+def get_from_dask(futures):
+    return futures if trial.is_oracle else dask_client().gather(futures)

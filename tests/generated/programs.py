@@ -94,7 +94,8 @@ def interleaved_scenes(w):
         yield f"{name} = {w.data()}"
         w.variables.append(name)
     playing = [scene(w) for scene in w.rng.choices(list(SCENES), list(SCENES.values()), k=w.pick(2, 3, 3, 4))]
-    playing += [scene(w) for scene in SHARED_SCENES.get(w.on, ()) if w.chance(0.5)]
+    w.shared_scenes = [scene for scene in SHARED_SCENES.get(w.on, ()) if w.chance(0.5)]
+    playing += [scene(w) for scene in w.shared_scenes]
     while playing:
         scene = w.pick(*playing)
         if (step := next(scene, None)) is None:

@@ -6,7 +6,7 @@ statements that are only right together, such as waiting for a run and then edit
 
 import sys
 
-from writer import CATCHING, EXCLUDED, TRAITS, listed
+from writer import CATCHING, TRAITS, listed
 
 SCENES = {}
 """Each scene with its weight."""
@@ -166,8 +166,6 @@ def long_table(w):
     name = w.name("ratio")
     yield f"def {name}(row):\n    return 100_000 // (row - 5)"
     count = w.pick(9_999, 10_000)
-    if w.on == "dask" and "short items are slow on Dask" in EXCLUDED:
-        count //= 100
     rows = f"make('frame', {count}, 0).x"
     yield f"show(lambda: digest(dict(cluster.apply({name}, {rows}).results(errors='skip'))))"
 
@@ -603,5 +601,20 @@ def changed_surroundings(w):
     yield from (f"show({run}.result)" for run in runs)
 
 
-SHARED_SCENES = {"home": [second_program, changed_surroundings], "dask": [second_program]}
+def data_on_dask(w):
+    held = [w.name("held") for _ in range(2)]
+    # Dask cannot unpickle a `toolbox.Record` in a worker that is running a call with another `toolbox`.
+    without = ["record"] if second_program in w.shared_scenes else []
+    for number, each in enumerate(held):
+        yield f"{each} = put_on_dask({w.value(number, without)}, {w.pick('scatter', 'submit')!r})"
+    flow, run = (yield from any_flow(w, leaf=lambda: w.pick(*held, f"[{listed(*held)}]"))), w.name("run")
+    yield f"{run} = cluster.submit({flow.name})"
+    f, mapped = (yield from w.task()), w.name("run")
+    yield f"{mapped} = cluster.map({listed(f.name, f'[{listed(*held)}] * 3', f'y={held[0]}', w.options(f))})"
+    yield from read(w, run, *flow.handles)
+    yield from read(w, mapped)
+    yield f"show(lambda: digest(get_from_dask([{listed(*held)}])))"
+
+
+SHARED_SCENES = {"home": [second_program, changed_surroundings], "dask": [second_program, data_on_dask]}
 """The scenes that half of the programs in these places have, besides the others."""

@@ -413,7 +413,11 @@ class Cluster:
 
     def map(self, function, *iterables, reuse=None, return_exceptions=False, **options):
         flow = Workflow("map")
-        items = [Zipped(copy.deepcopy(each)) for each in zip(*iterables, strict=False)]
+        rows = zip(*iterables, strict=False)
+        # An iterator may refill what it has yielded. Other items are copied with the keywords, which may be the same objects.
+        if not all(isinstance(each, list) for each in iterables):
+            rows = map(copy.deepcopy, rows)
+        items = [Zipped(row) for row in rows]
         flow.map(function, items, id=function.__name__.strip("<>"), **options)
         return self.submit(flow, reuse=reuse, return_exceptions=return_exceptions)
 

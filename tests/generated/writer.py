@@ -9,11 +9,6 @@ import textwrap
 
 from journal import RATE_PERIOD_SECS
 
-EXCLUDED = {
-    "short items are slow on Dask",
-}
-"""Known faults that programs avoid. Delete a name with the fix, and programs cover it."""
-
 TRAITS = {
     "writes": ["scribble(x)", "scribble(y)", "scribble((x, y))"],
     "prints": ["print('working on', n)", "print(n, end=' ')\nprint('done', flush=True)"],
@@ -93,6 +88,7 @@ class Writer:
         """Data that any scene may pass."""
         self.outputs = []
         """Expressions for results of other runs, which any scene may pass."""
+        self.shared_scenes = []
 
     def chance(self, probability):
         return self.rng.random() < probability
@@ -110,8 +106,8 @@ class Writer:
     def sees_environment(self):
         return self.on != "dask"
 
-    def value(self, number):
-        kind = self.pick(*self.kinds)
+    def value(self, number, without=()):
+        kind = self.pick(*(each for each in self.kinds if each not in without))
         sizes = (0, 3, 400, 400, 5_000, 40_000) if kind in ("array", "matrix", "split") else (1, 3, 3, 40)
         if kind in ("text", "bytes"):
             sizes = (1, 40, 700)
