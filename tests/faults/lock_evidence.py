@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 import os
 import time
+import weakref
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -155,6 +156,8 @@ class Notebook:
 
     def __init__(self, path: Path) -> None:
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+        # Not at exit, when other threads may still make notes.
+        weakref.finalize(self, os.close, self._file).atexit = False
 
     def note(self, what: str, **facts: object) -> None:
         line = json.dumps({"what": what, "at": true_time(), **facts}) + "\n"
