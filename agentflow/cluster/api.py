@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from agentflow._util.result_type import Result_co
 from agentflow._util.speed_changes import SpeedChange
@@ -23,6 +23,7 @@ from agentflow.cluster.jobs import Job, job_of_apply, job_of_map, job_of_starmap
 from agentflow.cluster.keyvalue import KeyValueClient
 from agentflow.cluster.like_futures import went_to_function
 from agentflow.cluster.membership import Membership
+from agentflow.cluster.pending_run import PendingRun
 from agentflow.cluster.run import Cancelled, Run, draw, progress_of
 from agentflow.cluster.run_manager import RunManager
 from agentflow.cluster.stream import Stream, start_stream
@@ -108,14 +109,17 @@ class ClusterAPI(Watchable, SuggestsNames):
     def _start_job(self, make: Callable[..., Job], work: Any, inputs: Any, words: dict[str, Any]) -> Run:
         self._backend.check_open()
         job = make(work, inputs, words)
-        run = self._runs.submit(
-            job.flow, job.idempotency_key, job.commit_timeout, keep=job.keep, reuse=job.reuse
-        )
-        if isinstance(run, Run):  # an agent's coroutine gets a `PendingRun`
+
+        def submit() -> Run:
+            run = self._runs.submit(
+                job.flow, job.idempotency_key, job.commit_timeout, keep=job.keep, reuse=job.reuse
+            )
             caller = progress_of(run).caller
             caller.is_owner, caller.can_look_up = True, job.idempotency_key is not None
             caller.expects_no_error = went_to_function(words)
-        return run
+            return run
+
+        return cast("Run", PendingRun(submit)) if self._backend.must_await else submit()
 
     # These get only the keywords that were passed: an omitted option must not clash with a parameter of the function.
 

@@ -9,7 +9,7 @@ import math
 import secrets
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -17,7 +17,6 @@ from agentflow._util.garbage import CollectionWatcher
 from agentflow.cluster.cache import Cache
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.freed import call_here, freed_error, restore, restore_sources, with_restored
-from agentflow.cluster.pending_run import PendingRun
 from agentflow.cluster.results import COMPLETED, wait_for
 from agentflow.cluster.retention import Retention, RunRegistry, delete_stored, exclusive_attempts, side_keys
 from agentflow.cluster.reuse import Reusable, reusable, some_of, tables_of
@@ -174,11 +173,6 @@ class RunManager:
         part never reaches the user as a run, so like one that is not `is_reusable` it is not observed for `reuse=`.
         `ClusterAPI.submit` documents the other parameters.
         """
-        if self.backend.must_await:
-            later = functools.partial(
-                self.submit, flow, key, timeout, keep=keep, reuse=reuse, settings=settings, tick=tick
-            )
-            return cast("Run", PendingRun(later))
         spans = spans_here() if self.is_traced else None
         plan, settings = None, self.settings_for_tasks(settings)
         if self._key_maker is not None:
