@@ -1,8 +1,8 @@
 """Gives each call in a worker of Dask or Ray the modules of its own program.
 
 Other people may use that process, so `sys.path` is left alone, and the sources are offered only while a call runs.
-Modules that hide other versions in the engine's own path are put aside whenever no call runs. The others stay imported, so
-that the values of the engine's tasks and of the calls have the same classes.
+Between calls, the engine's own tasks get back the modules that they may be using. The modules of a program that hides none
+of those stay imported.
 
 Invariant: calls that run at the same time have the same sources, or come from one program and agree on the modules that
 they share. Other calls take turns, because a process has only one `sys.modules`.
@@ -18,6 +18,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator, Mapping
+from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Final
 
@@ -49,17 +50,22 @@ class _Turn:
     sources: Mapping[str, Source] = dataclasses.field(default_factory=dict)
     modules: dict[str, ModuleType] = dataclasses.field(default_factory=dict)
     hides_own: bool = False
-    """Whether the engine would import another version of one of the sources."""
+    """Whether it replaces or puts aside modules that the engine's own tasks can import."""
 
     def add(self, sources: Mapping[str, Source]) -> None:
         self.sources = {**self.sources, **sources}
-        self.hides_own |= any(_has_other_version(name, sources[name]) for name in _unloadable(sources))
+        self.hides_own |= _hide_own(sources)
+
+    def added_by(self, code: RunCode) -> dict[str, Source]:
+        return {name: code.sources[name] for name in code.sources.keys() - self.sources.keys()}
 
     def suits(self, code: RunCode) -> bool:
         """Return whether a call may use these modules. A program's later runs have the modules that it has imported since."""
         if code.program != self.program:
             return code.sources == self.sources
-        return all(self.sources.get(name, source) == source for name, source in code.sources.items())
+        agrees = all(self.sources.get(name, source) == source for name, source in code.sources.items())
+        # The engine's own tasks may be using these modules, so they must not be put aside for a further one.
+        return agrees and (self.hides_own or not _hide_own(self.added_by(code)))
 
 
 @dataclasses.dataclass(eq=False)
@@ -74,7 +80,7 @@ class _Turns:
     def __init__(self) -> None:
         self._changed = threading.Condition()
         self._turn = _Turn()
-        self._resting = _Turn()
+        self._resting: _Turn | None = None
         """The turn to return to when no call runs, if the present one hides the engine's modules."""
         self._earlier: collections.deque[_Turn] = collections.deque(maxlen=KEPT_TURNS)
         self._running: list[_Call] = []
@@ -129,12 +135,9 @@ class _Turns:
         """Return whether a call may run beside those that are running."""
         if not self._turn.suits(code):
             return False
-        added = self._added_by(code)
+        added = self._turn.added_by(code)
         has_strangers = any(each.code.program != code.program for each in self._running)
         return not added or not (has_strangers or _is_any_imported_otherwise(added))
-
-    def _added_by(self, code: RunCode) -> dict[str, Source]:
-        return {name: code.sources[name] for name in code.sources.keys() - self._turn.sources.keys()}
 
     def _check_no_deadlock(self, code: RunCode) -> None:
         """Refuse to wait if the running calls may be waiting, in another worker, for the call that submitted this one.
@@ -153,7 +156,7 @@ class _Turns:
         if not self._running and not self._may_join(code):
             self._switch(code)
         turn = self._turn
-        if added := self._added_by(code):
+        if added := turn.added_by(code):
             turn.add(added)
         if not self._running:
             turn.program, self._opened_at = code.program, time.monotonic()
@@ -166,15 +169,21 @@ class _Turns:
     def _switch(self, code: RunCode) -> None:
         """Change to the call's own last turn, or to a new one."""
         last, self._patience_secs = self._turn, PATIENCE_SECS
-        turn = next((each for each in self._earlier if each.suits(code)), None) or _Turn()
+        found = next((each for each in self._earlier if each.suits(code)), None)
+        turn, is_new = found or _Turn(), found is None
         restored = turn.modules
         self._resume(turn)
-        turn.add(self._added_by(code))
+        turn.add(turn.added_by(code))
+        if is_new and _hide_own(last.sources):
+            # A file was edited. Where only our calls have imported the old version, the engine should read the new one.
+            last.modules = {name: each for name, each in last.modules.items() if not _is_ours(each)}
+        is_imported = _is_any_imported_otherwise(code.sources)
+        turn.hides_own = turn.hides_own or is_imported or any(map(_package_of, last.modules))
         # A turn that will be put aside must not take any of the engine's modules with it.
-        if (turn.hides_own and not restored) or _is_any_imported_otherwise(code.sources):
+        if is_imported or (is_new and turn.hides_own):
             removed = IMPORTER.unload(_unloadable(turn.sources))
             last.modules |= {name: removed[name] for name in removed.keys() - restored.keys()}
-        if turn.hides_own and not last.hides_own:
+        if turn.hides_own:
             self._resting = last
         for each in list(self._earlier):
             is_outdated = each.program == code.program and not any(
@@ -187,8 +196,6 @@ class _Turns:
         """Put the modules of the present turn aside, with those that another turn replaces, and bring that one's back."""
         if turn in self._earlier:
             self._earlier.remove(turn)
-        if turn is self._resting:
-            self._resting = _Turn()
         last, self._turn = self._turn, turn
         self._earlier.appendleft(last)
         last.modules = IMPORTER.unload(_unloadable({**last.sources, **turn.sources}))
@@ -203,8 +210,9 @@ class _Turns:
             self._patches.release(call)
             if not self._running:
                 IMPORTER.sources, IMPORTER.program, IMPORTER.has_submitted = {}, "", False
-                if self._turn.hides_own and not self._waiting:
-                    self._resume(self._resting)
+                if (resting := self._resting) is not None:
+                    self._resting = None
+                    self._resume(resting)
             self._changed.notify_all()
 
 
@@ -218,17 +226,31 @@ def _is_any_imported_otherwise(sources: Mapping[str, Source]) -> bool:
     )
 
 
+def _hide_own(sources: Mapping[str, Source]) -> bool:
+    return any(_has_other_version(name, sources[name]) for name in _unloadable(sources))
+
+
 def _has_other_version(name: str, source: Source) -> bool:
-    """Return whether this process's own path has another text for a module. Nothing is imported."""
-    package, *parts = name.split(".")
-    if (spec := IMPORTER.find_own(package)) is None:
+    """Return whether this process's own path has another text for a module."""
+    if (spec := _package_of(name)) is None:
         return False
-    if parts:
+    if parts := name.split(".")[1:]:
         stems = [os.path.join(folder, *parts) for folder in spec.submodule_search_locations or ()]
         files = [file for stem in stems for file in (f"{stem}.py", os.path.join(stem, "__init__.py"))]
     else:
         files = [spec.origin] if spec.origin else []
     return not all(is_current(Source(file, source.text)) for file in files)
+
+
+def _package_of(name: str) -> ModuleSpec | None:
+    """Find a module's top-level package in this process's own path, without importing it."""
+    return IMPORTER.find_own(name.partition(".")[0])
+
+
+def _is_ours(module: ModuleType) -> bool:
+    """Return whether a module was imported for a call, or is a mere folder."""
+    loader, file = module_attribute(module, "__loader__"), module_attribute(module, "__file__")
+    return isinstance(loader, SourceLoader) or file is None
 
 
 def _differs(module: ModuleType, source: Source) -> bool:

@@ -167,9 +167,9 @@ def test_a_program_with_the_engines_sources_shares_one_module_with_it(worker, ow
 
 
 def test_a_module_that_a_later_run_adds_does_not_hide_the_engines_either(worker, own_utils):
-    worker.call(code("ann", sent_more=""), int)
+    shared = worker.call(code("ann", sent_more=""), lambda: importlib.import_module("sent_more"))
     assert worker.call(code("ann", sent_more="", sent_utils="OWNER = 'ann'"), owner) == "ann"
-    assert owner() == "engine"
+    assert (owner(), sys.modules["sent_more"]) == ("engine", shared)
 
 
 def test_a_submodule_does_not_hide_the_engines(worker, tmp_path, monkeypatch):
@@ -194,6 +194,23 @@ def test_the_engine_keeps_a_module_that_a_program_sent_unchanged_beside_a_change
     assert utils() is own
 
 
+def test_the_engine_gets_its_module_back_after_a_program_that_lacks_it(worker, own_utils):
+    shared = worker.call(code("cy", sent_utils="OWNER = 'engine'"), utils)
+    assert not worker.call(code("bob", sent_more=""), lambda: "sent_utils" in sys.modules)
+    assert utils() is shared
+
+
+@pytest.mark.parametrize("is_imported", [False, True])
+def test_after_an_edit_the_engine_has_the_version_that_it_would_have_without_us(
+    worker, own_utils, tmp_path, is_imported
+):
+    before = utils() if is_imported else None
+    worker.call(code("cy", sent_utils="OWNER = 'engine'"), utils)
+    (tmp_path / "sent_utils.py").write_text("OWNER = 'edited!'")
+    assert worker.call(code("cy", sent_utils="OWNER = 'edited!'"), owner) == "edited!"
+    assert utils() is before if is_imported else owner() == "edited!"
+
+
 def test_the_modules_from_before_an_edit_are_freed(worker, own_utils):
     before = weakref.ref(worker.call(ANN, utils))
     assert worker.call(code("ann", sent_utils="OWNER = 'edited'"), owner) == "edited"
@@ -203,7 +220,7 @@ def test_the_modules_from_before_an_edit_are_freed(worker, own_utils):
 
 @pytest.mark.parametrize("seed", range(5))
 def test_in_any_order_calls_get_their_sources_and_the_engine_its_files(worker, own_utils, tmp_path, seed):
-    rng, reader = random.Random(seed), "import sent_utils\nOWNER = {!r}"
+    own, rng, reader = None, random.Random(seed), "import sent_utils\nOWNER = {!r}"
     (tmp_path / "sent_more.py").write_text(reader.format("engine"))
 
     def owners():
@@ -221,3 +238,4 @@ def test_in_any_order_calls_get_their_sources_and_the_engine_its_files(worker, o
                 assert worker.call(code(program, **texts), owner) == first
             case "native":
                 assert owners() == ("engine",) * 3
+                assert (own := own or utils()) is utils()
