@@ -23,11 +23,13 @@ from agentflow._util.forks import free_in_children
 __all__ = [
     "Classes",
     "classes_in_use",
+    "definition_of",
     "is_copy",
     "keep_attributes",
     "reading_calls",
     "reading_inputs",
     "reduce_class",
+    "regard_as_copy",
 ]
 
 Classes: TypeAlias = Mapping[str, type]
@@ -82,6 +84,24 @@ def classes_in_use() -> Classes:
 def is_copy(cls: type) -> bool:
     """Return whether a class came from another process, by value."""
     return cls in _identities
+
+
+def definition_of(cls: type) -> str:
+    """Return the id of a class's definition, and recognize it in pickles from now on, as if it had been sent."""
+    from cloudpickle.cloudpickle import _get_or_create_tracker_id
+
+    if (identity := _identities.get(cls)) is not None:
+        return identity.definition
+    definition: str = _get_or_create_tracker_id(cls)
+    _originals[definition] = cls
+    return definition
+
+
+def regard_as_copy(cls: type, definition: str) -> None:
+    """Record that another library may have brought a class here, so that pickling it does not make it the original."""
+    with _lock:
+        if _originals.get(definition) is not cls:
+            _identities.setdefault(cls, _Identity(definition, b""))
 
 
 def keep_attributes(cls: type) -> None:

@@ -24,6 +24,7 @@ from agentflow.execution.cache.serving import Serving
 from agentflow.execution.call_runner import BatchLost, CallRunner
 from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
 from agentflow.execution.engine_calls import Packer
+from agentflow.execution.engine_classes import definitions_by_engine_id
 from agentflow.execution.engine_job import (
     LARGE_BYTES,
     EngineJob,
@@ -144,6 +145,7 @@ class EngineBatch(EngineCall):
             calls=packer.pack(self._context()),
             values=packer.values,
             futures=[each.name for each in packer.futures],
+            definitions=definitions_by_engine_id() if packer.futures else {},
             code=packer.code(),
             cache=cache,
             reads_cache=packer.reads_cache,

@@ -29,6 +29,7 @@ from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.call_runner import CallRunner, HeldInputs
 from agentflow.execution.compile import CallTable
 from agentflow.execution.current_task import enter, follow_libraries, stamp_records
+from agentflow.execution.engine_classes import with_classes
 from agentflow.execution.future_arguments import values_by_name
 from agentflow.execution.global_state.hooks import follow_global_state
 from agentflow.execution.inline_charts import follow_inline_backend
@@ -105,6 +106,8 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
         The results that the orders read, by attempt, and the single items of such results, by attempt and position.
     futures : list of str
         The `FutureArgument.name` of each of the last inputs.
+    definitions : dict
+        The program's `definitions_by_engine_id`, if there are futures.
     code : bytes or int
         The program's packed `RunCode`, or its position among the inputs.
     cache : FarFolder or None
@@ -131,6 +134,7 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
     calls: Parcel
     values: dict[AttemptId | tuple[AttemptId, int], Parcel]
     futures: list[str]
+    definitions: dict[str, str]
     code: bytes | int
     cache: FarFolder | None
     reads_cache: bool
@@ -161,8 +165,7 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
             if self.is_suspect:
                 channel.post(pickle.dumps(Running(True)), waits=True)
                 stack.callback(channel.post, pickle.dumps(Running(False)), waits=True)
-            stack.enter_context(values_by_name(futures))
-            execution = _Execution(self, channel, inputs)
+            execution = _Execution(self, channel, _Values(self, inputs, futures))
             thread = threading.current_thread().name
             outcome, logged = run_captured(execution.run, self.capture, self.program, thread=thread)
             return pickle.dumps((pack_outcome(outcome), logged, os.getpid())), execution.parcels
@@ -171,14 +174,14 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
 class _Execution:
     """One run of a job. Its thread owns it; the thread that cuts the batch short ships and reports under the batch's lock."""
 
-    def __init__(self, job: EngineJob, channel: Channel, inputs: Sequence[Parcel]) -> None:
+    def __init__(self, job: EngineJob, channel: Channel, values: _Values) -> None:
         self.parcels: list[Parcel] = []
         self._job = job
         self._channel = channel
         self._orders = _decode_orders(job.orders)
         self._variables = copy_context()
         """The engine's context variables, such as the one that Dask's `get_worker` reads."""
-        self._values = _Values(job, inputs)
+        self._values = values
         self._ends: list[End] = []
         self._id = os.urandom(8)
         self._shipping = threading.Lock()
@@ -259,16 +262,25 @@ class _Values:
     The job's thread reads it, and the thread that ships a result adds that to `made`.
     """
 
-    def __init__(self, job: EngineJob, inputs: Sequence[Parcel]) -> None:
+    def __init__(self, job: EngineJob, inputs: Sequence[Parcel], futures: dict[str, Any]) -> None:
         self.table = CallTable([], {}, {}, {}, {})
         self.made = dict(job.values)
         self._job = job
         self._inputs = inputs
+        self._futures = futures
         self._sources = {key[0] for key in job.values if isinstance(key, tuple)}
 
     def read_calls(self, orders: Sequence[Order]) -> BatchContext:
         """Unpickle the calls, and return their context."""
-        with reading_calls() as classes:
+        futures = self._futures
+        context = self._read_calls(orders, futures)
+        # Only now are the classes of the calls known.
+        if futures and (rebuilt := with_classes(futures, self.table.classes, self._job.definitions)):
+            return self._read_calls(orders, futures | rebuilt)
+        return context
+
+    def _read_calls(self, orders: Sequence[Order], futures: dict[str, Any]) -> BatchContext:
+        with values_by_name(futures), reading_calls() as classes:
             rows, context, settings = self._open(self._job.calls)
             self.table = table_of(orders, [read_calls(*rows, classes=classes)])
         self.table.settings = settings

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import dataclasses
+import enum
 import functools
 import gc
+import importlib
 import os
 import pickle
 import sys
+import threading
 import time
 from collections import namedtuple
 
@@ -163,6 +166,60 @@ def test_a_large_argument_with_a_future_serves_every_call(engine, cluster, nothi
     table = {n: bytes([n]) * 4000 for n in range(40)} | {"more": engine.put(10)}
     run = cluster.map(lambda n, table: n + table["more"], [engine.put(1), 2, engine.put(3)], table=table)
     assert run.result(timeout=SOON) == [11, 12, 13]
+
+
+def test_a_value_has_the_classes_of_the_call_that_receives_it(engine, cluster, nothing_fetched):
+    # Ray's own pickler sends only local classes by value here.
+    Side = enum.Enum("Side", "LEFT", module="__main__")
+
+    @dataclasses.dataclass
+    class Order:
+        side: Side
+        prices: object
+
+    def check(orders):
+        (order,) = orders
+        order.prices += 1
+        return isinstance(order, Order), order.side is Side.LEFT, int(order.prices.sum())
+
+    future = engine.put(np.array([Order(Side.LEFT, np.zeros(20_000))]))
+    assert cluster.map(check, [future] * 3).result(timeout=SOON) == [(True, True, 20_000)] * 3
+
+
+def test_a_class_that_only_a_future_brings_comes_back_and_later_calls_still_update_it(engine, cluster):
+    class Tariff:
+        rate = 1
+
+    returned = cluster.submit(same, engine.put(Tariff())).result(timeout=SOON)
+    assert type(returned[0][0]) is Tariff
+    Tariff.rate = 2
+    assert cluster.submit(lambda: Tariff.rate).result(timeout=SOON) == 2
+
+
+def test_a_value_that_cannot_be_pickled_gets_the_classes_of_the_call_too(client, on_dask):
+    class Model:
+        def __init__(self):
+            self.guard = threading.Lock()
+
+    future = client.submit(Model, pure=False)
+    run = on_dask.submit(lambda model: (isinstance(model, Model), model.guard.locked()), future)
+    assert run.result(timeout=SOON) == (True, False)
+
+
+def test_a_value_has_the_programs_version_of_its_module(client, on_dask, tmp_path, monkeypatch):
+    source = "class Part:\n    owner = {!r}\ndef check(part): return isinstance(part, Part), part.owner"
+    for name in ("worker", "program"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "scattered_parts.py").write_text(source.format(name))
+    client.run(lambda folder: sys.path.append(folder), str(tmp_path / "worker"))
+    monkeypatch.syspath_prepend(tmp_path / "program")
+    module = importlib.import_module("scattered_parts")
+    try:
+        future = client.scatter(module.Part())
+        assert on_dask.submit(module.check, future).result(timeout=SOON) == (True, "program")
+        assert client.submit(module.check, future).result(timeout=SOON) == (True, "worker")
+    finally:
+        del sys.modules["scattered_parts"]
 
 
 def test_a_call_may_write_to_its_own_copy(engine, cluster):

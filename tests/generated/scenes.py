@@ -613,6 +613,12 @@ def data_on_dask(w):
     yield f"{mapped} = cluster.map({listed(f.name, f'[{listed(*held)}] * 3', f'y={held[0]}', w.options(f))})"
     yield from read(w, run, *flow.handles)
     yield from read(w, mapped)
+    box = w.name("Box")
+    yield (
+        f"class {box}:\n    def __init__(self, content):\n        self.content = content\n"
+        f"boxed = put_on_dask({box}({w.value(2, without)}), 'scatter')\n"
+        f"show(cluster.submit(lambda box: [type(box) is {box}, box.content], boxed, cache=False).result)"
+    )
     yield f"show(lambda: digest(get_from_dask([{listed(*held)}])))"
 
 
