@@ -50,7 +50,7 @@ _REMEDIES: Final = {
     Reason.RATE_LIMIT: "A higher rate_limit=, if the service allows it, would start them sooner",
     Reason.MAX_RUNNING: "A higher max_running= would run more of them at once",
     Reason.LOCK: "Holding it for less time, or separate keys in locks=, would start them sooner",
-    Reason.RESOURCE: "One more suitable worker, from cluster.add_worker(...), would start them sooner",
+    Reason.RESOURCE: "One more suitable worker{source} would start them sooner",
     Reason.MEMORY: "More memory, or smaller partitions, would let more of them run at once",
 }
 
@@ -78,6 +78,8 @@ def bottlenecks(run: Measures) -> Iterator[Bottleneck]:
 
 
 def _limits(run: Measures) -> Iterator[Bottleneck]:
+    # An engine's resources come from its own workers.
+    source = "" if run.setting.has_engines else ", from cluster.add_worker(...),"
     for reason in (Reason.OTHER_RUN, Reason.NO_LEADER, *_REMEDIES):
         causes = [each for each in run.lost if each.reason is reason]
         if not causes:
@@ -88,11 +90,11 @@ def _limits(run: Measures) -> Iterator[Bottleneck]:
         if reason is Reason.OTHER_RUN:
             remedy = _overtaking(run, cause)
         elif reason is Reason.RESOURCE and not run.run.tries:
-            remedy = "A suitable worker, from cluster.add_worker(...), would start them"
+            remedy = f"A suitable worker{source} would start them"
         elif reason is Reason.NO_LEADER or cause == _ANY_WORKER:
             remedy = "No change to the run would help"
         else:
-            remedy = _REMEDIES[reason] + _on_processes(run)
+            remedy = _REMEDIES[reason].format(source=source) + _on_processes(run)
         yield Bottleneck(reason.value, _saved_by_starting(run, reason), fact, remedy)
 
 

@@ -40,6 +40,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         The size of its results, which other processes would have to send.
     is_closed : bool
         Whether the cluster has ended.
+    has_engines : bool
+        Whether some workers pass their calls to Dask or Ray.
     is_warm : bool
         Whether the cluster had finished another run before this one, so that its processes were running.
     queued_until : mapping
@@ -56,6 +58,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     result_bytes: float = 0.0
     losses: Losses = Losses()
     is_closed: bool = False
+    has_engines: bool = False
     is_warm: bool = False
     queued_until: Mapping[str, float] = {}
 

@@ -43,6 +43,7 @@ def setting_of(backend: BackendView, run_id: RunId) -> Setting | None:
         limit=telemetry.held().get(run_id, ""),
         losses=telemetry.losses(run_id),
         is_closed=backend.closed and backend.deployment.holds_nodes,
+        has_engines=any(each.engine for each in plane.workers.values()),
         is_warm=has_released or any(0 <= each.finished_at < run.submitted_at for each in plane.runs.values()),
         queued_until={each: _queued_until(plane.runs[each], run) for each in ahead},
     )
