@@ -260,7 +260,7 @@ class Packer:
         held = set(map(id, _walk((given.fn, given.args, given.kwargs)))) if call.has_handles else None
         try:
             fn, args, kwargs = _replaced(
-                (call.fn, call.args, call.kwargs), functools.partial(self._argument, held)
+                (call.fn, call.args, call.kwargs), functools.partial(self._argument, held), {}
             )
         except Unpicklable:
             # As a part of the whole call, the culprit has a name that the user knows.
@@ -305,10 +305,17 @@ def _walk(value: Any, depth: int = 0) -> Iterator[Any]:
         yield from _walk(each, depth + 1)
 
 
-def _replaced(value: Any, replace: Callable[[Any], Any], depth: int = 0) -> Any:
+def _replaced(value: Any, replace: Callable[[Any], Any], done: dict[int, Any], depth: int = 0) -> Any:
+    """Replace the parts of a value. `done` has the results by `id`, so that a container that occurs twice stays one."""
+    if id(value) in done:
+        return done[id(value)]
     if (old := _children(value, depth)) is None:
-        return replace(value)
-    new = [_replaced(each, replace, depth + 1) for each in old]
-    if all(one is other for one, other in zip(old, new, strict=True)):
-        return value
-    return dict(zip(value, new, strict=True)) if type(value) is dict else type(value)(new)
+        made = replace(value)
+    else:
+        new = [_replaced(each, replace, done, depth + 1) for each in old]
+        if all(one is other for one, other in zip(old, new, strict=True)):
+            made = value
+        else:
+            made = dict(zip(value, new, strict=True)) if type(value) is dict else type(value)(new)
+    done[id(value)] = made
+    return made

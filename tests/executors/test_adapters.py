@@ -225,6 +225,12 @@ def test_a_last_reader_may_receive_an_input_both_directly_and_inside_a_large_arg
     assert cluster.submit(flow, keep=False).result("same", timeout=SOON)
 
 
+def test_a_container_of_a_large_array_that_is_passed_twice_is_one_object(cluster):
+    table = {"values": np.zeros(N)}
+    run = cluster.submit(lambda one, other, more: one is other is more[0], table, table, more=[table])
+    assert run.result(timeout=SOON)
+
+
 def test_a_result_is_not_changed_when_its_function_refills_the_array(cluster):
     def refill(i):
         values = vars(os).setdefault("test_buffer", np.empty(N))
