@@ -77,12 +77,12 @@ class _Replacer(pickle.Pickler):
     def reducer_override(self, obj: Any) -> Any:
         if obj is _held_at:
             return NotImplemented
-        if isinstance(obj, type | FunctionType):
-            own = self._counterparts.get(obj) if isinstance(obj, type) else None
-            own = _in_sent_module(obj) if own is None else own
+        if isinstance(obj, type):
+            own = self._counterparts[obj] if obj in self._counterparts else _in_sent_module(obj)
             self.has_replaced |= own is not obj
             return self._hold(own)
-        if isinstance(obj, self._futures):
+        # A function is not looked up by name: a wrapper has the name of the function that it wraps.
+        if isinstance(obj, (FunctionType, *self._futures)):
             return self._hold(obj)
         try:
             reduce = copyreg.dispatch_table.get(type(obj))
@@ -113,11 +113,11 @@ def _held_at(position: int) -> Any:
     raise AssertionError("only `_Replacer.load` reads these pickles")
 
 
-def _in_sent_module(code: type | FunctionType) -> Any:
-    """Return the class or function of the same name in the program's version of its module, if there is one."""
-    if code.__module__ not in IMPORTER.sources:
-        return code
-    found: Any = importlib.import_module(code.__module__)
-    for part in code.__qualname__.split("."):
+def _in_sent_module(cls: type) -> type:
+    """Return the class of the same name in the program's version of its module, if there is one."""
+    if cls.__module__ not in IMPORTER.sources:
+        return cls
+    found: Any = importlib.import_module(cls.__module__)
+    for part in cls.__qualname__.split("."):
         found = getattr(found, part, None)
-    return found if isinstance(found, type if isinstance(code, type) else FunctionType) else code
+    return found if isinstance(found, type) else cls

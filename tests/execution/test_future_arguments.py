@@ -222,6 +222,15 @@ def test_a_value_has_the_programs_version_of_its_module(client, on_dask, tmp_pat
         del sys.modules["scattered_parts"]
 
 
+def test_a_wrapper_in_a_value_is_not_taken_for_the_function_whose_name_it_has(client, on_dask):
+    @functools.wraps(until)
+    def wrapper():
+        return "wrapped"
+
+    future = client.submit(lambda: wrapper, pure=False)
+    assert on_dask.submit(lambda function: function(), future).result(timeout=SOON) == "wrapped"
+
+
 def test_a_call_may_write_to_its_own_copy(engine, cluster):
     values = engine.put(np.zeros(100_000))
     assert cluster.map(bump, range(40), values=values).result(timeout=SOON) == [100_000] * 40
