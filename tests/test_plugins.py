@@ -1,4 +1,4 @@
-"""The plugins in `support` retry few tests, notice logged exceptions, and put every test file into a suite that CI runs."""
+"""The plugins in `support` isolate files, retry few tests, notice logged exceptions, and put every file into a CI suite."""
 
 import os
 import re
@@ -32,6 +32,8 @@ def run_pytest(folder):
             "-m",
             "pytest",
             "-q",
+            "-p",
+            "isolation",
             "-p",
             "retries",
             "-p",
@@ -96,6 +98,24 @@ def test_an_exception_on_the_loop_fails_a_test_that_does_not_expect_it_without_a
         output
     )
     assert "retried" not in output
+
+
+CHANGES = """
+import os, sys
+
+def test_starts_afresh_and_changes_everything():
+    assert "vendored" not in sys.path and "ADDED" not in os.environ and os.environ["DELETED"] == "1"
+    sys.path.insert(0, "vendored")
+    os.environ["ADDED"] = os.environ.pop("DELETED")
+"""
+
+
+def test_a_file_does_not_get_the_path_and_the_variables_that_an_earlier_one_left(tmp_path, monkeypatch):
+    monkeypatch.setenv("DELETED", "1")
+    for name in ("test_first.py", "test_second.py"):
+        (tmp_path / name).write_text(CHANGES)
+    output = run_pytest(tmp_path).stdout
+    assert "2 passed" in output, output
 
 
 def test_the_plugins_name_files_that_exist():

@@ -2,7 +2,7 @@
 
 import datetime
 import math
-import os
+import threading
 from contextlib import ExitStack
 
 import msgspec
@@ -10,7 +10,6 @@ import pytest
 
 import agentflow as af
 from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS
-from agentflow.remote import node_lock
 from agentflow.remote.home import Home
 from agentflow.remote.home_settings import changed_settings, new_settings
 
@@ -127,8 +126,8 @@ def test_settings_of_a_running_home_change_unless_a_run_would_be_interrupted(tmp
         assert first.home.settings().health["offline_after_secs"] == 10
         waiting.cancel()
         with af.Cluster(home=tmp_path, health=health, executor="threads") as second:
-            pid = second.submit(os.getpid).result(timeout=90)
-            assert pid == node_lock.holder(second.home.lock_file("worker-1"))
+            thread = second.submit(lambda: threading.current_thread().name).result(timeout=90)
+            assert thread.startswith("worker-1/")  # a pool process calls it on its main thread
             assert second.home.node("master-1").life == 2
             assert first.read(lambda: first._backend.deployment.health) == health
             assert first.submit(abs, -1).result(timeout=90) == 1
