@@ -185,10 +185,12 @@ class _Turns:
             last.modules |= {name: removed[name] for name in removed.keys() - restored.keys()}
         if turn.hides_own:
             self._resting = last
+        self._drop_unneeded(code.program)
+
+    def _drop_unneeded(self, program: str) -> None:
+        """Forget the earlier turns that have no modules, and those of a program that none of the waiting calls can use."""
         for each in list(self._earlier):
-            is_outdated = each.program == code.program and not any(
-                each.suits(call.code) for call in self._waiting
-            )
+            is_outdated = each.program == program and not any(each.suits(call.code) for call in self._waiting)
             if is_outdated or not each.modules:
                 self._earlier.remove(each)
 
