@@ -36,6 +36,7 @@ Running:
 - `shared_slots` implements `concurrency=`. `async_objects` finds the calls that need the common event loop.
 - `engine_batch` sends a batch to Dask or Ray, `engine_calls` packs it, `engine_job` runs it there, and `sent_modules` lets
   programs with different modules take turns there. `importer` imports the user's modules in every worker that outlives a program.
+- `pickle_pieces` lets the large arguments of such a batch travel separately, and still share objects with the rest.
 - `future_arguments` replaces the futures of Dask and Ray by their values, and `engine_classes` gives those the
   classes of the call.
 - `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it

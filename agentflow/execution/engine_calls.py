@@ -6,10 +6,13 @@ there for as long as this process holds it.
 
 from __future__ import annotations
 
+import dataclasses
 import functools
+import math
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Sequence
 from itertools import islice
+from operator import attrgetter
 from typing import Any, Final
 
 from agentflow.core.control.commands import TaskKind
@@ -27,6 +30,7 @@ from agentflow.execution.future_arguments import (
     count_sharing,
     pickled_by_name,
 )
+from agentflow.execution.pickle_pieces import Piece, Pieces, Places
 from agentflow.execution.run_code import CodeRecorder
 from agentflow.execution.sent_calls import pack_calls, taken_by
 from agentflow.execution.stored_flow import SentHandles
@@ -45,7 +49,7 @@ INLINE_CODE_BYTES: Final = 1 << 14
 JOINED_BYTES: Final = 1 << 22
 """The most data that the later orders of a job add to that of its first. The engine moves all of it to one worker."""
 
-_SEARCH_DEPTH: Final = 4
+_SEARCH_DEPTH: Final = 2
 _SEARCH_WIDTH: Final = 32
 """Large arguments are looked for this deep inside lists, tuples and dicts of at most this length."""
 
@@ -60,6 +64,18 @@ Threads share it without a lock. A lost update costs one more transfer.
 """
 
 
+@dataclasses.dataclass
+class _Argument:
+    """A large part of a run's calls, the size of its own pickle, and the pieces that were sent for it.
+
+    Of those it keeps the last one that borrows objects, under True, and the one that does not.
+    """
+
+    value: Any
+    size: int
+    sent: dict[bool, tuple[Piece, EngineValue]] = dataclasses.field(default_factory=dict)
+
+
 class _RunParts:
     """What the calls of one run share on an engine: the user's modules, and large arguments by `id`.
 
@@ -68,7 +84,8 @@ class _RunParts:
 
     def __init__(self) -> None:
         self.code = _recorder.pack()
-        self.arguments: dict[int, tuple[object, EngineValue]] = {}
+        self.sent_code: EngineValue | None = None
+        self.arguments: dict[int, _Argument] = {}
 
 
 class Packer:
@@ -106,11 +123,15 @@ class Packer:
         table.shipped[adapter.engine] = self._run
         self._handles = SentHandles()
         self._sent_calls: dict[int, Call | None] = {}
-        self._replacements: dict[int, tuple[object, Any]] = {}
-        """Each argument and what is sent for it, by `id`, so that one that is passed twice arrives as one object."""
+        self._measured: set[int] = set()
+        """The ids of the parts of `_sent_calls`."""
+        self._pieces = Pieces()
+        self._arguments: list[tuple[int, Places]] = []
+        """For each of the pieces, its position among the inputs and what it borrows."""
         self._sources: dict[AttemptId, Any] = {}
         """The lists in this process from which orders take items."""
         self._bytes = 0
+        self._limit = math.inf
 
     def add(self, orders: Sequence[Order]) -> None:
         """Take orders for as long as they belong in one job. Raise the error of the first, if it cannot be sent."""
@@ -123,12 +144,12 @@ class Packer:
     def _add_fitting(self, orders: Sequence[Order]) -> None:
         made_here = {order.attempt for order in orders}
         self._add(orders[0], made_here)
-        self.count, limit = 1, self._bytes + JOINED_BYTES
+        self.count, self._limit = 1, self._bytes + JOINED_BYTES
         for order in islice(orders, 1, None):
-            sizes = [len(each) for each in (self.values, self.inputs, self._sent_calls)]
+            sizes = [len(each) for each in (self.values, self.inputs, self._sent_calls, self._arguments)]
             try:
                 self._add(order, made_here)
-                fits = self._bytes <= limit
+                fits = self._bytes <= self._limit
             except (AgentflowError, InputsLost):  # it reports that as the first order of another job
                 fits = False
             if not fits:
@@ -137,6 +158,9 @@ class Packer:
             self.count += 1
 
     def _drop_after(self, sizes: list[int]) -> None:
+        *sizes, pieces = sizes
+        del self._arguments[pieces:]
+        self._pieces.truncate(pieces)
         tables: list[dict[Any, Any]] = [self.values, self.inputs, self._sent_calls]
         for table, size in zip(tables, sizes, strict=True):
             while len(table) > size:
@@ -145,7 +169,7 @@ class Packer:
 
     def _add(self, order: Order, made_here: set[AttemptId]) -> None:
         if order.call not in self._sent_calls:
-            self._sent_calls[order.call] = self._call(self._table.calls[order.call])
+            self._add_call(order.call)
         for at, (task, attempt) in enumerate(taken_by(order, self._table) if order.inputs else ()):
             try:
                 if at == 0 and order.kind is TaskKind.ITEM:
@@ -155,18 +179,22 @@ class Packer:
             except ObjectLost:
                 raise inputs_lost(self._objects, order, task, made_here) from None
 
-    def pack(self, context: BatchContext) -> Parcel:
+    def pack(self, context: BatchContext) -> list[tuple[Parcel | int, Places]]:
         """Return the `EngineJob.calls` of the orders."""
         positions, calls = list(self._sent_calls), list(self._sent_calls.values())
         rows = pack_calls(self._table, positions, calls, is_reused=self.count > 1)
+        settings = self._table.settings._replace(annotations={})
         with pickled_by_name(self.futures):
-            return parcel_of((rows, context, self._table.settings._replace(annotations={})), "the call")
+            return [*self._arguments, self._pieces.finish((rows, context, settings), "the call")]
 
     def code(self) -> bytes | int:
         """Return the user's modules, or their position among the inputs."""
-        code = self._run.code
-        sent = self._send_argument(code, INLINE_CODE_BYTES, is_held=True)
-        return code if sent is None else self._position(sent)
+        run = self._run
+        if len(run.code) < INLINE_CODE_BYTES:
+            return run.code
+        if (sent := run.sent_code) is None or sent.is_lost:
+            sent = run.sent_code = self._send(parcel_of(run.code, "the call"))
+        return self._position(sent)
 
     # --- Results of other tasks -------------------------------------------------------------------------------
 
@@ -251,71 +279,68 @@ class Packer:
 
     # --- Functions and arguments ------------------------------------------------------------------------------
 
-    def _call(self, given: Call | None) -> Call | None:
-        """Return a call with references in place of its large parts."""
+    def _add_call(self, at: int) -> None:
+        """Take a call, and send its large parts unless they exceed the job's limit."""
+        given = self._table.calls[at]
         (call,) = self._handles.replace_in([given])
+        self._sent_calls[at] = call
         if call is None or given is None:
-            return None
+            return
         # Other calls may share the parts that the run holds, but not the copies in which handles were replaced.
-        held = set(map(id, _walk((given.fn, given.args, given.kwargs)))) if call.has_handles else None
+        held = set(map(id, _parts_of(given))) if call.has_handles else None
         try:
-            fn, args, kwargs = _replaced(
-                (call.fn, call.args, call.kwargs), functools.partial(self._argument, held), {}
-            )
+            large = [each for part in _parts_of(call) if (each := self._measure(part)) is not None]
         except Unpicklable:
             # As a part of the whole call, the culprit has a name that the user knows.
             parcel_of(functools.partial(call.fn, *call.args, **call.kwargs), "the call")
             raise
-        return Call(fn, args, kwargs, call.has_handles)
+        # The largest gets what they share, since a piece that borrows is less often of use again.
+        for argument in sorted(large, key=attrgetter("size"), reverse=True):
+            if held is None or id(argument.value) in held:
+                self._run.arguments[id(argument.value)] = argument
+            if not self._pieces.has(argument.value):
+                self._add_argument(argument)
 
-    def _argument(self, held: set[int] | None, value: Any) -> Any:
-        if type(value) in _ALWAYS_SMALL:
-            return value
-        if id(value) not in self._replacements:
-            sent = self._send_argument(value, LARGE_BYTES, is_held=held is None or id(value) in held)
-            self._replacements[id(value)] = value, value if sent is None else self._part(sent)
-        return self._replacements[id(value)][1]
-
-    def _send_argument(self, value: Any, least_bytes: int, *, is_held: bool) -> EngineValue | None:
-        _, sent = self._run.arguments.get(id(value), (None, None))
-        if sent is None or sent.is_lost:
-            if (parcel := parcel_of(value, "the call")).size < least_bytes:
-                self._bytes += parcel.size
-                return None
-            sent = self._send(parcel)
-            if is_held:
-                self._run.arguments[id(value)] = value, sent
-        return sent
-
-
-def _children(value: Any, depth: int) -> list[Any] | None:
-    """Return the items of a container that is searched for large arguments, or None for any other value."""
-    if (
-        depth >= _SEARCH_DEPTH
-        or type(value) not in (tuple, list, dict)
-        or (depth > 1 and len(value) > _SEARCH_WIDTH)
-    ):
+    def _measure(self, value: Any) -> _Argument | None:
+        """Return a part of a call if it is large and new to this job. Count the size of a small one."""
+        if type(value) in _ALWAYS_SMALL or id(value) in self._measured or self._pieces.has(value):
+            return None
+        self._measured.add(id(value))
+        if (known := self._run.arguments.get(id(value))) is not None:
+            return known
+        if (size := parcel_of(value, "the call").size) >= LARGE_BYTES:
+            return _Argument(value, size)
+        self._bytes += size
         return None
-    return list(value.values() if type(value) is dict else value)
 
-
-def _walk(value: Any, depth: int = 0) -> Iterator[Any]:
-    yield value
-    for each in _children(value, depth) or ():
-        yield from _walk(each, depth + 1)
-
-
-def _replaced(value: Any, replace: Callable[[Any], Any], done: dict[int, Any], depth: int = 0) -> Any:
-    """Replace the parts of a value. `done` has the results by `id`, so that a container that occurs twice stays one."""
-    if id(value) in done:
-        return done[id(value)]
-    if (old := _children(value, depth)) is None:
-        made = replace(value)
-    else:
-        new = [_replaced(each, replace, done, depth + 1) for each in old]
-        if all(one is other for one, other in zip(old, new, strict=True)):
-            made = value
+    def _add_argument(self, argument: _Argument) -> None:
+        if self._bytes + argument.size > self._limit:  # its order is left for another job
+            self._bytes += argument.size
+            return
+        pieces = self._pieces
+        for piece, sent in list(argument.sent.values()):
+            if pieces.admits(piece) and not sent.is_lost:
+                break
         else:
-            made = dict(zip(value, new, strict=True)) if type(value) is dict else type(value)(new)
-    done[id(value)] = made
-    return made
+            piece, parcel = pieces.make(argument.value, "the call")
+            if parcel.size < LARGE_BYTES:  # other pieces have the rest
+                self._bytes += parcel.size
+                return
+            sent = self._send(parcel)
+            argument.sent[bool(piece.borrowed)] = piece, sent
+        self._arguments.append((self._position(sent), pieces.add(piece)))
+
+
+def _parts_of(call: Call) -> list[Any]:
+    """Return the function and the arguments of a call, with short containers replaced by their items."""
+    parts = [call.fn]
+    for each in (*call.args, *call.kwargs.values()):
+        parts += _items_of(each, _SEARCH_DEPTH)
+    return parts
+
+
+def _items_of(value: Any, depth: int) -> list[Any]:
+    if not depth or type(value) not in (tuple, list, dict) or len(value) > _SEARCH_WIDTH:
+        return [value]
+    items = value.values() if type(value) is dict else value
+    return [each for item in items for each in _items_of(item, depth - 1)]

@@ -34,6 +34,7 @@ from agentflow.execution.future_arguments import values_by_name
 from agentflow.execution.global_state.hooks import follow_global_state
 from agentflow.execution.inline_charts import follow_inline_backend
 from agentflow.execution.live_output import OutputBoard
+from agentflow.execution.pickle_pieces import Places, read_pieces
 from agentflow.execution.sent_calls import read_calls, table_of
 from agentflow.execution.sent_modules import importing_from
 from agentflow.execution.shipping import Pickled
@@ -100,8 +101,9 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
     ----------
     orders : bytes
         The orders, as MessagePack.
-    calls : Parcel
-        The output of `pack_calls`, the `BatchContext` and the `CallerSettings`.
+    calls : list
+        The output of `pack_calls`, the `BatchContext` and the `CallerSettings`, for `read_pieces`. In place of the
+        parcel of a large argument is its position among the inputs.
     values : dict
         The results that the orders read, by attempt, and the single items of such results, by attempt and position.
     futures : list of str
@@ -131,7 +133,7 @@ class EngineJob(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     orders: bytes
-    calls: Parcel
+    calls: list[tuple[Parcel | int, Places]]
     values: dict[AttemptId | tuple[AttemptId, int], Parcel]
     futures: list[str]
     definitions: dict[str, str]
@@ -280,8 +282,11 @@ class _Values:
         return context
 
     def _read_calls(self, orders: Sequence[Order], futures: dict[str, Any]) -> BatchContext:
+        pickles = [
+            (self._inputs[at] if isinstance(at, int) else at, places) for at, places in self._job.calls
+        ]
         with values_by_name(futures), reading_calls() as classes:
-            rows, context, settings = self._open(self._job.calls)
+            rows, context, settings = read_pieces(pickles)
             self.table = table_of(orders, [read_calls(*rows, classes=classes)])
         self.table.settings = settings
         return cast("BatchContext", context)

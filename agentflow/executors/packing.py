@@ -14,7 +14,7 @@ from typing import Any
 from agentflow._util.reach import SCALARS, Links, Part, parts_of
 from agentflow._util.text import a_kind
 from agentflow.errors import Unpicklable
-from agentflow.executors.pickling import BufferCallback, dumps, is_picklable
+from agentflow.executors.pickling import BufferCallback, PickleLinks, dumps, is_picklable
 
 _SHOWN_STEPS = 6
 """A message names this many steps of the path to the part that fails."""
@@ -29,7 +29,12 @@ _MANAGER = "share one from multiprocessing.Manager() instead, such as its Lock()
 
 
 def pack(
-    value: Any, subject: str, *, advice: str = ADVICE, buffer_callback: BufferCallback | None = None
+    value: Any,
+    subject: str,
+    *,
+    advice: str = ADVICE,
+    buffer_callback: BufferCallback | None = None,
+    links: PickleLinks | None = None,
 ) -> bytes:
     """Pickle a value, or raise `Unpicklable` with the path to the part that fails.
 
@@ -43,6 +48,8 @@ def pack(
         The remedy that the error message suggests.
     buffer_callback : callable, optional
         As for `pickle.dumps`.
+    links : PickleLinks, optional
+        Refers to the objects of other pickles.
 
     Examples
     --------
@@ -56,7 +63,7 @@ def pack(
     of a process), or run the task with executor='threads'
     """
     try:
-        return dumps(value, buffer_callback)
+        return dumps(value, buffer_callback, links)
     except Unpicklable as error:  # a part raised its own explanation
         raise Unpicklable(
             f"{subject} cannot be sent to another process: {error}", culprit=error.culprit

@@ -21,7 +21,7 @@ from collections import ChainMap
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
-from typing import Any, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from agentflow._util.cells import cell_lines, register_cell
 from agentflow._util.garbage import gc_paused
@@ -43,6 +43,16 @@ _reducers: list[Reducer] = []
 
 REDUCERS_BY_TYPE: dict[type, Callable[[Any], Any]] = {}
 """Like `copyreg.dispatch_table`, for this pickler alone. Modules add to it when they are imported."""
+
+
+class PickleLinks(Protocol):
+    """Connects a pickle to others. The members replace those of cloudpickle's pickler."""
+
+    globals_ref: dict[int, dict[str, Any]]
+
+    def persistent_id(self, obj: Any) -> Any:
+        """Return what stands for an object that is in another pickle, or None."""
+        ...
 
 
 def unpack(data: bytes) -> Any:
@@ -88,10 +98,15 @@ def has_bytecode(value: Any) -> bool:
     return bool(found)
 
 
-def dumps(value: Any, buffer_callback: BufferCallback | None = None) -> bytes:
+def dumps(
+    value: Any, buffer_callback: BufferCallback | None = None, links: PickleLinks | None = None
+) -> bytes:
     """Pickle a value. Errors are raised unchanged."""
     buffer = io.BytesIO()
-    _pickler()(buffer, buffer_callback=buffer_callback).dump(value)
+    pickler = _pickler()(buffer, buffer_callback=buffer_callback)
+    if links is not None:
+        pickler.persistent_id, pickler.globals_ref = links.persistent_id, links.globals_ref
+    pickler.dump(value)
     return buffer.getvalue()
 
 

@@ -20,6 +20,7 @@ from contextlib import ExitStack
 
 import cloudpickle
 import numpy as np
+import pandas as pd
 import process_state
 import pytest
 from local_dask import local_dask
@@ -229,6 +230,45 @@ def test_a_container_of_a_large_array_that_is_passed_twice_is_one_object(cluster
     table = {"values": np.zeros(N)}
     run = cluster.submit(lambda one, other, more: one is other is more[0], table, table, more=[table])
     assert run.result(timeout=SOON)
+
+
+class Holder:
+    def __init__(self, content):
+        self.content = content
+
+
+def test_an_item_is_found_in_a_large_table_by_identity_and_the_table_is_sent_once(cluster, moved):
+    keys = [Holder(i) for i in range(40)]
+    table = {"large": np.random.default_rng(1).random(N), **{key: key.content for key in keys}}
+    run = cluster.map(lambda key, table: table[key], keys, table=table)
+    assert (run.result(timeout=SOON), moved) == (list(range(40)), ["put"])
+
+
+@pytest.mark.parametrize("way", ["argument", "attribute", "deep"])
+def test_arguments_that_share_a_large_array_share_its_copy_and_it_is_sent_once(cluster, moved, way):
+    weights = np.random.default_rng(list(b"shared " + way.encode())).random(N)
+    other, find = {
+        "argument": (weights, lambda other: other),
+        "attribute": (Holder(weights), lambda other: other.content),
+        "deep": ([[[[weights]]]], lambda other: other[0][0][0][0]),
+    }[way]
+
+    def train(step, model, other):
+        model.content[0] = step
+        return find(other)[0]
+
+    run = cluster.map(train, range(8), model=Holder(weights), other=other)
+    assert (run.result(timeout=SOON), moved) == (list(range(8)), ["put"])
+
+
+def test_frames_that_are_compared_in_pairs_are_not_sent_for_each_pair(cluster, moved):
+    def compare(one, other):
+        return one.x.sum() - other.x.sum()
+
+    whole = pd.DataFrame({"x": np.random.default_rng(2).random(6 * N), "name": "a"})
+    pairs = list(itertools.combinations([whole.iloc[at * N : (at + 1) * N] for at in range(6)], 2))
+    assert cluster.starmap(compare, pairs).result(timeout=SOON) == [compare(*each) for each in pairs]
+    assert moved in (["put"] * count for count in range(6, 13))  # with and without the labels that they share
 
 
 def test_a_result_is_not_changed_when_its_function_refills_the_array(cluster):

@@ -306,6 +306,10 @@ def lookup_table(w):
     for _ in range(2):
         yield f"show(cluster.map({name}, range(7), y={table}).result)"
         yield f"{table}[1].append(5)"
+    yield (
+        f"def {name}(x, y):\n    return [key for key, row in y.items() if row is x]\n"
+        f"show(cluster.map({name}, [{table}[2], {table}[0], [1]], y={table}).result)"
+    )
 
 
 @scene(0.5)
