@@ -30,6 +30,8 @@ from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.batches import EveryItem, map_in_batches
+from agentflow.ids import TaskId
+from agentflow.objects.copying import CopyContext
 from agentflow.observe.tables.layout import Layout
 from agentflow.observe.tables.tidy import exact_column
 
@@ -141,8 +143,13 @@ def apply_flow(fn: Callable[..., Any], rows: Any, chunksize: int | None, options
         tasks = flow.map(call, items, **options)
     else:
         tasks = map_in_batches(flow, call, items, chunksize, options, EveryItem)
-    flow.rows, flow.row_layout = {tasks.id: frame}, layout
+    _keep_rows(flow, tasks.id, frame, layout)
     return flow
+
+
+def _keep_rows(flow: Workflow, task: TaskId, frame: pd.DataFrame, layout: Layout) -> None:
+    # The calls have the original cells: submission copies them together with the keywords, which may share them.
+    flow.rows, flow.row_layout = {task: CopyContext().copy_all(frame)}, layout
 
 
 def _takes_columns(
@@ -269,7 +276,7 @@ def _flow_of_columns(
         count = len(items_of([()] * len(frame)))  # which refuses too many
         # The tasks call `fn` itself, so that views, errors and the cache see the names of its arguments.
         tasks = map_columns(flow, call, CallColumns(Call(fn), columns, call.names, count), options)
-    flow.rows, flow.row_layout = {tasks.id: frame}, Layout(concatenates=False)
+    _keep_rows(flow, tasks.id, frame, Layout(concatenates=False))
     return flow
 
 

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 from agentflow._util.garbage import gc_paused
 from agentflow._util.text import a_kind
 from agentflow.errors import InvalidConfig
-from agentflow.objects.copying import CopyContext
 from agentflow.observe.tables.layout import Layout
 from agentflow.observe.tables.tidy import EXACT_FLOAT_MAX, exact_column
 
@@ -19,7 +18,7 @@ __all__ = ["copy_as_frame", "read_groups", "read_rows"]
 
 
 def copy_as_frame(rows: Any) -> pd.DataFrame:
-    """Return the rows as a DataFrame that shares no mutable part with them."""
+    """Return the rows as a new DataFrame. Its cells are the same objects."""
     import pandas as pd
 
     is_records = isinstance(rows, list | tuple) and all(isinstance(each, Mapping) for each in rows)
@@ -34,8 +33,7 @@ def copy_as_frame(rows: Any) -> pd.DataFrame:
         frame = pd.DataFrame(rows) if isinstance(rows, pd.DataFrame | pd.Series) else _exact_frame(rows)
     except ValueError as error:
         raise InvalidConfig(f"the rows are not a table: {error}", field="rows") from None
-    copied: pd.DataFrame = CopyContext().copy_all(frame.copy())  # for cells that are lists or other objects
-    return copied
+    return frame.copy()
 
 
 def _exact_frame(rows: Any) -> pd.DataFrame:

@@ -127,6 +127,13 @@ def test_reuse_computes_only_the_rows_that_changed(sim):
     assert again.frames.attempts().task.tolist() == ["pow[1]"]
 
 
+def test_reuse_computes_a_row_whose_cell_was_changed_in_place(sim):
+    rows = pd.DataFrame({"values": [[1], [2]]})
+    run = sim.apply(sum, rows["values"]).wait()
+    rows["values"][1].append(5)
+    assert sim.apply(sum, rows["values"], reuse=run).result() == [1, 7]
+
+
 # --- grid ---------------------------------------------------------------------------------------------------
 
 
@@ -310,6 +317,23 @@ def test_another_program_gets_the_same_table(at_home, chunksize):
 def test_a_column_that_cannot_be_pickled_is_named_at_a_home(at_home):
     with pytest.raises(af.Unpicklable, match="guard"):
         at_home.apply(lambda n: n, {"n": [1], "guard": [threading.Lock()]})
+
+
+@CHUNKS
+@pytest.mark.parametrize("way", ["row", "columns", "series", "groups"])
+def test_a_cell_that_is_also_in_a_keyword_is_the_same_object_there(sim, way, chunksize):
+    class Node:
+        pass
+
+    nodes = [Node() for _ in range(3)]
+    frame = pd.DataFrame({"node": nodes})
+    fn, rows = {
+        "row": (lambda row, known: row["node"] in known, frame),
+        "columns": (lambda node, known: node in known, frame),
+        "series": (lambda value, known: value in known, frame.node),
+        "groups": (lambda group, known: group.iloc[0] in known, frame.node.groupby(level=0)),
+    }[way]
+    assert sim.apply(fn, rows, known=set(nodes[1:]), chunksize=chunksize).result() == [False, True, True]
 
 
 @CHUNKS
