@@ -103,14 +103,19 @@ def test_an_exception_on_the_loop_fails_a_test_that_does_not_expect_it_without_a
 CHANGES = """
 import os, sys
 
-def test_starts_afresh_and_changes_everything():
-    assert "vendored" not in sys.path and "ADDED" not in os.environ and os.environ["DELETED"] == "1"
-    sys.path.insert(0, "vendored")
+def test_starts_afresh_and_changes_everything(tmp_path):
+    assert not any(os.path.isdir(f"{each}/written") for each in sys.path)
+    assert not any(name.startswith("written") for name in sys.modules)
+    assert "ADDED" not in os.environ
     os.environ["ADDED"] = os.environ.pop("DELETED")
+    (tmp_path / "written").mkdir()
+    (tmp_path / "written" / "prices.py").touch()
+    sys.path.insert(0, str(tmp_path))
+    import written.prices
 """
 
 
-def test_a_file_does_not_get_the_path_and_the_variables_that_an_earlier_one_left(tmp_path, monkeypatch):
+def test_a_file_does_not_get_the_path_variables_and_modules_of_an_earlier_one(tmp_path, monkeypatch):
     monkeypatch.setenv("DELETED", "1")
     for name in ("test_first.py", "test_second.py"):
         (tmp_path / name).write_text(CHANGES)
