@@ -23,7 +23,7 @@ from agentflow.execution.cache.private_files import unlink
 from agentflow.execution.cache.serving import Serving
 from agentflow.execution.call_runner import BatchLost, CallRunner
 from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
-from agentflow.execution.engine_calls import Packer
+from agentflow.execution.engine_calls import Arguments, Packer
 from agentflow.execution.engine_classes import definitions_by_engine_id
 from agentflow.execution.engine_job import (
     LARGE_BYTES,
@@ -108,6 +108,7 @@ class EngineBatch(EngineCall):
         self._context = functools.cache(work.sent_context)
         self._lock = threading.Lock()
         self._inputs: list[EngineValue | FutureArgument] = []
+        self._arguments = Arguments()
         self._references: Sequence[Any] = ()
         """Those of the reports that are being completed."""
         self._execution = b""
@@ -132,6 +133,7 @@ class EngineBatch(EngineCall):
         first, table = work.orders[0], calls.table(work.orders[0])
         cache = self._far_folder(table)
         packer = Packer(adapter, calls, table, may_read_cache=cache is not None)
+        self._arguments = packer.arguments
         try:
             packer.add(work.orders)
         finally:  # an error is that of the first order
@@ -224,7 +226,8 @@ class EngineBatch(EngineCall):
         """Complete the remaining attempts after the job has ended."""
         received, outcome.value = outcome.value, None
         with self._lock:
-            self._inputs = []
+            self._arguments.hold_briefly()
+            self._inputs, self._arguments = [], Arguments()
             if self._probe:
                 unlink(self._probe)
             if outcome.error is None and self._is_first_execution(received.progress):

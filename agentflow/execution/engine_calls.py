@@ -35,13 +35,14 @@ from agentflow.execution.run_code import CodeRecorder
 from agentflow.execution.sent_calls import pack_calls, taken_by
 from agentflow.execution.stored_flow import SentHandles
 from agentflow.executors.adapters.base import Adapter
+from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId
 from agentflow.objects.base import Reference
 from agentflow.objects.engine_values import EngineParts, EngineValue, Part
 from agentflow.objects.lending import StoredValue
 from agentflow.objects.parcels import Parcel
 
-__all__ = ["Packer"]
+__all__ = ["Arguments", "Packer"]
 
 INLINE_CODE_BYTES: Final = 1 << 14
 """Up to this compressed size, the user's modules travel with each job. As an input they would affect its placement."""
@@ -49,11 +50,16 @@ INLINE_CODE_BYTES: Final = 1 << 14
 JOINED_BYTES: Final = 1 << 22
 """The most data that the later orders of a job add to that of its first. The engine moves all of it to one worker."""
 
+HELD_SECS: Final = 1.0
+"""How long the pieces of large arguments outlast the last job of their run. A later job pickles them again."""
+
 _SEARCH_DEPTH: Final = 2
 _SEARCH_WIDTH: Final = 32
 """Large arguments are looked for this deep inside lists, tuples and dicts of at most this length."""
 
 _ALWAYS_SMALL: Final = frozenset({type(None), bool, int, float})
+
+_holding: Final = Alarms()
 
 _recorder: Final = CodeRecorder(limit_bytes=1 << 23)
 
@@ -76,8 +82,20 @@ class _Argument:
     sent: dict[bool, tuple[Piece, EngineValue]] = dataclasses.field(default_factory=dict)
 
 
+class Arguments(dict[int, _Argument]):
+    """The large parts of a run's calls, by `id`.
+
+    Only its jobs hold this, since the pieces keep alive what a function reads, also a global that the program has deleted.
+    """
+
+    def hold_briefly(self) -> None:
+        """Keep it for a job that may follow."""
+        if self:
+            _holding.set(lambda: self, HELD_SECS)
+
+
 class _RunParts:
-    """What the calls of one run share on an engine: the user's modules, and large arguments by `id`.
+    """What the calls of one run share on an engine: the user's modules, and large arguments.
 
     The threads that pack calls share it without a lock; at worst, two of them send the same value.
     """
@@ -85,7 +103,14 @@ class _RunParts:
     def __init__(self) -> None:
         self.code = _recorder.pack()
         self.sent_code: EngineValue | None = None
-        self.arguments: dict[int, _Argument] = {}
+        self.sent_arguments: dict[tuple[int, bool], EngineValue] = {}
+        """Keeps the pieces on the engine, where `_sent` finds them even after their `Arguments` are gone."""
+        self._arguments = weakref.ref(Arguments())
+
+    def arguments(self) -> Arguments:
+        if (found := self._arguments()) is None:
+            self._arguments = weakref.ref(found := Arguments())
+        return found
 
 
 class Packer:
@@ -101,6 +126,8 @@ class Packer:
         The values on the engine that the job refers to, with their positions, and their references.
     futures : list of FutureArgument
         The futures among the arguments whose values the engine has.
+    arguments : Arguments
+        Those of the run, which the job should hold until it ends.
     reads_cache : bool
         Whether the job has to read the run's cache, which it does only if it `may_read_cache`.
     """
@@ -121,12 +148,13 @@ class Packer:
         self._may_read_cache = may_read_cache
         self._run: _RunParts = table.shipped.get(adapter.engine) or _RunParts()
         table.shipped[adapter.engine] = self._run
+        self.arguments = self._run.arguments()
         self._handles = SentHandles()
         self._sent_calls: dict[int, Call | None] = {}
         self._measured: set[int] = set()
         """The ids of the parts of `_sent_calls`."""
         self._pieces = Pieces()
-        self._arguments: list[tuple[int, Places]] = []
+        self._placed: list[tuple[int, Places]] = []
         """For each of the pieces, its position among the inputs and what it borrows."""
         self._sources: dict[AttemptId, Any] = {}
         """The lists in this process from which orders take items."""
@@ -146,7 +174,7 @@ class Packer:
         self._add(orders[0], made_here)
         self.count, self._limit = 1, self._bytes + JOINED_BYTES
         for order in islice(orders, 1, None):
-            sizes = [len(each) for each in (self.values, self.inputs, self._sent_calls, self._arguments)]
+            sizes = [len(each) for each in (self.values, self.inputs, self._sent_calls, self._placed)]
             try:
                 self._add(order, made_here)
                 fits = self._bytes <= self._limit
@@ -159,7 +187,7 @@ class Packer:
 
     def _drop_after(self, sizes: list[int]) -> None:
         *sizes, pieces = sizes
-        del self._arguments[pieces:]
+        del self._placed[pieces:]
         self._pieces.truncate(pieces)
         tables: list[dict[Any, Any]] = [self.values, self.inputs, self._sent_calls]
         for table, size in zip(tables, sizes, strict=True):
@@ -185,7 +213,7 @@ class Packer:
         rows = pack_calls(self._table, positions, calls, is_reused=self.count > 1)
         settings = self._table.settings._replace(annotations={})
         with pickled_by_name(self.futures):
-            return [*self._arguments, self._pieces.finish((rows, context, settings), "the call")]
+            return [*self._placed, self._pieces.finish((rows, context, settings), "the call")]
 
     def code(self) -> bytes | int:
         """Return the user's modules, or their position among the inputs."""
@@ -296,17 +324,22 @@ class Packer:
             raise
         # The largest gets what they share, since a piece that borrows is less often of use again.
         for argument in sorted(large, key=attrgetter("size"), reverse=True):
-            if held is None or id(argument.value) in held:
-                self._run.arguments[id(argument.value)] = argument
             if not self._pieces.has(argument.value):
                 self._add_argument(argument)
+            if held is None or id(argument.value) in held:
+                self._keep(argument)
+
+    def _keep(self, argument: _Argument) -> None:
+        self.arguments[key := id(argument.value)] = argument
+        for borrows, (_, sent) in argument.sent.copy().items():
+            self._run.sent_arguments[key, borrows] = sent
 
     def _measure(self, value: Any) -> _Argument | None:
         """Return a part of a call if it is large and new to this job. Count the size of a small one."""
         if type(value) in _ALWAYS_SMALL or id(value) in self._measured or self._pieces.has(value):
             return None
         self._measured.add(id(value))
-        if (known := self._run.arguments.get(id(value))) is not None:
+        if (known := self.arguments.get(id(value))) is not None:
             return known
         if (size := parcel_of(value, "the call").size) >= LARGE_BYTES:
             return _Argument(value, size)
@@ -328,7 +361,7 @@ class Packer:
                 return
             sent = self._send(parcel)
             argument.sent[bool(piece.borrowed)] = piece, sent
-        self._arguments.append((self._position(sent), pieces.add(piece)))
+        self._placed.append((self._position(sent), pieces.add(piece)))
 
 
 def _parts_of(call: Call) -> list[Any]:

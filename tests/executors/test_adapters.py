@@ -16,6 +16,7 @@ import sys
 import threading
 import time
 import warnings
+import weakref
 from contextlib import ExitStack
 
 import cloudpickle
@@ -269,6 +270,15 @@ def test_frames_that_are_compared_in_pairs_are_not_sent_for_each_pair(cluster, m
     pairs = list(itertools.combinations([whole.iloc[at * N : (at + 1) * N] for at in range(6)], 2))
     assert cluster.starmap(compare, pairs).result(timeout=SOON) == [compare(*each) for each in pairs]
     assert moved in (["put"] * count for count in range(6, 13))  # with and without the labels that they share
+
+
+def test_a_finished_run_does_not_keep_a_large_global_alive_but_it_is_not_sent_again(cluster, moved):
+    notebook = {"__name__": "__main__", "table": np.random.default_rng(3).random(N)}
+    exec("def look_up(i): return table[i]", notebook)
+    run = cluster.map(notebook["look_up"], range(2)).wait(SOON)
+    table, notebook["table"] = weakref.ref(notebook["table"]), notebook["table"].copy()
+    until(lambda: table() is None)
+    assert (cluster.map(notebook["look_up"], range(2)).result(timeout=SOON), moved) == (run.result(), ["put"])
 
 
 def test_a_result_is_not_changed_when_its_function_refills_the_array(cluster):
