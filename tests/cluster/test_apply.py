@@ -2,7 +2,6 @@
 
 import dataclasses
 import functools
-import gc
 import itertools
 import sys
 import threading
@@ -14,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pandas.testing import assert_frame_equal, assert_series_equal
-from polling import SOON, until
+from polling import SOON, until, until_collected
 
 import agentflow as af
 from agentflow.observe.tables.tidy import tidy_table
@@ -370,7 +369,7 @@ def test_the_rows_of_a_dropped_run_are_freed():
         kept = weakref.ref(run.flow.rows["lambda"])
         del run
         cluster.submit(int).wait(SOON)  # workers cache the calls of the latest run
-        until(lambda: (gc.collect(), kept() is None)[1])
+        until_collected(kept)
 
 
 def test_a_map_has_its_items_under_the_names_of_the_parameters(sim):

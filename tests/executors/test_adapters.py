@@ -26,7 +26,7 @@ import process_state
 import pytest
 from local_dask import local_dask
 from local_ray import local_ray, ray_node
-from polling import SOON, until
+from polling import SOON, until, until_collected
 
 import agentflow as af
 from agentflow.cluster import engine_leftovers
@@ -277,7 +277,7 @@ def test_a_finished_run_does_not_keep_a_large_global_alive_but_it_is_not_sent_ag
     exec("def look_up(i): return table[i]", notebook)
     run = cluster.map(notebook["look_up"], range(2)).wait(SOON)
     table, notebook["table"] = weakref.ref(notebook["table"]), notebook["table"].copy()
-    until(lambda: table() is None)
+    until_collected(table)
     assert (cluster.map(notebook["look_up"], range(2)).result(timeout=SOON), moved) == (run.result(), ["put"])
 
 

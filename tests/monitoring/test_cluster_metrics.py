@@ -1,12 +1,11 @@
 """The metrics of running clusters."""
 
-import gc
 import threading
 import urllib.request
 import weakref
 
 import pytest
-from polling import until
+from polling import until, until_collected
 from prometheus_client.parser import text_string_to_metric_families
 
 import agentflow as af
@@ -109,8 +108,7 @@ def test_a_closed_cluster_leaves_memory_though_its_metrics_were_read():
     cluster.close()
     known = weakref.ref(cluster)
     del cluster
-    gc.collect()
-    assert known() is None
+    until_collected(known)
 
 
 def test_a_server_that_was_closed_can_be_opened_again():

@@ -1,6 +1,7 @@
 """Polls for a condition that another thread or process makes true."""
 
 import asyncio
+import gc
 import time
 
 SOON = 60.0
@@ -16,6 +17,16 @@ def until(condition, explain=None, *, timeout=SOON, interval=INTERVAL):
         assert time.monotonic() < deadline, explain() if explain else f"still false after {timeout} s"
         time.sleep(interval)
     return result
+
+
+def until_collected(reference):
+    """Wait until a weak reference is dead. One collection is not enough if another thread is using the object just then."""
+
+    def is_dead():
+        gc.collect()
+        return reference() is None
+
+    until(is_dead, lambda: f"{reference()!r} is still referenced")
 
 
 async def async_until(condition):

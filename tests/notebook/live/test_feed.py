@@ -1,13 +1,12 @@
 """Feeds: one for all views of a cluster, nothing for what nobody sees, and errors that stay in the view."""
 
-import gc
 import json
 import threading
 import time
 import weakref
 
 import pytest
-from polling import until
+from polling import until, until_collected
 
 import agentflow as af
 from agentflow.notebook.live import feed as feeds
@@ -133,7 +132,7 @@ def test_a_run_that_has_ended_can_be_asked_about_until_it_is_gone():
     gone = weakref.ref(run)
     del run, cluster
     # The thread that has answered holds the run for another moment.
-    until(lambda: gc.collect() is not None and gone() is None)
+    until_collected(gone)
     view._heard(view, {"what": "ask", "do": "explain", "task": 0}, [])
     until(lambda: len(said) == 2)
     assert said[1]["error"] == "Closed: the run that this view shows is gone: no variable refers to it"
@@ -281,8 +280,8 @@ def test_a_view_that_cannot_be_drawn_does_not_keep_its_cluster_from_closing(capl
 def test_a_dashboard_can_be_shown_again_when_a_part_of_it_is_gone():
     kept, gone = (af.Simulation(masters=3, seed=seed) for seed in (1, 2))
     board = af.dashboard(kept, gone)
-    del gone
-    gc.collect()
+    gone = weakref.ref(gone)
+    until_collected(gone)
     shown, _ = board._repr_mimebundle_()
     assert shown["text/plain"].endswith("gone")
     assert "text/html" in shown
