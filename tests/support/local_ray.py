@@ -2,16 +2,22 @@
 
 import builtins
 import os
+import secrets
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 from unittest import mock
 
+TOKEN = secrets.token_hex(32)
+"""Otherwise Ray writes one into the first temporary home and remembers it, and a later Ray of this process finds none."""
+
 
 @contextmanager
 def local_ray(**settings):
     """Run Ray on loopback for the duration of the block, and yield the module. `settings` go to `ray.init`."""
-    os.environ.update(RAY_gcs_server_port_wait_time_s="100", RAY_USAGE_STATS_ENABLED="0")
+    os.environ.update(
+        RAY_gcs_server_port_wait_time_s="100", RAY_USAGE_STATS_ENABLED="0", RAY_AUTH_TOKEN=TOKEN
+    )
     # Otherwise Ray looks up the route to a public DNS server, and listens on that interface instead of loopback.
     os.environ["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"
     import ray
