@@ -137,13 +137,14 @@ def cpu_use_follows_the_load(cluster, gate, folder):
         while not stop.exists():
             sum(range(10_000))
 
+    pause = 0.5  # a worker at a home spends up to a tenth of a core on answering constant requests
     run = cluster.submit(spin, folder / "stop")
     try:
-        until(lambda: cluster.frames.workers().cpu_percent[0] > 5)
+        until(lambda: cluster.frames.workers().cpu_percent[0] > 5, interval=pause)
     finally:
         (folder / "stop").touch()
     run.result(timeout=SOON)
-    until(lambda: cluster.frames.workers().cpu_percent[0] < 5)
+    until(lambda: cluster.frames.workers().cpu_percent[0] < 5, interval=pause)
     assert cluster.frames.workers().memory_bytes[0] > 10 * MIB
     assert cluster_status(backend_of(cluster)).workers[0].memory_bytes > 10 * MIB
 
