@@ -1,26 +1,30 @@
 """Compare jobs with the tools that they replace, with every default on both sides. Linux only.
 
-    python tests/benchmarks/bench_defaults.py [--only chains,rows] [--rounds 5] [--write]
+    python tests/benchmarks/bench_defaults.py [--only chains,rows] [--rounds 5] [--write | --against COMMIT]
 
 It needs the `bench` extra. Each side has its own process, and runs a small job first. A time includes building the graph,
 and a ratio is the median over alternating rounds. Memory is the peak above the idle level during three runs in a row,
 summed over a side's processes. Every result is compared with the other side's.
 
-`--write` updates the table on the manual's page of figures.
+`--write` updates the table on the manual's page of figures. `--against` compares this checkout with an older commit
+instead, and fails if a job has become more than a fifth slower.
 """
 
 from __future__ import annotations
 
-import argparse
 import statistics
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import data_jobs
 import default_jobs as jobs
 import numpy as np
+import older_commit
+import ordinary_jobs
 from bench_data import MB, spin_rate
 from data_engines import Engine
 from figures_page import write_rows
@@ -57,7 +61,7 @@ def items(key: str, words: str, fn: Callable[..., Any], make: Callable[[int], An
     return Case(key, f"`map` of {count:,} {words}", "joblib", *sides, count, make)
 
 
-def cases() -> Iterator[Case]:
+def cases(folder: Path) -> Iterator[Case]:
     on_pool, rate = ("Cluster()", "ThreadPoolExecutor()"), spin_rate()
     yield graph("chains", "100 chains: make a 30 MB array, double it, sum it", data_jobs.chains, 100)
     yield graph("frames", "40 DataFrames of 500,000 rows: make, filter, group", data_jobs.frames, 40)
@@ -70,9 +74,13 @@ def cases() -> Iterator[Case]:
     yield Case(
         "cached", words, "`DataFrame.apply`", jobs.new_rows, jobs.rows_in_pandas, 20_000, engines=on_cache
     )
+    words = "`apply` on a Series of 300,000 short texts"
+    yield Case("series", words, "`Series.apply`", jobs.series_on_cluster, jobs.series_in_pandas, 300_000)
     words = "`apply` on 5,000 groups of 20 rows"
     yield Case("groups", words, "`groupby().apply`", jobs.groups_on_cluster, jobs.groups_in_pandas, 5000)
     yield items("dicts", "texts to small dicts", jobs.describe, jobs.texts, 100_000)
+    small_files = partial(ordinary_jobs.json_files, folder=folder, orders=2)
+    yield items("files", "small JSON files", ordinary_jobs.read_orders, small_files, 2000)
     yield items("small", "DataFrames of 20 rows", jobs.total, jobs.small_frames, 2000)
     yield calls("pandas", "short pandas calls", jobs.mean_below, 500, 3000)
     yield calls("short", "pure Python calls of 0.2 ms", data_jobs.spin, round(rate * 0.0002), 5000)
@@ -115,16 +123,22 @@ def measure(case: Case, rounds: int) -> list[str]:
     return [case.words, case.peer, f"{theirs:.3g} s, {peaks[1]:,.0f} MB", f"{took}, {peaks[0]:,.0f} MB"]
 
 
+def ratio_to_older(case: Case, source: Path, rounds: int) -> float:
+    """Return the time of a case as a multiple of its time with another version's source."""
+    with Engine(case.engines[0]) as own, Engine(case.engines[0], source) as older:
+        for engine in (own, older):
+            engine.time(partial(case.ours, case.sized(2)))
+        whole = partial(case.ours, case.sized(case.count))
+        return statistics.median(own.time(whole)[0] / older.time(whole)[0] for _ in range(rounds))
+
+
 def main() -> None:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--only", default="", help="comma-separated keys of the cases to run")
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--write", action="store_true")
-    options = parser.parse_args()
-    for case in cases():
-        if not options.only or case.key in options.only.split(","):
+    options = older_commit.parse_options(__doc__, rounds=5)
+    with tempfile.TemporaryDirectory() as folder, older_commit.comparison(options.against) as older:
+        for case in older_commit.chosen(cases(Path(folder)), options.only):
+            if older is not None:
+                older.report(case.words, ratio_to_older(case, older.source, options.rounds))
+                continue
             row = measure(case, options.rounds)
             print(" | ".join(row), flush=True)
             if options.write:

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import psutil
+from older_commit import ROOT
 
 SLOTS = 2
 
@@ -181,6 +182,9 @@ ENGINES: dict[str, Callable[[], contextlib.AbstractContextManager[Prepare]]] = {
     "Cluster()": lambda: as_typed("agentflow", "Cluster"),
     "Cluster(processes)": lambda: as_typed("agentflow", "Cluster", executor="processes"),
     "Cluster(cache)": lambda: as_typed("agentflow", "Cluster", cache=Path(tempfile.gettempdir(), "cache")),
+    "Cluster(processes, cache)": lambda: as_typed(
+        "agentflow", "Cluster", executor="processes", cache=Path(tempfile.gettempdir(), "cache")
+    ),
     "Client()": lambda: as_typed("distributed", "Client"),
     "ThreadPoolExecutor()": lambda: as_typed("concurrent.futures", "ThreadPoolExecutor"),
     "none": lambda: as_typed("contextlib", "nullcontext"),
@@ -188,17 +192,20 @@ ENGINES: dict[str, Callable[[], contextlib.AbstractContextManager[Prepare]]] = {
 
 
 class Engine:
-    """An engine's process, as the benchmark sees it; a context manager."""
+    """An engine's process, as the benchmark sees it; a context manager. It imports agentflow from `source`."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, source: Path = ROOT) -> None:
         self.name = name
         self._folder = tempfile.TemporaryDirectory(prefix="bench-data-", dir="/var/tmp")
         self._connection, theirs = Pipe()
-        path = os.pathsep.join([str(Path(__file__).parent), *filter(None, [os.environ.get("PYTHONPATH")])])
+        path = os.pathsep.join(
+            [str(source), str(Path(__file__).parent), *filter(None, [os.environ.get("PYTHONPATH")])]
+        )
         with theirs:
             self._process = subprocess.Popen(
                 [sys.executable, __file__, name, str(theirs.fileno())],
                 pass_fds=[theirs.fileno()],
+                cwd=source,  # worker processes may import from the current folder first
                 env={**os.environ, "TMPDIR": self._folder.name, "PYTHONPATH": path},
             )
 

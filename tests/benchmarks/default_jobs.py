@@ -122,6 +122,23 @@ def texts(count: int) -> list[str]:
     return [f"order {number} from the north shop" for number in range(count)]
 
 
+@functools.cache
+def series_of(count: int) -> pd.Series:
+    return pd.Series(texts(count))
+
+
+def clean(text: str) -> str:
+    return " ".join(text.upper().split()[:3])
+
+
+def series_on_cluster(count: int, cluster: Any) -> list[str]:
+    return list(cluster.apply(clean, series_of(count)).result())[::1000]
+
+
+def series_in_pandas(count: int, _: None) -> list[str]:
+    return list(series_of(count).apply(clean)[::1000])
+
+
 def describe(text: str) -> dict[str, Any]:
     return {"length": len(text), "words": text.split()[:2]}
 
