@@ -32,6 +32,11 @@ ROWS_PER_LOOKUP: Final = 32
 _LOOKUPS: Final = ("__contains__", "__getitem__", "__len__", "get")
 _TABLES: Final = (dict, list)
 
+_QUERY: Final = (
+    r"(?im)\bselect\s|~|(^\s*from\s+|\bjoin\s+|[-+*/@(=]\s*){name}\b|\b{name}\s*[-+*/<>[]|^{name}$"
+)
+"""SQL, a formula, or an expression such as `C(name)` or `2 * name`. Words around the name are not enough."""
+
 _CallParts: TypeAlias = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 
 
@@ -96,9 +101,10 @@ def _is_only_read(fn: Any, place: int | str) -> bool:
 
 
 def is_named_in_text(fn: types.FunctionType, name: str) -> bool:
-    """Return whether a string in a function names a variable, which a library for formulas or SQL may then read."""
-    strings = reading_of(fn.__code__).strings
-    return any(re.search(rf"\b{name}\b", text) for text in strings if text != fn.__doc__)
+    """Return whether a query or formula in a function names a variable, which a library may then read from its frame."""
+    # A query may be put together from several strings.
+    text = "\n".join(each for each in reading_of(fn.__code__).strings if each != fn.__doc__)
+    return bool(re.search(rf"\b{name}\b", text) and re.search(_QUERY.format(name=name), text))
 
 
 class LazyCopy:

@@ -99,6 +99,11 @@ def test_a_lookup_copies_one_row_and_calls_after_a_wide_read_get_ordinary_copies
         lambda t: locals(),
         lambda t: inspect.getargvalues(inspect.currentframe()),
         lambda t: print("select * from t"),
+        lambda t: print(f"SELECT {random} FROM other, t"),
+        lambda t: print("FROM t"),
+        lambda t: print("y ~ t"),
+        lambda t: print("C(x, levels=t)"),
+        lambda t: print("t * 2"),
         lambda *t: t[0],
         types.FunctionType((lambda t: len(t)).__code__, {"len": type}),
         len,
@@ -128,3 +133,17 @@ def test_a_function_written_for_pandas_gets_a_lazy_copy_of_a_keyword():
     fn, args, kwargs = lent(WithValue(lambda at, table: table[at]["id"]), 3, table=table_of(dict))
     assert type(kwargs["table"]) is LazyCopy
     assert fn(*args, **kwargs) == 3
+
+
+@pytest.mark.parametrize(
+    "fn",
+    [
+        lambda products: print("not among the products"),
+        lambda products: print(f"{random} is missing from products."),
+        lambda products: print(f"products: {len(products)}"),
+    ],
+)
+def test_a_message_that_names_the_table_does_not_cost_a_whole_copy(fn):
+    kept = keep(table_of(dict))
+    _, (table,), _ = copy_call(CopyContext([kept.hints]), fn, (kept.value,), {})
+    assert type(table) is LazyCopy
