@@ -92,7 +92,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         `{"default": 4, "gpu": client.get_executor()}`.
     max_tasks : int
         The number of tasks that each worker runs at once. With `executor="processes"`, the defaults of `workers` and
-        `max_tasks` give one process per core.
+        `max_tasks` give one process per core. On threads they give 16 slots, or one per core if that is more.
     max_workers : int, optional
         The number of threads or processes, as in `concurrent.futures`. It stands for `workers=1, max_tasks=max_workers`.
     initializer, initargs : optional

@@ -17,7 +17,7 @@ from agentflow.core.nodes.messages import sendable
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.engine_shares import share_of
-from agentflow.deploy.worker_spec import MAX_TASKS, Default, WorkerSpec
+from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS, Default, WorkerSpec
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.executors.adapters import adapter_for
@@ -136,7 +136,8 @@ def worker_specs(
 
     With `engines`, a group may name an executor. It then has one worker, with as many slots as the
     executor reports. If the cluster's `executor` is "processes", numbers that were left at their defaults
-    are chosen so that there is one process per core; if it is Dask or Ray, so that one worker follows its capacity.
+    are chosen so that there is one process per core; if it is "threads", at least one slot per core; if it is Dask or
+    Ray, so that one worker follows its capacity.
 
     Examples
     --------
@@ -147,6 +148,10 @@ def worker_specs(
     if has_processes and isinstance(workers, Default):
         slots = 1 if isinstance(max_tasks, Default) else whole(max_tasks) or 1
         workers = max(min(workers, core_count() // slots), 1)
+    elif (
+        isinstance(executor, str) and executor == "threads" and workers is WORKERS and max_tasks is MAX_TASKS
+    ):
+        workers = max(WORKERS, math.ceil(core_count() / MAX_TASKS))
     follows = engines and isinstance(max_tasks, Default) and adapter_for(executor) is not None
     if follows and isinstance(workers, Default):
         workers = 1

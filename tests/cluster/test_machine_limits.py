@@ -7,6 +7,7 @@ import subprocess
 import sys
 import sysconfig
 import textwrap
+import threading
 import weakref
 
 import numpy as np
@@ -192,3 +193,16 @@ def test_by_default_there_is_one_process_for_each_core_and_its_libraries_use_one
 def test_numbers_of_processes_that_are_given_stay():
     with af.Cluster(masters=1, workers=4, max_tasks=4, executor="processes") as cluster:
         assert cluster._backend.deployment.process_count() == 16
+
+
+@pytest.mark.parametrize(
+    ("cores", "options", "workers"),
+    [(2, {}, 4), (22, {}, 6), (64, {"workers": 4}, 4), (64, {"max_tasks": 1}, 4)],
+)
+def test_the_default_threads_are_enough_for_every_core(monkeypatch, cores, options, workers):
+    monkeypatch.setattr("agentflow.deploy.checks.core_count", lambda: cores)
+    slots = workers * options.get("max_tasks", 4)
+    together = threading.Barrier(slots)
+    with af.Cluster(masters=1, **options) as cluster:
+        assert len(cluster.workers) == workers
+        assert sorted(cluster.map(lambda _: together.wait(60), range(slots)).result()) == list(range(slots))
