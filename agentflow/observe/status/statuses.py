@@ -272,6 +272,8 @@ class Verdict(msgspec.Struct, frozen=True):
 
     bottleneck: str = "unknown"
     text: str = ""
+    halving_option: str = ""
+    """The remedy as code, if it is one option that would save at least half of the time."""
 
 
 class Idle(msgspec.Struct, frozen=True):

@@ -79,8 +79,11 @@ def line(status: WaitStatus, width: int) -> str:
     """
     if status.why:
         return _fitted(status.why, width)
-    name = _fitted(status.title, NAME)
-    return f"{name} {_bar(status)} {_fitted(progress_text(status), width - len(name) - BAR - 2)}"
+    name, text = _fitted(status.title, NAME), progress_text(status)
+    room = width - len(name) - BAR - 2
+    if status.option and len(text) > room:  # the advice comes last, and is worth more than the bar
+        return _fitted(text, width)
+    return f"{name} {_bar(status)} {_fitted(text, room)}"
 
 
 def _fitted(text: str, room: int) -> str:

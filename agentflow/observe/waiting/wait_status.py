@@ -19,7 +19,7 @@ class WaitStatus(msgspec.Struct, frozen=True):
 
     `counts` holds the number of tasks in each state, in the order of `StateCode`. `goal` is the awaited task,
     or empty for the whole run. `why` explains what blocks a stalled run. A job of several runs counts another `unit`,
-    and may not know its total.
+    and may not know its total. `option` is one that would at least halve the time.
     """
 
     name: str
@@ -31,6 +31,7 @@ class WaitStatus(msgspec.Struct, frozen=True):
     over: bool = False
     unit: str = "task"
     has_total: bool = True
+    option: str = ""
 
     @property
     def title(self) -> str:
@@ -76,7 +77,8 @@ def progress_text(status: WaitStatus) -> str:
         parts.append(f"about {rough(status.left_s)} to go")
     else:
         parts.append(f"{spent(status.waited_s)} so far")
-    return ", ".join(parts)
+    advice = f". {status.option} could at least halve the time" if status.option else ""
+    return ", ".join(parts) + advice
 
 
 def spent(seconds: float) -> str:

@@ -20,6 +20,7 @@ from agentflow.execution.slot_lending import is_in_task
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.status.clusters import within
 from agentflow.observe.status.run_facts import RunFacts
+from agentflow.observe.waiting.advice import halving_option
 from agentflow.observe.waiting.terminal_line import TerminalLine, terminal
 from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus
 from agentflow.runtime.wait import Waitable
@@ -36,8 +37,10 @@ PATIENCE_SECS: Final = 0.1
 STUCK_SECS: Final = 3.0
 """After this long with no task running or finishing, the line shows the reason."""
 
-
 ASK_SECS: Final = 1.0
+
+ADVICE_SECS: Final = (2.0, 6.0, 18.0, 54.0)
+"""When a wait looks for an option that would halve its time."""
 
 _log = logging.getLogger("agentflow")
 
@@ -92,6 +95,9 @@ class Watcher:
         self._has_failed = False
         self._timer: asyncio.TimerHandle | None = None
         self._why, self._asked = "", 0.0
+        self._option = ""
+        # One run says little about a job of several, and a simulation's times are not those of the wait.
+        self._advice_due = list(ADVICE_SECS) if job is None and not run.backend.moves_time else []
 
     # --- waiting -----------------------------------------------------------------------------------
 
@@ -190,6 +196,10 @@ class Watcher:
         elif now - self._moved > STUCK_SECS and now - self._asked > ASK_SECS and not run.backend.moves_time:
             self._why = within(PATIENCE_SECS, lambda: str(diagnose_run(run.backend, run.id))) or ""
             self._asked = now
+        if self._advice_due and now - self._began >= self._advice_due[0] and not over:
+            del self._advice_due[0]
+            # An answer that comes later appears with the next poll.
+            within(PATIENCE_SECS, lambda: self._draw(self._find_option))
         self._time_left.note(now, ended)
         return WaitStatus(
             name=job.name,
@@ -201,7 +211,11 @@ class Watcher:
             over=over,
             unit=job.unit,
             has_total=job.has_total,
+            option=self._option,
         )
+
+    def _find_option(self) -> None:
+        self._option = halving_option(self._run, time.monotonic() - self._began)
 
     def _counts(self, *, ended: bool) -> tuple[int, ...]:
         """Count the tasks by state, using the client's record for finished tasks and the masters' for the rest."""

@@ -353,3 +353,16 @@ def test_a_straggler_that_still_runs_is_not_said_to_have_finished():
     run = sim.submit(flow_of([1] * 20 + [300]))
     sim.run_for(60)
     assert "'t20' has been running for" in str(run.explain())
+
+
+def test_processes_are_not_advised_for_tiny_calls_that_a_busy_machine_stretches():
+    stretched = measured(40_000, 4e-4, 3e-5, lanes=10, waits=Reason.GIL, cores=16)
+    assert "processes" not in stretched.explanation
+
+
+def test_only_an_option_that_saves_half_of_the_time_is_passed_to_the_progress_line():
+    few, many = (measured(100, 0.1, 0.1, waits=Reason.GIL, cores=cores).verdict for cores in (2, 8))
+    assert (few.bottleneck, few.halving_option) == ("gil", "")
+    assert many.halving_option == 'af.Cluster(executor="processes")'
+    limited = started().map(abs, range(8), duration=1, max_running=1).wait()
+    assert run_status(progress_of(limited)).verdict.halving_option == ""

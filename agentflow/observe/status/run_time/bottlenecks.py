@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from statistics import median_low
 from typing import Final, NamedTuple
 
@@ -26,6 +26,9 @@ SENT_BYTES_PER_SEC: Final = 3e8
 TINY_SECS: Final = 3e-4
 TINY_UNBATCHED_SECS: Final = 5e-3
 """A shorter call costs about as much to schedule as to make: in a batch, and on an executor that takes none."""
+
+ITEM_SECS: Final = 1.5e-5
+"""The least that scheduling costs for an item of a batch."""
 
 MANY_CALLS: Final = 100
 CHUNK_SECS: Final = 0.05
@@ -59,6 +62,8 @@ class Bottleneck(NamedTuple):
     saved_secs: float
     fact: str
     remedy: str
+    option: str = ""
+    """The remedy as code, if it is one option and lifts no limit of the user's."""
 
 
 def bottlenecks(run: Measures) -> Iterator[Bottleneck]:
@@ -172,13 +177,27 @@ def _tiny_calls(run: Measures) -> Iterator[Bottleneck]:
     long = [each for each in others if run.took[each.task] > CHUNK_SECS]
     work_secs = max(sum(each.cpu_s for each in others), covered_secs(long, status.now))
     blocked_secs = run.lost_to(Reason.OTHER_RUN, Reason.NO_LEADER, Reason.BACKOFF, *_REMEDIES)
-    typical = max(median_low(tiny), 1e-6)
+    typical = median_low(tiny)
     saved = run.secs - blocked_secs - _start_secs(run) - work_secs - typical * len(tiny)
-    size = 10 ** max(1, int(math.log10(min(CHUNK_SECS / typical, len(status.ids) / run.setting.slots))))
-    is_map = not any(status.needs) and status.ids[0].endswith("]")
-    remedy = f"chunksize={size}" if is_map else "Making more calls in each task, as chunksize= does,"
+    option = (
+        chunksize_for(typical, len(status.ids) / run.setting.slots)
+        if is_map(status.ids, status.needs)
+        else ""
+    )
+    remedy = option or "Making more calls in each task, as chunksize= does,"
     fact = f"{len(tiny):,} tiny calls ({seconds(typical)} each) spent {seconds(saved)} on scheduling"
-    yield Bottleneck("tiny_calls", saved, fact, f"{remedy} would save most of that")
+    yield Bottleneck("tiny_calls", saved, fact, f"{remedy} would save most of that", option)
+
+
+def is_map(ids: Sequence[str], needs: Sequence[Sequence[int]]) -> bool:
+    """Return whether tasks are the items of a map, which takes `chunksize=`."""
+    return not any(needs) and ids[0].endswith("]")
+
+
+def chunksize_for(call_secs: float, calls_per_slot: float) -> str:
+    """Return the option that makes tasks long enough, and still leaves one for each slot."""
+    calls = min(CHUNK_SECS / max(call_secs, 1e-6), calls_per_slot)
+    return f"chunksize={10 ** max(1, int(math.log10(calls)))}"
 
 
 def _copying(run: Measures) -> Iterator[Bottleneck]:
@@ -215,6 +234,9 @@ def gil(run: Measures) -> Iterator[Bottleneck]:
     tries = [each for name in heavy for each in run.by_function[name]]
     if not (secs := covered_secs(tries, status.now)):
         return
+    # It is their scheduling that holds the GIL, also with processes. CPU time shows that even on a busy machine.
+    if len(tries) >= MANY_CALLS and 0 < run.cpu_secs < 3 * ITEM_SECS * len(tries):
+        return
     used, at_once = sum(run.cpu_of[name] for name in heavy) / secs, run.total_secs(tries) / secs
     was_held = run.waited_for(Reason.GIL) > secs / 4
     has_competed = was_held or at_once > CROWDED * setting.gils
@@ -234,7 +256,7 @@ def gil(run: Measures) -> Iterator[Bottleneck]:
     share = f"used {used:.1f}" if status.done else f"can use {setting.gils}"
     fact = f"The calls hold the GIL, so they {share} of {setting.cores} cores"
     remedy = f"{change} would use {'them all' if usable == setting.cores else usable}"
-    yield Bottleneck("gil", saved - start_secs, fact, remedy)
+    yield Bottleneck("gil", saved - start_secs, fact, remedy, change)
 
 
 def _slot_options(run: Measures, slots: int) -> str:
@@ -257,17 +279,21 @@ def _slots(run: Measures) -> Iterator[Bottleneck]:
     # On a busy machine this may be all that the calls can get, which only the user can judge.
     if setting.cores and run.cores_used > WAITING_SHARE:
         fact += f", while the calls computed on {run.cores_used:.1f} of {plural(setting.cores, 'core')}"
+    option = f"af.Cluster({_slot_options(run, wanted)})"
     remedy = f"A cluster with {_slot_options(run, wanted)} would run {wanted} at once"
     if setting.group != "default":
-        worker = f"{setting.group!r}, max_tasks={wanted - setting.slots}"
-        remedy = f"With cluster.add_worker({worker}) their group would run {wanted} at once"
+        option = f"cluster.add_worker({setting.group!r}, max_tasks={wanted - setting.slots})"
+        remedy = f"With {option} their group would run {wanted} at once"
     elif is_waiting and setting.executor == "processes":
         # Starting a process for each further slot may take longer than the whole run.
         threads = f'executor="threads", {_slot_options(run, wanted)}'
         remedy = f"The calls mostly wait, so a cluster with {threads} would run {wanted} at once"
     if run.call_secs > CROWDED * setting.slots * run.busy_secs:  # coroutines share the slots
-        remedy = "A higher concurrency= would run more of them at once"
-    yield Bottleneck("slots", saved, fact, remedy + _if_slots_help(run, is_waiting=is_waiting))
+        option = "A higher concurrency="
+        remedy = f"{option} would run more of them at once"
+    remedy += _if_slots_help(run, is_waiting=is_waiting)
+    # Calls that compute may need processes as well.
+    yield Bottleneck("slots", saved, fact, remedy, option if is_waiting else "")
 
 
 def _if_slots_help(run: Measures, *, is_waiting: bool) -> str:

@@ -44,7 +44,8 @@ def _verdict(run: Measures) -> Verdict:
         name, sentences = best.name, [best.fact, best.remedy]
     else:
         name, sentences = "none", _without_remedy(run)
-    return Verdict(name, visible(" ".join(f"{each}." for each in [*_outcome(run.run), *sentences])))
+    option = best.option if best is not None and best.saved_secs >= run.secs / 2 else ""
+    return Verdict(name, visible(" ".join(f"{each}." for each in [*_outcome(run.run), *sentences])), option)
 
 
 def _outcome(run: RunStatus) -> list[str]:
