@@ -18,7 +18,7 @@ from typing import Any, Final
 from agentflow._util.after_import import AfterImport
 from agentflow._util.forks import free_in_children
 
-__all__ = ["BORROWED", "FOR_TASKS", "Patches", "unwrapped"]
+__all__ = ["BORROWED", "FOR_TASKS", "Patches"]
 
 _MISSING: Final = object()
 
@@ -60,6 +60,12 @@ class Patches:
             if not self.holders:
                 self._applied.clear()
                 self._undo_all()
+
+    def include(self, other: Patches) -> None:
+        """Hold other patches for as long as these last."""
+        if self not in other.holders:
+            self.undo_later(other, other.release, self)
+            other.hold(self)
 
     def _undo_all(self) -> None:
         try:
@@ -146,13 +152,6 @@ BORROWED: Final = Patches()
 
 Nothing releases it in our own processes, so there the settings stay.
 """
-
-
-def unwrapped(function: Any) -> Any:
-    """Return what a wrapper of `Patches.wrap` has replaced, and anything else as it is."""
-    while made := _origin(function):
-        function = made[1]
-    return function
 
 
 def _origin(function: Any) -> tuple[Patches, Any] | None:

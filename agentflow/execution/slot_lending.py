@@ -1,30 +1,26 @@
 """Lets a task lend its slot to other tasks while it waits for a run or a lock.
 
 Code that blocks inside a task does so within `lending`. The task's slot is stored in a context variable, so
-it is also found in coroutines and in `asyncio.to_thread`. New threads start with an empty context, yet a task
-may wait for its own threads, which in turn wait for runs. Each thread is therefore tagged at its start with
-the slot of the task that starts it.
+it is also found in its coroutines and its threads.
 """
 
 from __future__ import annotations
 
-import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Protocol, TypeAlias
 
-from agentflow._util.patching import FOR_TASKS
 from agentflow.core.nodes.messages import Order
-from agentflow.execution.global_state.calls import lending_turn, mark_thread
+from agentflow.execution.global_state.calls import lending_turn
+from agentflow.execution.global_state.threads import inherited
 from agentflow.ids import AttemptId, RunId
 
 __all__ = [
     "LEND_AFTER_SECS",
     "Lender",
     "capped_attempt_here",
-    "follow_threads",
     "is_in_task",
     "lending",
     "level_here",
@@ -60,39 +56,19 @@ class Lender(Protocol):
 
 Slot: TypeAlias = tuple[Lender, Order]
 
-_MARK = "_agentflow_slot"
-
-_slot: ContextVar[Slot | None] = ContextVar("agentflow_slot", default=None)
+_slot: ContextVar[tuple[weakref.ref[Lender], Order] | None] = inherited("agentflow_slot")
 
 
 def _current_slot() -> Slot | None:
-    """Return the slot of the current task, or of the task that started this thread."""
     slot = _slot.get()
-    if slot is None and (mark := getattr(threading.current_thread(), _MARK, None)) is not None:
-        lender, order = mark[0](), mark[1]
-        return None if lender is None else (lender, order)
-    return slot
-
-
-def follow_threads() -> None:
-    """Tag each thread that a task starts with the task's slot. Calling this again has no effect.
-
-    Every thread pool goes through `Thread.start`, which has no hook, so it is patched.
-    """
-    FOR_TASKS.once(follow_threads, FOR_TASKS.wrap, threading.Thread, "start", _mark_and_start)
-
-
-def _mark_and_start(start: Callable[[threading.Thread], None], thread: threading.Thread) -> None:
-    if (slot := _current_slot()) is not None:
-        # A weak reference, because a pool's thread may outlive the cluster.
-        setattr(thread, _MARK, (weakref.ref(slot[0]), slot[1]))
-    mark_thread(thread)
-    start(thread)
+    if slot is None or (lender := slot[0]()) is None:
+        return None
+    return lender, slot[1]
 
 
 def set_slot(lender: Lender, order: Order) -> None:
     """Record the current task's slot in its context."""
-    _slot.set((lender, order))
+    _slot.set((weakref.ref(lender), order))
 
 
 def is_in_task() -> bool:

@@ -13,7 +13,6 @@ import math
 import threading
 import time
 import types
-import weakref
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextvars import ContextVar
@@ -26,6 +25,7 @@ from agentflow._util.reach import reach
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.definitions import links_to_data
+from agentflow.execution.global_state.threads import inherited
 from agentflow.executors import captured_output
 from agentflow.executors.timeouts import Mark
 from agentflow.runtime.watchdog import innermost_frame
@@ -39,7 +39,6 @@ __all__ = [
     "call_here",
     "current",
     "lending_turn",
-    "mark_thread",
     "running_calls",
 ]
 
@@ -55,9 +54,7 @@ DEADLOCK_SECS: Final = 30.0
 LOCK: Final[Any] = free_in_children(threading.RLock())
 """Guards the turn, all shares and the program's generators. Waiting for the turn releases it."""
 
-current: Final[ContextVar[RunningCall | None]] = ContextVar("agentflow_call", default=None)
-
-_MARK: Final = "_agentflow_call"
+current: Final[ContextVar[RunningCall | None]] = inherited("agentflow_call")
 
 _running: Final[set[RunningCall]] = set()
 """Each call adds and removes itself, without the lock. Readers take a copy."""
@@ -162,7 +159,7 @@ class RunningCall:
     @property
     def is_wanted(self) -> bool:
         """Whether its worker still waits for its result. Some executors cannot tell."""
-        return self._is_wanted is None or self._is_wanted()
+        return (ask := self._is_wanted) is None or ask()
 
     def check_wanted(self) -> None:
         """Raise `GivenUp` unless it `is_wanted`."""
@@ -276,6 +273,7 @@ class RunningCall:
                     self.shares.popitem()[1].close(is_last=is_last)
             self.overlapped.clear()
             FOR_TASKS.release(self)
+        self._is_wanted = None  # it refers to the worker, which the call's threads may outlive
 
 
 def _warn_of_overlap(holder: Order, use: str) -> str:
@@ -399,15 +397,7 @@ def running_calls() -> set[RunningCall]:
 def call_here() -> RunningCall | None:
     """Return the running call of this context, or the one that has started this thread."""
     call = current.get()
-    if call is None and _running and (mark := getattr(threading.current_thread(), _MARK, None)):
-        call = mark()
     return call if call is not None and call.is_open else None
-
-
-def mark_thread(thread: threading.Thread) -> None:
-    """Make a thread that is about to start a part of the current call."""
-    if (call := call_here()) is not None:
-        setattr(thread, _MARK, weakref.ref(call))  # a pool's thread may outlive the cluster
 
 
 @contextlib.contextmanager

@@ -259,6 +259,27 @@ def test_a_hooked_class_forms_unions_and_a_hooked_function_is_unpickled_without_
     assert pickle.loads(pickled) is os.listdir
 
 
+def read_under_sentry(folder):
+    import sentry_sdk
+    from sentry_sdk.integrations.threading import ThreadingIntegration
+
+    def read_in_pool():
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(read_in_thread).result(SOON)
+
+    os.chdir(folder)
+    sentry_sdk.init(dsn="", default_integrations=False, integrations=[ThreadingIntegration()])
+    with small_cluster(cache="cache") as cluster:
+        assert_sees_edits(cluster)
+        assert cluster.submit(read_in_pool).result(timeout=SOON) == "newer"
+
+
+def test_the_threads_of_a_task_run_and_are_observed_under_sentry(tmp_path):
+    pytest.importorskip("sentry_sdk")
+    with fresh_process(int) as pool:  # Sentry's patches cannot be undone
+        pool.submit(read_under_sentry, tmp_path).result()
+
+
 @pytest.mark.parametrize("first", [0, 1])
 def test_two_diversions_of_one_function_may_end_in_either_order(first):
     def plain():

@@ -6,14 +6,12 @@ observation and then the function's arguments.
 
 from __future__ import annotations
 
-import functools
 import glob
 import os
 import random
 import re
 import sys
-import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, Protocol
 
 from agentflow.execution.cache.observing.callers import Caller, caller, module_of
@@ -21,7 +19,7 @@ from agentflow.execution.cache.observing.catalogs import Catalogs
 from agentflow.execution.cache.observing.facts import Aspect, shown
 from agentflow.execution.cache.observing.file_log import FileLog, file_names
 from agentflow.execution.cache.observing.folder_watch import WATCH
-from agentflow.execution.cache.observing.patches import Hook, listener
+from agentflow.execution.cache.observing.patches import Hook
 from agentflow.execution.cache.observing.randomness import NUMPY, PYTHON, Draws, overwrites_entropy
 
 __all__ = ["HOOKS"]
@@ -384,34 +382,6 @@ def _duckdb_reads(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
     _reads(0)(seen, *(each for each in args if isinstance(each, str | os.PathLike | list | tuple)), **kwargs)
 
 
-# --- Threads ----------------------------------------------------------------------------------------------------
-
-
-def _observed(seen: Observer, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    token = listener.set(seen)
-    try:
-        return fn(*args, **kwargs)
-    finally:
-        listener.reset(token)
-
-
-def _start_thread(seen: Observer, thread: threading.Thread) -> None:
-    run = thread.run
-
-    def run_observed() -> None:
-        vars(thread).pop("run", None)  # it refers to the thread
-        _observed(seen, run)
-
-    vars(thread)["run"] = run_observed
-
-
-def _submit(seen: Observer, /, *_: Any, **__: Any) -> Any:
-    """Observe a call in a pool, whose threads another task may have started."""
-    return lambda submit: (
-        lambda pool, /, *args, **kwargs: submit(pool, functools.partial(_observed, seen), *args, **kwargs)
-    )
-
-
 # --- Randomness -------------------------------------------------------------------------------------------------
 
 
@@ -493,8 +463,6 @@ HOOKS: Final[dict[str, dict[str, Hook]]] = {
         _all("Pool.", "apply_async imap imap_unordered map map_async starmap"): _send_to_process
     },
     "joblib": {"Parallel.__call__": _run_in_parallel},
-    "threading": {"Thread.start": _start_thread},
-    "concurrent.futures.thread": {"ThreadPoolExecutor.submit": _submit},
     "random": {
         "Random.seed": _seed_python,
         "SystemRandom.getrandbits SystemRandom.random SystemRandom.randbytes": _take_entropy,

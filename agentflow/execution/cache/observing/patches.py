@@ -22,8 +22,9 @@ from typing import Any, Final, TypeAlias
 
 from agentflow._util.forks import free_in_children
 from agentflow._util.live_handles import USES_HANDLE
-from agentflow._util.patching import Patches, unwrapped
+from agentflow._util.patching import Patches
 from agentflow.errors.user_code import is_installed
+from agentflow.execution.global_state.threads import follow_threads, inherited
 from agentflow.executors.pickling import REDUCERS_BY_TYPE
 
 __all__ = ["Hook", "Hooks", "bypasses_hook", "divert", "listener", "note_handle_use", "original_of", "rebind"]
@@ -31,7 +32,7 @@ __all__ = ["Hook", "Hooks", "bypasses_hook", "divert", "listener", "note_handle_
 Hook: TypeAlias = Callable[..., Any]
 """Takes the listener's observation and the arguments. It may return a decorator, to make the call itself."""
 
-listener: Final[ContextVar[Any]] = ContextVar("agentflow_observation", default=None)
+listener: Final[ContextVar[Any]] = inherited("agentflow_observation")
 """The observation whose `notice(hook, args, kwargs)` is called before each hooked function."""
 
 LINGER_SECS: Final = 5.0
@@ -89,6 +90,7 @@ class Hooks:
         """Put the hooks in place, and keep them until `release`."""
         self._patches.hold(holder)
         try:
+            follow_threads(self._patches)
             self._patches.patch_modules(self._hooks, self._patch)
             for place, hooked in self._foreign.copy().items() if self._foreign else ():
                 # A patch that was there before ours takes the hook with it when it is removed.
@@ -186,8 +188,7 @@ def _find(module: str, path: str) -> tuple[Any, Any]:
     kind, _, name = path.rpartition(".")
     owner: Any = sys.modules.get(module)
     owner = getattr(owner, "__dict__", {}).get(kind) if kind else owner
-    # Our wrapper of `Thread.start` may be removed while a call is still observed.
-    target = unwrapped(original_of(getattr(owner, "__dict__", {}).get(name)))
+    target = original_of(getattr(owner, "__dict__", {}).get(name))
     return owner, target.__func__ if type(target) is staticmethod else target
 
 
