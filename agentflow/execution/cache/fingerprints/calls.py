@@ -104,6 +104,7 @@ class Fingerprinter:
         self._arguments: dict[int, tuple[Any, bytes | tuple[str, ...], ArgumentHash]] = {}
         self._found: dict[int, tuple[Any, list[Any]]] = {}
         self._strings: dict[int, tuple[Any, list[str]]] = {}
+        self._installed: set[bytes] = set()
         self._private: set[ArgumentHash] = set()
         self._joined: dict[tuple[int, ...], tuple[bytes, str, tuple[Any, ...]]] = {}
         self._postponed: dict[tuple[int, ...], Mark] = {}
@@ -208,8 +209,8 @@ class Fingerprinter:
         return [code for code, _, _ in self._code.values()]
 
     def installed_in_arguments(self) -> set[bytes]:
-        """Return the `ValueHash.installed` of the arguments that were hashed."""
-        return set[bytes]().union(*(hashed.installed for _, _, hashed in self._arguments.values()))
+        """Return the `ValueHash.installed` of the arguments that were hashed or searched."""
+        return self._installed.union(*(hashed.installed for _, _, hashed in self._arguments.values()))
 
     def hash_of(self, code: Any) -> CodeHash:
         """Return the object that has hashed a piece of code."""
@@ -267,7 +268,7 @@ class Fingerprinter:
                 continue
             known = self._found.get(id(value))
             if known is None:
-                known = self._found[id(value)] = value, list(_search(value))
+                known = self._found[id(value)] = value, list(_search(value, self._installed))
             found += known[1]
         return found
 
@@ -326,8 +327,8 @@ def _first(container: Any) -> Iterable[Any]:
     return itertools.islice(items, _SEARCHED_ITEMS)
 
 
-def _search(value: Any) -> Iterator[Any]:
-    """Yield the code near the top of an argument, breadth first."""
+def _search(value: Any, installed: set[bytes]) -> Iterator[Any]:
+    """Yield the code near the top of an argument, breadth first. That of libraries is only named in `installed`."""
     waiting = [value]
     for each in waiting:
         kind = type(each)
@@ -339,7 +340,9 @@ def _search(value: Any) -> Iterator[Any]:
         elif kind is functools.partial:
             inside = each.func, each.args, each.keywords
         elif is_code(each):
-            if not (callable(each) and installed_name(each)):
+            if callable(each) and (name := installed_name(each)):
+                installed.add(name.encode())
+            else:
                 yield each
         elif kind is types.MethodType:
             inside = (each.__func__,)
