@@ -6,6 +6,7 @@ top of one stays, and keeps working.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import importlib
 import sys
@@ -19,6 +20,9 @@ from agentflow._util.after_import import AfterImport
 from agentflow._util.forks import free_in_children
 
 __all__ = ["BORROWED", "FOR_TASKS", "Patches"]
+
+LINGER_SECS: Final = 0.5
+"""Unused patches stay for this long, and at most twice as long, since applying them takes milliseconds."""
 
 _MISSING: Final = object()
 
@@ -47,6 +51,9 @@ class Patches:
         self.holders: set[Hashable] = set()
         self._undo: dict[Hashable, Callable[[], object]] = {}
         self._applied: set[Hashable] = set()
+        self._lingering: dict[Hashable, tuple[threading.Thread, threading.Event]] = {}
+        """For each holder that lingers, the thread that will release it, and the event that ends that thread."""
+        self._renewed: set[Hashable] = set()
 
     def hold(self, holder: Hashable) -> None:
         """Keep the changes until `release`. Call it before making one."""
@@ -57,9 +64,39 @@ class Patches:
         """Undo the changes, unless something else holds them."""
         with _lock:
             self.holders.discard(holder)
+            self._renewed.discard(holder)
+            if holder in self._lingering:
+                self._lingering.pop(holder)[1].set()
             if not self.holders:
                 self._applied.clear()
                 self._undo_all()
+
+    def linger(self, holder: Hashable, is_busy: Callable[[], bool] = bool) -> None:
+        """Hold the changes until `release`, or until the holder has neither called this nor been busy for a while."""
+        with _lock:
+            self.holders.add(holder)
+            self._renewed.add(holder)
+            if holder in self._lingering and self._lingering[holder][0].is_alive():  # a fork ends the thread
+                return
+            wait = functools.partial(self._release_when_idle, holder, is_busy, released := threading.Event())
+            thread = threading.Thread(target=wait, name="agentflow-unpatch", daemon=True)
+            self._lingering[holder] = thread, released
+            with contextlib.suppress(RuntimeError):  # the interpreter is exiting, so the changes may stay
+                thread.start()
+
+    def _release_when_idle(
+        self, holder: Hashable, is_busy: Callable[[], bool], released: threading.Event
+    ) -> None:
+        while not released.wait(LINGER_SECS):
+            with _lock:
+                if released.is_set():
+                    return
+                if is_busy():
+                    self._renewed.add(holder)
+                elif holder in self._renewed:
+                    self._renewed.remove(holder)
+                else:
+                    self.release(holder)
 
     def include(self, other: Patches) -> None:
         """Hold other patches for as long as these last."""
@@ -145,7 +182,7 @@ class Patches:
 
 
 FOR_TASKS: Final = Patches()
-"""Connects threads, log records and progress bars with their tasks. Whatever runs tasks in this process holds it."""
+"""Connects threads, log records and progress bars with their tasks. It is held while tasks run in this process."""
 
 BORROWED: Final = Patches()
 """The program's settings in another process. Our calls hold it where others work too, as in a worker of Dask or Ray.

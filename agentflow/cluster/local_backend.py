@@ -43,6 +43,7 @@ from agentflow.deploy.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.errors import InvalidConfig, TimedOut
 from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.compile import CallTable
 from agentflow.execution.launcher import RunnerLauncher
 from agentflow.execution.locks import ClusterLocks
 from agentflow.execution.memory_load import MemoryReporter
@@ -280,6 +281,9 @@ class LocalBackend(RealtimeBackend):
     def retire(self, node_id: NodeId) -> None:  # noqa: D102
         self._memory.forget(node_id)
         self.launcher.retire(node_id)
+
+    def prepare_calls(self, table: CallTable) -> None:  # noqa: D102
+        self.launcher.expect_calls()
 
     def sends_functions(self) -> bool:  # noqa: D102
         return not all(map(stays_in_process, self.executors().values()))

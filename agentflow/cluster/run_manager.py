@@ -135,7 +135,6 @@ class RunManager:
         self.cache: Cache | None = None
         self.initializer: Initializer | None = None
         self._key_maker: KeyMaker | None = None
-        self._is_observing = False
         self._unreadable: set[AttemptId] = set()
         """The values that could not be loaded from the cache."""
         self._collections: CollectionWatcher | None = None
@@ -210,11 +209,10 @@ class RunManager:
         self._key_maker = KeyMaker(str(cache.folder), cache.max_bytes, cache.max_age)
 
     def observe(self) -> None:
-        """Keep the hooks for observing calls in place until `abandon_all`."""
+        """Prepare for observed calls. A cache keeps their hooks in place until `abandon_all`."""
         # A simulation is never closed, so it has them only during each call.
-        if not (self.backend.closed or self.backend.moves_time):
+        if self.cache is not None and not (self.backend.closed or self.backend.moves_time):
             PATCHES.hold(self)
-            self._is_observing = True
         if self.retention is not None:
             self.retention.has_facts = True
 
@@ -337,12 +335,8 @@ class RunManager:
         fingerprinter = Fingerprinter(is_thorough=is_thorough)
         marks, hints = marks_of(flow, fingerprinter), None
         if observes and needs_observation(flow, fingerprinter):
-            with PATCHES.held():
-                if not self._is_observing:  # the marks have met the readers without their hooks
-                    fingerprinter = Fingerprinter(is_thorough=is_thorough)
-                    marks = marks_of(flow, fingerprinter)
-                    self.observe()
-                hints = hints_of_flow(flow, fingerprinter)
+            self.observe()
+            hints = hints_of_flow(flow, fingerprinter)
         elif is_thorough:
             hints = hints_of_flow(flow, fingerprinter)
         return marks, definitions_in(filter(callable, fingerprinter.hashed_code())), hints

@@ -20,13 +20,14 @@ from agentflow.core.nodes.worker import Notice
 from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.current_task import follow_libraries
+from agentflow.execution.global_state.calls import running_calls
 from agentflow.execution.global_state.hooks import follow_global_state
 from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks
 from agentflow.execution.losses import Losses, LossTable
 from agentflow.execution.stacks import OUTSIDE_CALL, Stack
 from agentflow.execution.worker_runner import WorkerRunner
-from agentflow.executors import ExecutorRunner, Runner
+from agentflow.executors import ExecutorRunner, InlineRunner, ProcessRunner, Runner, ThreadRunner
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.runtime.ports import ReportEnds
 
@@ -139,6 +140,7 @@ class RunnerLauncher:
         self._workers: dict[NodeId, tuple[int, WorkerRunner]] = {}
         self._retired: list[tuple[threading.Thread, WorkerRunner]] = []
         self._warned: dict[RunId, AttemptId] = {}
+        self._is_launching = False
         self._has_left_calls = False
         """Whether a call was given up in a user's executor. Workers share those."""
         self.is_closing = False
@@ -234,7 +236,29 @@ class RunnerLauncher:
             worker_runner = self._begin(node_id, incarnation, done)
         if isinstance(work, Order) and work.is_capped and not work.slot:
             self._on_capped()
-        worker_runner.start(work)
+        self._is_launching = True
+        try:
+            self._patch_for(worker_runner)
+            worker_runner.start(work)
+        finally:
+            self._is_launching = False
+
+    def expect_calls(self) -> None:
+        """Patch on the submitting thread after a pause. The loop would swap the generators while that thread draws."""
+        for worker_runner in () if self.is_closing or self in FOR_TASKS.holders else self._current():
+            self._patch_for(worker_runner)
+
+    def _patch_for(self, worker_runner: WorkerRunner) -> None:
+        # Any other executor may run calls in this process. A call that was sent applies the patches itself.
+        if not isinstance(worker_runner.runner, ProcessRunner):
+            FOR_TASKS.linger(self, self._needs_patches)
+        if isinstance(worker_runner.runner, (ThreadRunner, InlineRunner)) or worker_runner.in_threads:
+            follow_global_state()
+            follow_libraries()
+
+    def _needs_patches(self) -> bool:
+        # A call may outlive its worker.
+        return self._is_launching or not self._is_idle() or bool(running_calls())
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
         """Withdraw an attempt if it is queued; otherwise stop it if possible, and discard its result."""
@@ -274,9 +298,6 @@ class RunnerLauncher:
 
     def _begin(self, node_id: NodeId, incarnation: int, done: ReportEnds) -> WorkerRunner:
         self.retire(node_id)
-        FOR_TASKS.hold(self)
-        follow_global_state()
-        follow_libraries()
         notify = None if self._notify is None else functools.partial(self._notify, node_id)
         worker_runner = WorkerRunner(
             *self._make(node_id),

@@ -21,6 +21,7 @@ from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.fingerprints.code_origin import installed_name
+from agentflow.execution.cache.observing.held_readers import reader_in
 from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names, names_in
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.observation import Findings
@@ -74,6 +75,8 @@ def hints_of_flow(flow: Workflow, fingerprinter: Fingerprinter) -> RunHints:
     # The marks do not say which call has a function among its arguments, so that counts for all.
     rest = {*of_code.values(), hints_of_names(fingerprinter.installed_in_arguments())}
     common = tuple(rest - {hints for (hints,) in own.values()} - {Hints()})
+    if reader := reader_in(fingerprinter):
+        common += (Hints(unhooked=reader),)
     of_function = {key: (*hints, *common) for key, hints in own.items()}
     if len(of_function) == 1:
         return RunHints(of_function.popitem()[1])

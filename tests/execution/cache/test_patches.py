@@ -1,8 +1,9 @@
-"""A process is as it was when its last cluster has closed.
+"""A process is as it was when its clusters are idle or closed.
 
 The tests run in a fresh process, because other tests keep clusters open in this one.
 """
 
+import contextlib
 import functools
 import gc
 import importlib
@@ -21,6 +22,7 @@ from fresh_process import fresh_process, in_fresh_process
 from polling import SOON, until
 
 import agentflow as af
+from agentflow._util import patching
 from agentflow._util.patching import Patches
 from agentflow.cluster.run_manager import RunManager
 from agentflow.execution.cache.observing import patches
@@ -43,7 +45,7 @@ def process():
 def prepare():
     for name in LIBRARIES:
         importlib.import_module(name)
-    patches.LINGER_SECS = 0.0
+    patching.LINGER_SECS = 0.02
     work()
     process_state.remember()
 
@@ -90,6 +92,21 @@ def assert_sees_edits(cluster):
         assert cluster.submit(read_in_thread).result(timeout=SOON) == text
 
 
+@contextlib.contextmanager
+def running_task(cluster, then=int):
+    began, may_end = threading.Event(), threading.Event()
+    run = cluster.submit(lambda: (began.set(), may_end.wait(SOON), then()), cache=False)
+    assert began.wait(SOON)
+    try:
+        yield run
+    finally:
+        may_end.set()
+
+
+def wait_until_unpatched():
+    until(lambda: "agentflow-unpatch" not in [each.name for each in threading.enumerate()])
+
+
 def patch_as_another_library(patcher, calls):
     def wrap(owner, name):
         original = getattr(owner, name)
@@ -113,8 +130,41 @@ def test_closing_undoes_every_patch():
         assert_follows_tasks(cluster)
         assert list(stream := cluster.imap(abs, [-1])) == [1]
         patched = {"builtins.open", "threading.Thread.start", "tqdm.std.tqdm.update", "settings.meta_path"}
-        assert patched <= set(process_state.changes())
+        with running_task(cluster):
+            assert patched <= set(process_state.changes())
     assert process_state.changes() == [], stream
+
+
+@in_fresh_process
+def test_an_idle_cluster_leaves_only_the_streams_patched_and_watches_no_folder():
+    with small_cluster() as cluster:
+        for _ in range(2):
+            assert_follows_tasks(cluster)
+            assert cluster.submit(lambda: os.system("exit 0")).result(timeout=SOON) == 0
+            wait_until_unpatched()
+        assert set(process_state.changes()) <= {"sys.stdout", "sys.stderr"}
+        assert not [each for each in Path("/proc/self/fd").glob("*") if "inotify" in os.path.realpath(each)]
+
+
+@in_fresh_process
+def test_a_cancelled_call_keeps_the_patches_until_it_ends():
+    plain = logging.Logger.callHandlers
+    with small_cluster() as cluster:
+        with running_task(cluster) as run:
+            run.cancel()
+            for _ in range(2):  # as long as it takes other patches to be undone
+                (others := Patches()).linger("test")
+                until(lambda others=others: not others.holders)
+            assert logging.Logger.callHandlers is not plain
+        until(lambda: logging.Logger.callHandlers is plain)
+
+
+@in_fresh_process
+def test_a_program_whose_calls_run_in_processes_is_not_patched():
+    with pytest.MonkeyPatch.context() as patcher, small_cluster(executor="processes", max_tasks=1) as cluster:
+        patcher.setattr(patching, "LINGER_SECS", SOON)
+        assert cluster.submit(os.listdir, ".").result(timeout=SOON) == []
+        assert set(process_state.changes()) <= {"sys.stdout", "sys.stderr"}
 
 
 @leaves_no_change
@@ -150,7 +200,8 @@ def test_a_patch_on_top_of_ours_keeps_working():
     with pytest.MonkeyPatch.context() as patcher:
         with small_cluster(cache="cache") as cluster:
             assert_sees_edits(cluster)
-            patch_as_another_library(patcher, calls)
+            with running_task(cluster):
+                patch_as_another_library(patcher, calls)
         calls.clear()
         assert (work(), read_in_thread()) == (3, "newer")
         assert calls == {"start", "callHandlers", "close", "open"}
@@ -257,6 +308,49 @@ def test_a_hooked_class_forms_unions_and_a_hooked_function_is_unpickled_without_
         pickled = pickle.dumps(os.listdir)
     assert b"agentflow" not in pickled
     assert pickle.loads(pickled) is os.listdir
+
+
+@in_fresh_process
+def test_switching_the_patches_does_not_disturb_the_seeded_draws_of_the_program():
+    random = sys.modules["numpy.random"]
+    random.seed(1)
+    twin = random.RandomState(1)
+    with small_cluster() as cluster:
+        cluster.submit(int).result(timeout=SOON)
+        for _ in range(5):
+            cluster.submit(int)
+            while patching.FOR_TASKS.holders:
+                assert (random.normal(size=2001) == twin.normal(size=2001)).all()
+
+
+def write_under_pyfakefs(folder):
+    from pyfakefs.fake_filesystem_unittest import Patcher
+
+    os.chdir(folder)
+    name = os.path.abspath("input")
+    with small_cluster(cache="cache") as cluster:
+        assert_sees_edits(cluster)
+        with Patcher() as fake:
+            fake.fs.create_dir(os.path.dirname(name))
+            with open(name, "w") as file:
+                file.write("fake")
+        assert Path(name).read_text() == "newer"
+        assert_sees_edits(cluster)
+    with small_cluster() as cluster:
+        cluster.submit(int).result(timeout=SOON)  # it reads the size of the memory from /proc
+        with Patcher():
+            cluster.submit(lambda: os.listdir("/")).result(timeout=SOON)
+        run = None
+        for name in "ab":
+            Path(name).touch()
+            run = cluster.submit(lambda: os.listdir(), reuse=run)
+            assert name in run.result(timeout=SOON)
+
+
+def test_pyfakefs_changes_no_real_file_and_removes_no_hook(tmp_path):
+    pytest.importorskip("pyfakefs")
+    with fresh_process(int) as pool:
+        pool.submit(write_under_pyfakefs, tmp_path).result()
 
 
 def read_under_sentry(folder):

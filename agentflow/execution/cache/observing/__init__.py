@@ -5,7 +5,7 @@ with `Findings`: facts about files, which are stored in the entry and checked at
 
 - `hints` reads the code beforehand, to find what needs watching. `clock` finds the code that asks for the date.
 - `hooks` lists the functions of Python and of libraries that are observed, and what each means.
-- `patches` puts the hooks in place while a cluster needs them, and removes them afterwards.
+- `patches` puts the hooks in place while a call or a cache needs them. `held_readers` hooks the references that a call holds.
 - `callers` tells from the stack on whose behalf a file is used. `file_log` collects one call's uses.
 - `folder_watch` adds the files of native code and other programs, which `inotify` reports.
 - `facts` describes the state of a file, and checks it later.

@@ -10,7 +10,7 @@ import os
 import struct
 import sys
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 __all__ = ["Event", "Inotify", "Kind"]
@@ -66,6 +66,8 @@ class Inotify:
 
         # These calls return at once. Releasing the GIL for each would cost more than a short task.
         self._libc: ctypes.CDLL = ctypes.PyDLL(None, use_errno=True)
+        # It blocks for milliseconds. By then `os.close` may be that of pyfakefs, whose descriptors are others.
+        self._close: Callable[[int], int] = ctypes.CDLL(None).close
         self._descriptor: int = self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
         if self._descriptor < 0:
             raise OSError(f"inotify is not available: {os.strerror(ctypes.get_errno())}")
@@ -95,7 +97,7 @@ class Inotify:
 
     def close(self) -> None:
         """Stop watching."""
-        os.close(self._descriptor)
+        self._close(self._descriptor)
 
     def _events_of(self, watch: int, mask: int, name: str) -> Iterator[Event]:
         if mask & Kind.OVERFLOW:

@@ -22,6 +22,7 @@ from agentflow.execution.cache.observing.clock import word_for_now
 from agentflow.execution.cache.observing.facts import Aspect, Fact, settled
 from agentflow.execution.cache.observing.file_log import FileLog, file_names, is_within, leaves, may_hold_path
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
+from agentflow.execution.cache.observing.held_readers import hook_readers
 from agentflow.execution.cache.observing.hints import Hints, is_opaque, places_in
 from agentflow.execution.cache.observing.hooks import HOOKS
 from agentflow.execution.cache.observing.memo_files import LOADS
@@ -116,20 +117,24 @@ class Observation:
         self._given: list[str] = []
         self._declared: set[str] = set()
         self._program = ""
+        self._is_open = True
         uses_random = mentions_files = False
         memos: list[Memo] = []
         for each in hints:
             uses_random |= each.uses_random
             mentions_files |= each.mentions_files or bool(each.names)
             memos += each.reading_memos
-            self.doubt = self.doubt or (_UNHOOKED.format(each.unhooked) if each.unhooked else each.doubt)
-        if bypasses_hook(call.func):
-            self.doubt = _UNHOOKED.format(call.func.__name__)
+            self.doubt = self.doubt or each.doubt
+        if is_cached or not hints:
+            unhooked = next((each.unhooked for each in hints if each.unhooked), "")
+        else:
+            unhooked = self.notice(lambda _: hook_readers(call, hints), (), {})
+        if unhooked or bypasses_hook(call.func):
+            self.doubt = _UNHOOKED.format(unhooked or call.func.__name__)
         self.draws = Draws(uses_random and is_cached, checks_torch=is_cached)
         self._memo_use = MemoUse(memos) if memos else None
         if self._memo_use and not self.doubt:
             self.doubt = self._memo_use.doubt
-        self._is_open = True
         self._began = time.monotonic()
         if (
             mentions_files

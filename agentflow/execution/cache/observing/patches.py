@@ -11,32 +11,37 @@ from __future__ import annotations
 import contextlib
 import copyreg
 import functools
+import operator
 import pkgutil
 import sys
-import threading
-import time
 import types
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import Any, Final, TypeAlias
 
-from agentflow._util.forks import free_in_children
 from agentflow._util.live_handles import USES_HANDLE
 from agentflow._util.patching import Patches
 from agentflow.errors.user_code import is_installed
 from agentflow.execution.global_state.threads import follow_threads, inherited
 from agentflow.executors.pickling import REDUCERS_BY_TYPE
 
-__all__ = ["Hook", "Hooks", "bypasses_hook", "divert", "listener", "note_handle_use", "original_of", "rebind"]
+__all__ = [
+    "Hook",
+    "Hooks",
+    "bypasses_hook",
+    "divert",
+    "hooked",
+    "listener",
+    "note_handle_use",
+    "original_of",
+    "rebind",
+]
 
 Hook: TypeAlias = Callable[..., Any]
 """Takes the listener's observation and the arguments. It may return a decorator, to make the call itself."""
 
 listener: Final[ContextVar[Any]] = inherited("agentflow_observation")
 """The observation whose `notice(hook, args, kwargs)` is called before each hooked function."""
-
-LINGER_SECS: Final = 5.0
-"""A worker's process keeps its patches for this long after an observed call, since applying them takes milliseconds."""
 
 _READS_CALLERS_VARIABLES: Final = "duckdb"
 _PLACEHOLDER: Final = "placeholder"
@@ -58,7 +63,7 @@ def note_handle_use() -> None:
 class Hooks:
     """The hooks of this process.
 
-    Any thread may use it. The lock of `Patches` guards the hooking, and `_lock` the delayed release.
+    Any thread may use it. The lock of `Patches` guards the hooking.
 
     Parameters
     ----------
@@ -82,9 +87,6 @@ class Hooks:
         self._patches = Patches()
         self._foreign: dict[tuple[str, str], Any] = {}
         """The hooked functions that may be another library's patches, by module and dotted name."""
-        self._lock = free_in_children(threading.RLock())
-        self._lingering: threading.Thread | None = None
-        self._released_at = 0.0
 
     def hold(self, holder: Hashable) -> None:
         """Put the hooks in place, and keep them until `release`."""
@@ -92,46 +94,30 @@ class Hooks:
         try:
             follow_threads(self._patches)
             self._patches.patch_modules(self._hooks, self._patch)
-            for place, hooked in self._foreign.copy().items() if self._foreign else ():
+            for place, target in self._foreign.copy().items() if self._foreign else ():
                 # A patch that was there before ours takes the hook with it when it is removed.
-                if _find(*place)[1] is not hooked:
+                if _find(*place)[1] is not target:
                     self._patches.once(object(), self._patch, [place[0]])
         except BaseException:
             self._patches.release(holder)
             raise
 
     def release(self, holder: Hashable, *, lingers: bool = False) -> None:
-        """Remove the hooks unless something else holds them; if it `lingers`, only after `LINGER_SECS`."""
-        with self._lock:
-            if not lingers:
-                self._patches.release(self)
-            elif len(self._patches.holders) <= 1 + (self in self._patches.holders):
-                self._released_at = time.monotonic()
-                self._patches.hold(self)
-                if self._lingering is None:
-                    self._lingering = threading.Thread(
-                        target=self._linger, name="agentflow-unpatch", daemon=True
-                    )
-                    self._lingering.start()
-            self._patches.release(holder)
+        """Remove the hooks unless something else holds them; if it `lingers`, only after a while."""
+        if lingers:
+            self._patches.linger(self)
+        else:
+            self._patches.release(self)
+        self._patches.release(holder)
 
     @contextlib.contextmanager
-    def held(self, *, lingers: bool = False) -> Iterator[None]:
+    def held(self) -> Iterator[None]:
         """Keep the hooks in place within a block, and then `release` them."""
         self.hold(holder := object())
         try:
             yield
         finally:
-            self.release(holder, lingers=lingers)
-
-    def _linger(self) -> None:
-        while True:
-            with self._lock:
-                if (left := self._released_at + LINGER_SECS - time.monotonic()) <= 0:
-                    self._lingering = None
-                    self._patches.release(self)
-                    return
-            time.sleep(left)
+            self.release(holder)
 
     def _patch(self, modules: list[str]) -> None:
         is_installed(
@@ -152,8 +138,9 @@ class Hooks:
             rebind(proxies)
         # Only now may other threads see that nothing is left to hook.
         for name in modules:
+            is_fake = not isinstance(sys.modules.get(name), types.ModuleType)  # as under pyfakefs
             for path in " ".join(self._hooks[name]).split():
-                if _is_foreign(target := _find(name, path)[1], name):
+                if _is_foreign(target := _find(name, path)[1], name) or is_fake:
                     self._foreign[name, path] = target
                 else:
                     self._foreign.pop((name, path), None)
@@ -308,6 +295,11 @@ class Proxy:
         code = _filled(_CALL_PLACEHOLDER, functools.partial(call, *args, **kwargs))
         return eval(code, frame.f_globals, dict(frame.f_locals))
 
+    @property  # type: ignore[misc]
+    def __class__(self) -> Any:
+        # pyfakefs replaces only what `inspect` takes for a function, and the rest would change real files.
+        return Proxy if isinstance(self.__wrapped__, type) else type(self.__wrapped__)
+
     def __get__(self, instance: Any, owner: Any = None) -> Any:
         binds = instance is not None and hasattr(type(self.__wrapped__), "__get__")
         return types.MethodType(self, instance) if binds else self
@@ -346,6 +338,14 @@ class Proxy:
 def original_of(thing: Any) -> Any:
     """Return what a `Proxy` stands for, and anything else as it is."""
     return thing.__wrapped__ if type(thing) is Proxy else thing
+
+
+def hooked(thing: Any) -> Any:
+    """Return the `Proxy` of a native function, a tuple with those of its items, and anything else as it is."""
+    if type(thing) is not tuple:
+        return _proxies.get(id(thing), thing)
+    items = tuple(map(hooked, thing))
+    return thing if all(map(operator.is_, items, thing)) else items
 
 
 def bypasses_hook(thing: Any) -> bool:

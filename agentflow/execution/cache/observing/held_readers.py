@@ -1,0 +1,100 @@
+"""Hooks the native readers that a call holds, as in a partial, a default or a dict.
+
+Without a cache the program takes such references while no hook is in place, and a function that is sent to another process
+has all its globals that way. The submission finds them by name, and the call's process replaces each by its `Proxy`.
+"""
+
+from __future__ import annotations
+
+import functools
+import weakref
+from collections.abc import Sequence
+from types import FunctionType
+from typing import Any, Final
+
+from agentflow._util.global_names import global_names
+from agentflow._util.reach import CONTAINERS, Links, cells_of, parts_of, reach
+from agentflow.execution.cache.fingerprints.calls import Fingerprinter
+from agentflow.execution.cache.fingerprints.value_hash import is_code
+from agentflow.execution.cache.observing.hints import Hints
+from agentflow.execution.cache.observing.hooks import HOOKS
+from agentflow.execution.cache.observing.patches import bypasses_hook, hooked
+from agentflow.execution.definitions import links_to_data
+
+__all__ = ["hook_readers", "reader_in"]
+
+_NAMES: Final = {name for hooks in HOOKS.values() for name in " ".join(hooks).split()}
+
+_MAX_ITEMS: Final = 32
+"""A longer container in an argument is taken for data, and is not searched."""
+
+_searched: Final[weakref.WeakKeyDictionary[Any, tuple[Hints, str]]] = weakref.WeakKeyDictionary()
+"""For a function or class, the last hints of the submission for which it was searched, and the result. Any thread sets one."""
+
+
+def reader_in(fingerprinter: Fingerprinter) -> str:
+    """Name a native reader that the calls which have been marked may hold, or return ""."""
+    names = []
+    for hashed in map(fingerprinter.hash_of, fingerprinter.hashed_code()):
+        own = [str(getattr(each, "__name__", "")) for each in hashed.natives]
+        for fn in hashed.functions:
+            # The built-in name is looked up at each call, so the most common reader needs no search.
+            if "open" in own and "open" in global_names(fn.__code__) and "open" not in fn.__globals__:
+                own.remove("open")
+        names += own
+    names += [each.decode().rpartition(":")[2] for each in fingerprinter.installed_in_arguments()]
+    return min(_NAMES.intersection(names), default="")
+
+
+def hook_readers(call: functools.partial[Any], hints: Sequence[Hints]) -> str:
+    """Hook the readers that a call holds, if its last hints name one. Return the name of one that is left, or ""."""
+    left = ""
+    if hints[-1].unhooked or any(map(bypasses_hook, call.args)):  # a task may return one
+        for each in reach([call], _links_in_arguments):
+            _hook_parts(each, _links_in_arguments(each))
+            if is_code(each):
+                left = left or _hook_code(each, hints)
+    return left
+
+
+def _links_in_arguments(value: Any) -> Links:
+    is_data = issubclass(type(value), CONTAINERS) and len(value) > _MAX_ITEMS
+    return Links() if is_data or is_code(value) else links_to_data(value)
+
+
+def _hook_code(code: Any, hints: Sequence[Hints]) -> str:
+    is_shared = type(code) is FunctionType or isinstance(code, type)  # each call may have a copy of an object
+    if is_shared and (known := _searched.get(code)) and known[0] is hints[-1]:
+        return known[1]
+    for each in reach([code], links_to_data):
+        _hook_parts(each, links_to_data(each))
+    # The fingerprint also looks into what cannot be changed, such as a library's objects.
+    left = next((each.__name__ for each in Fingerprinter().hash_of(code).natives if bypasses_hook(each)), "")
+    if is_shared:
+        _searched[code] = hints[-1], left
+    return left
+
+
+def _hook_parts(holder: Any, links: Links) -> None:
+    """Replace the readers that an object refers to directly or in tuples."""
+    for link, name, old in parts_of(holder, links):
+        if (new := hooked(old)) is old or new is holder:
+            continue
+        if type(holder) is functools.partial:
+            keywords = {key: hooked(each) for key, each in holder.keywords.items()}
+            state = hooked(holder.func), hooked(holder.args), keywords, vars(holder) or None
+            holder.__setstate__(state)  # type: ignore[attr-defined]
+        elif type(holder) is staticmethod:
+            staticmethod.__init__(holder, new)
+        elif link == "global":
+            holder.__globals__[name] = new
+        elif link == "closure":
+            holder.__closure__[list(cells_of(holder)).index(name)].cell_contents = new
+        elif link == "default" and type(name) is int:
+            holder.__defaults__ = hooked(holder.__defaults__)
+        elif link == "default":
+            holder.__kwdefaults__[name] = new
+        elif link == "item" and isinstance(holder, dict | list):
+            holder[name] = new
+        elif link == "attribute":
+            (type if isinstance(holder, type) else object).__setattr__(holder, name, new)
