@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import logging
+import operator
 import pickle
 import sys
 from collections.abc import Callable
@@ -108,6 +109,10 @@ class Router:
 
     def set_gauss(self, gauss: float | None) -> None:
         """Set that number."""
+        if (
+            self.module.get_bit_generator() is not self.stand_in
+        ):  # it was removed during the caller's `set_state`
+            return
         self._switch(
             self.module.set_state, {**_NO_STATE, "has_gauss": gauss is not None, "gauss": gauss or 0.0}
         )
@@ -179,15 +184,14 @@ def numpy_state() -> bytes:
 
 def follow_numpy(patches: Patches) -> None:
     """Hook the global generator for as long as some other patches last."""
-    _PATCHES.hold(patches)
-    patches.undo_later(follow_numpy, _PATCHES.release, patches)
+    patches.include(_PATCHES)
     _PATCHES.once(_install, _install)
 
 
 def _install() -> None:
     try:
         router = Router.latest = Router(sys.modules[NUMPY])
-        with LOCK:
+        with LOCK, router.program.bits.lock:  # the program may be in the middle of a draw
             gauss = router.pending_gauss()
             _PATCHES.undo_later(_install, _uninstall, router)
             router.module.set_bit_generator(router.stand_in)
@@ -212,6 +216,6 @@ def _uninstall(router: Router) -> None:
         if module.get_bit_generator() is router.stand_in:  # otherwise the program has set its own meanwhile
             router.select(router.program)
             gauss = router.pending_gauss()
-            module.set_bit_generator(bits)
-            if gauss is not None:
-                module.set_state({**bits.state, "has_gauss": 1, "gauss": gauss})
+            state = {**bits.state, "has_gauss": gauss is not None, "gauss": gauss or 0.0}
+            # The program may be drawing. No Python code runs between these two calls, so its thread cannot take over.
+            list(map(operator.call, (module.set_bit_generator, module.set_state), (bits, state)))
