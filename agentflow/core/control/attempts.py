@@ -41,7 +41,8 @@ class LiveAttempts(Mapping[AttemptId, Live]):
     singles : dict
         The attempts that have records of their own, in any order. One must be here before it can end alone.
     ranges : dict
-        The other batches, each with its first attempt and its size. Their tasks and queue positions are consecutive.
+        What is left of the other batches, by its first attempt, with that one's record and the size. Its tasks and queue
+        positions are consecutive. A range shrinks only at its front, so a batch has at most one.
     """
 
     __slots__ = ("ranges", "singles")
@@ -51,16 +52,27 @@ class LiveAttempts(Mapping[AttemptId, Live]):
         self.ranges: dict[AttemptId, tuple[Live, int]] = {}
 
     def single(self, attempt: AttemptId) -> Live | None:
-        """Return a running attempt or None, after moving its batch to `singles`."""
-        if attempt not in self.singles and (batch := self._range_of(attempt)):
-            self.singles.update(_unpacked(*self.ranges.pop(batch)))
+        """Return a running attempt or None, after moving it and those before it in its range to `singles`."""
+        if attempt not in self.singles and (start := self._range_of(attempt)):
+            size = attempt - start + 1
+            self.singles.update(_unpacked(start, self.take(start, size), size))
         return self.singles.get(attempt)
 
+    def size_from(self, attempt: AttemptId) -> int:
+        """Return the size of the range that begins with an attempt, or 0."""
+        return self.ranges[attempt][1] if attempt in self.ranges else 0
+
+    def take(self, start: AttemptId, taken: int) -> Live:
+        """Remove attempts from the front of a range, and return the first."""
+        first, size = self.ranges.pop(start)
+        if size > taken:
+            self.ranges[start + taken] = _later(first, taken), size - taken
+        return first
+
     def __getitem__(self, attempt: AttemptId) -> Live:
-        if attempt in self.singles or not (batch := self._range_of(attempt)):
+        if attempt in self.singles or not (start := self._range_of(attempt)):
             return self.singles[attempt]
-        first, offset = self.ranges[batch][0], attempt - batch
-        return msgspec.structs.replace(first, task=first.task + offset, order=first.order + offset)
+        return _later(self.ranges[start][0], attempt - start)
 
     def __len__(self) -> int:
         return len(self.singles) + sum([size for _, size in self.ranges.values()])
@@ -78,17 +90,21 @@ class LiveAttempts(Mapping[AttemptId, Live]):
 
     def _all(self) -> dict[AttemptId, Live]:
         found = self.singles.copy()
-        for first, size in self.ranges.values():
-            found.update(_unpacked(first, size))
+        for start, (first, size) in self.ranges.items():
+            found.update(_unpacked(start, first, size))
         return {attempt: found[attempt] for attempt in sorted(found)}
 
     def _range_of(self, attempt: AttemptId) -> AttemptId:
         if attempt in self.ranges:
             return attempt
-        return next((batch for batch, (_, size) in self.ranges.items() if 0 < attempt - batch < size), 0)
+        return next((start for start, (_, size) in self.ranges.items() if 0 < attempt - start < size), 0)
 
 
-def _unpacked(first: Live, size: int) -> Iterator[tuple[AttemptId, Live]]:
+def _later(first: Live, offset: int) -> Live:
+    return msgspec.structs.replace(first, task=first.task + offset, order=first.order + offset)
+
+
+def _unpacked(start: AttemptId, first: Live, size: int) -> Iterator[tuple[AttemptId, Live]]:
     run, task, number, worker, assigned, order, batch = msgspec.structs.astuple(first)
     same = repeat(number), repeat(worker), repeat(assigned)
-    return enumerate(map(Live, repeat(run, size), count(task), *same, count(order), repeat(batch)), batch)
+    return enumerate(map(Live, repeat(run, size), count(task), *same, count(order), repeat(batch)), start)

@@ -548,11 +548,14 @@ class ReadyQueue:
             lane.is_sorted = True
         self.unsorted.clear()
 
-    def put_back(self, run: RunState, task: int, at: float, order: int) -> None:
-        """Return a task that never started to its original position."""
+    def put_back(self, run: RunState, task: int, at: float, order: int, size: int = 1) -> None:
+        """Return a task that never started to its original position, or `size` tasks that were one entry."""
         retries = run.failures.get(task, 0) if run.failures else 0
         lane = self._lane(run, task, retries)
-        insort(lane.tasks, lane.entry(run, task, at, order), key=Waiting.place)
+        entry = msgspec.structs.replace(lane.entry(run, task, at, order), count=size)
+        insort(lane.tasks, entry, key=Waiting.place)
+        lane.extra += size - 1
+        self.depth[lane.priority] += size - 1
 
     def _lane(self, run: RunState, task: int, retries: int) -> Lane:
         """Return the lane for a task, and count the task in `depth`."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 import heapq
 import math
 from collections.abc import Sequence
+from itertools import islice
 from typing import Any, TypeAlias
 
 from agentflow.core.control import handover, lending, poison, priorities, sharing, task_life
@@ -535,7 +536,11 @@ class Plane:
         wanted: list[Live] = []
         run: RunState | None = None
         is_ordinary, room = False, 0.0
-        for completion in completions:
+        if completions[-1].settlement is not Settlement.RETURNED:
+            self.live.single(completions[-1].attempt)  # unpacking them together is faster
+        at = 0
+        while at < len(completions):
+            completion, at = completions[at], at + 1
             attempt = completion.attempt
             live = under_way.get(attempt) or self.live.single(attempt)
             if live is None or live.worker is not worker:
@@ -566,6 +571,8 @@ class Plane:
                 tables.complete_all(live.run, worker, ends)
                 ends = []
             task_life.finish_attempt(tables, completion)
+            if completion.settlement is Settlement.RETURNED:
+                at += tables.return_range(live, attempt + 1, islice(completions, at, None))
             if completion.is_unstored and live.run.is_kept(live.task):
                 wanted.append(live)
             run = None  # the run may no longer be plain, so check it again

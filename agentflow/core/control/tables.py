@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
 from heapq import heappush
-from itertools import repeat
+from itertools import islice, repeat
 from typing import Any, NamedTuple
 
 import msgspec
@@ -24,6 +24,7 @@ from agentflow.core.control.commands import (
     AttemptState,
     CompletedRange,
     Completion,
+    Settlement,
     TaskOptions,
 )
 from agentflow.core.control.gate import Gate
@@ -291,10 +292,10 @@ class Tables:
             or size > uncounted_room(run)
         ):
             return False
-        if self.live.ranges.get(completed.attempt, (None, 0))[1] == count:
-            del self.live.ranges[first.batch]
+        if self.live.size_from(completed.attempt) >= count:
+            self.live.take(completed.attempt, count)
         else:
-            self.live.single(completed.attempt)
+            self.live.single(attempts[-1])
             lives = filter(None, map(singles.get, attempts))
             if [each.task for each in lives if each.number == 1 and each.batch == first.batch] != numbers(
                 tasks
@@ -315,6 +316,34 @@ class Tables:
         note_costs(run, 0, count, secs, size)
         self._count_completed(run, count, size)
         return True
+
+    def return_range(self, returned: Live, start: AttemptId, later: Iterable[Completion]) -> int:
+        """Requeue as one entry the attempts from `start` on that a worker has returned together with this one.
+
+        `later` is the rest of its report. Return how many of those completions were applied.
+        """
+        run, worker, size = returned.run, returned.worker, self.live.size_from(start)
+        is_uniform = is_plain(run) and not (run.lifted or run.order or run.functions)
+        if not size or not is_uniform or self.live[start].batch != returned.batch:
+            return 0
+        count, unstarted = 0, Settlement.RETURNED
+        for each in islice(later, size):
+            if each.settlement is not unstarted or each.attempt != start + count:
+                break
+            count += 1
+        if not count:
+            return 0
+        first = self.live.take(start, count)
+        for attempt in range(start, start + count):
+            del worker.running[attempt]
+        worker.leave_batch(first.batch, count)
+        tasks = range(first.task, first.task + count)
+        _fill(run.state, tasks, READY)
+        _fill(run.tries, tasks, 0)
+        run.counts[RUNNING] -= count
+        run.counts[READY] += count
+        self.queue.put_back(run, first.task, self.entered_at(run, first.task), first.order, count)
+        return count
 
     def _count_completed(self, run: RunState, count: int, size: int) -> None:
         if run.budget >= 0:

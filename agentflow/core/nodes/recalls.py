@@ -92,9 +92,9 @@ def _contested_groups(plane: Plane) -> set[str | None]:
 
 def _works(plane: Plane) -> Iterator[tuple[AttemptId, Live]]:
     """Yield the work that can be recalled."""
-    for batch, (live, _) in plane.live.ranges.items():
-        if live.worker.can_return(batch):
-            yield batch, live
+    for attempt, (live, _) in plane.live.ranges.items():
+        if live.worker.can_return(attempt):
+            yield live.batch, live
     for attempt, live in plane.live.singles.items():
         if live.worker.can_return(attempt):
             yield live.batch or attempt, live

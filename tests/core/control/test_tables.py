@@ -135,6 +135,9 @@ class ReportByReport(OneByOneTables):
     def complete_range(self, worker, completed, numbers):
         return False
 
+    def return_range(self, returned, start, later):
+        return 0
+
 
 def packed(rng, worker, ends):
     """A report with ranges wherever attempts are consecutive, even across batches."""
@@ -211,6 +214,10 @@ def test_the_items_of_maps_leave_the_plane_as_any_other_tasks_would():
                 ways = rng.choices(
                     [Settlement.COMPLETED, Settlement.FAILED, Settlement.RETURNED], [250, 1, 1], k=len(ended)
                 )
+                if ended and rng.random() < 0.2:  # cut short while one call goes on
+                    cut = rng.randrange(len(ended))
+                    del ended[cut]
+                    ways[cut:] = [Settlement.RETURNED] * (len(ended) - cut)
                 ends = [
                     Completion(each, how, float(at), at + rng.random() / 1e4, 0.0, 16)
                     for each, how in zip(ended, ways, strict=True)
@@ -218,3 +225,23 @@ def test_the_items_of_maps_leave_the_plane_as_any_other_tasks_would():
                 ops += [packed(rng, worker, ends)] * rng.choice([1, 1, 2])
         in_ranges += sum(map(len, planes[0].runs["run-1"].ranges))
     assert in_ranges > 300
+
+
+def test_a_batch_that_is_cut_short_keeps_its_ranges():
+    plane, ids = Plane(), tuple(map(str, range(3000)))
+    run = SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(),))
+    plane.apply(Batch(0.0, (RegisterWorker("w", 1, slots=1, takes_batches=True), ClientOp("c", 1, 1, run))))
+
+    def report(*ends):
+        plane.apply(Batch(0.0, (Report.of("w", 1, ends),)))
+
+    while len(plane.live) < 100:
+        report(*[Completion(each, Settlement.COMPLETED, 0.0, 0.0) for each in plane.live])
+    attempts = list(plane.live)
+    report(
+        CompletedRange.of(attempts[0], *[[0] * 20] * 4),
+        *[Completion(each, Settlement.RETURNED, 0.0, 0.0) for each in attempts[21:]],
+    )
+    plane.check_invariants()
+    assert list(plane.live) == [attempts[20]]
+    assert [len(lane.tasks) for lane in plane.queue.lanes()] == [3]
