@@ -7,8 +7,9 @@ An `Order` is the leader's assignment of one attempt of a task to a worker. It g
    the user's executor. If the task declares locks, `LockedWork` acquires them first. In agentflow's own
    threads and processes, `BatchRun` executes a batch sequentially and passes large values directly from one
    task to the next.
-3. `CallRunner.perform` looks up the function and its arguments, replaces task handles by results, and makes
-   the call as an `Attempt`. An external executor is sent that record, from `CallRunner.attempt_of`.
+3. `batch_calls` has `CallRunner.prepare` look up the run's calls and settings once for the batch. For each order,
+   task handles are replaced by results, and the call is made as an `Attempt`. An external executor is sent that record,
+   from `CallRunner.attempt_of`.
 4. `CallRunner.complete` stores the result or the exception and returns a `Completion`, which is sent to the
    masters.
 
@@ -25,7 +26,7 @@ Submitting:
 
 Running:
 
-- `launcher`, `worker_runner`, `batch_run`, `call_runner` and `attempt` are the steps above. `work` is the
+- `launcher`, `worker_runner`, `batch_run`, `batch_calls`, `call_runner` and `attempt` are the steps above. `work` is the
   worker's side of a running batch, and `failures` converts exceptions to reports.
 - The package `admission` decides when a batch starts on a thread. `advice` reports losses that the user can avoid.
 - `inline_charts` warns of a chart that is shown in a worker process.

@@ -84,7 +84,7 @@ class BatchContext(msgspec.Struct, frozen=True):
     checks : mapping
         For the attempts whose results may be cached or reused, what is checked in the process that runs them.
     is_wanted : callable or None
-        Asks a worker in this process whether it still waits for an attempt.
+        Asks a worker in this process whether it still waits for the batch.
     """
 
     worker: NodeId = ""
@@ -95,7 +95,7 @@ class BatchContext(msgspec.Struct, frozen=True):
     report_loss: Callable[[LostTime], None] | None = None
     spans: Mapping[AttemptId, str] = {}
     checks: Mapping[AttemptId, Checks] = {}
-    is_wanted: Callable[[Order], bool] | None = None
+    is_wanted: Callable[[], bool] | None = None
 
 
 class Attempt(msgspec.Struct, frozen=True):
@@ -148,8 +148,7 @@ class Attempt(msgspec.Struct, frozen=True):
             span = spans.enter_attempt(self.traceparent, self.order, context.worker)
         if context.announce and not is_async(self.call):
             context.announce(Called(self.order.attempt))
-        is_wanted = functools.partial(context.is_wanted, self.order) if context.is_wanted else IS_WANTED.get()
-        running = RunningCall(self.call, self.order, context.mark, is_wanted)
+        running = RunningCall(self.call, self.order, context.mark, context.is_wanted or IS_WANTED.get())
         if running.began > CHILD_TIME.fresh_until:
             CHILD_TIME.read(running.began)
         try:

@@ -17,9 +17,9 @@ from agentflow.core.control.commands import Completion, Ended, Settlement, TaskW
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import AgentflowError
-from agentflow.execution.batch_run import SmallEnds, small_outcomes
+from agentflow.execution.batch_run import small_outcomes
 from agentflow.execution.cache.observing.observation import Findings, Observed
-from agentflow.execution.call_runner import BatchLost, OrderReturned, Unstored
+from agentflow.execution.call_runner import BatchLost, OrderReturned, SmallEnds, Unstored
 from agentflow.execution.shipping import Pickled
 from agentflow.execution.work import Work
 from agentflow.executors.base import CallOutcome
@@ -99,19 +99,19 @@ class ReportWriter:
 
     def finish_small(self, ends: SmallEnds) -> dict[AttemptId, End]:
         """Return one report for all these attempts, if their results can be pickled."""
-        attempts, values, sizes, *times = ends
+        attempts, values, *others = ends
         try:
             pickles = [
                 (rows, pack([values[row] for row in rows], "the result")) for rows in _rows_by_classes(values)
             ]
         except AgentflowError:  # each attempt reports its own error
             order_of = {order.attempt: order for order in self._orders}
-            outcomes = small_outcomes(values, times)
+            outcomes = small_outcomes(ends)
             return {
                 attempt: self.finish(order_of[attempt], outcome)[0]
                 for attempt, outcome in zip(attempts, outcomes, strict=True)
             }
-        payload = [attempts, [None] * len(values), sizes, *times], pickles
+        payload = [attempts, [None] * len(values), *others], pickles
         return {attempts[0]: (attempts[0], SMALL, payload, 0.0, 0.0, 0.0, "", 0, (), None)}
 
 
@@ -188,7 +188,7 @@ class ReportReader:
         return self._work.complete_rest(list(self.left.values()), outcome)
 
     def _complete_small(self, ends: SmallEnds, pickles: list[_SmallPickle]) -> Iterable[Ended]:
-        attempts, values, _, *times = ends
+        attempts, values, *_ = ends
         errors: dict[int, BaseException] = {}
         for rows, data in pickles:
             unpacked = unpack_outcome(data, None, (0.0, 0.0))
@@ -200,7 +200,7 @@ class ReportReader:
         orders = list(map(self.left.pop, attempts))
         if not errors:
             return self._work.complete_small(ends).values()
-        outcomes = small_outcomes(values, times)
+        outcomes = small_outcomes(ends)
         for row, error in errors.items():
             outcomes[row].error = error
         return list(map(self._work.complete, orders, outcomes))

@@ -7,8 +7,8 @@ A large result is held in the batch, and never stored, only if its last reader i
 completed. That reader gets a copy like any other, since it may fail or raise `NotYet` after changing its input.
 If the batch ends early or a task fails, all held results are stored.
 
-Small results that no task of the batch reads are collected, and stored together before they are reported. If their
-calls were observed, nothing was found.
+Small results that no task of the batch reads are collected, and stored together before they are reported, with the
+findings of their calls.
 
 The same code runs in a worker's thread, in a worker process and in a simulation.
 """
@@ -30,8 +30,8 @@ from agentflow.core.control.batching import LARGE_BYTES
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import Unpicklable
-from agentflow.execution.cache.observing.observation import NO_FINDINGS, Findings, Observed
-from agentflow.execution.call_runner import HeldInputs, OrderReturned, Unstored
+from agentflow.execution.cache.observing.observation import Findings, Observed
+from agentflow.execution.call_runner import HeldInputs, OrderReturned, SmallEnds, Unstored
 from agentflow.executors.base import CallOutcome
 from agentflow.executors.threads import end_child
 from agentflow.executors.timeouts import Alarms
@@ -55,10 +55,8 @@ ERROR_CHARS: Final = 40_000
 Each error counts as this many characters.
 """
 
-SmallEnds: TypeAlias = list[list[Any]]
-"""Attempts that only returned small results, as six columns: ids, values, sizes, starts, ends and CPU times."""
-
 _End = TypeVar("_End")
+_Perform: TypeAlias = Callable[[Order, HeldInputs | None], CallOutcome]
 _FinishSmall: TypeAlias = Callable[[SmallEnds], Mapping[AttemptId, _End]]
 
 
@@ -67,19 +65,12 @@ def time_limit_secs(orders: Sequence[Order]) -> float:
     return GRACE_SECS + 2 * orders[0].expected_secs
 
 
-def small_outcomes(values: list[Any], times: list[list[float]]) -> list[CallOutcome]:
-    """Return the outcomes that the values and the three times of `SmallEnds` stand for."""
+def small_outcomes(ends: SmallEnds) -> list[CallOutcome]:
+    """Return the outcomes that the columns stand for."""
     return [
-        CallOutcome(Observed(value, NO_FINDINGS), None, *rest)
-        for value, *rest in zip(values, *times, strict=True)
+        CallOutcome(Observed(value, findings) if findings else value, None, *times)
+        for _, value, _, findings, *times in zip(*ends, strict=True)
     ]
-
-
-def _small_without_findings(value: Any) -> tuple[Any, int]:
-    """Do `small_copy` for the result of a call that may have been observed. One with findings is not small."""
-    if type(value) is not Observed:
-        return small_copy(value)
-    return small_copy(value.value) if value.findings == NO_FINDINGS else (None, 0)
 
 
 class _Held(NamedTuple):
@@ -102,8 +93,6 @@ class BatchRun(Generic[_End]):
     ----------
     orders : sequence of Order
         The orders, in execution order.
-    perform : callable
-        `perform(order, given)` runs a task and returns its outcome; see `CallRunner.perform`.
     finish : callable
         `finish(order, outcome)` stores the result. It returns the attempt's report, and whether later tasks
         can read the result.
@@ -118,7 +107,6 @@ class BatchRun(Generic[_End]):
     def __init__(
         self,
         orders: Sequence[Order],
-        perform: Callable[[Order, HeldInputs | None], CallOutcome],
         finish: Callable[[Order, CallOutcome], tuple[_End, bool]],
         report: Callable[[list[_End]], None],
         max_bytes: int | None = None,
@@ -126,7 +114,6 @@ class BatchRun(Generic[_End]):
     ) -> None:
         self._is_recalled = is_recalled
         self._orders = orders
-        self._perform = perform
         self._finish = finish
         self._report = report
         self._max_bytes = max_bytes
@@ -158,15 +145,18 @@ class BatchRun(Generic[_End]):
         if not any(each >= first for order in orders if order.inputs for _, each in order.inputs):
             self._finish_small = finish
 
-    def run(self, alarms: Alarms | None = None, call_limit_secs: float = math.inf) -> list[_End]:
+    def run(
+        self, perform: _Perform, alarms: Alarms | None = None, call_limit_secs: float = math.inf
+    ) -> list[_End]:
         """Run the orders, and return the reports that were not sent yet.
 
+        `perform(order, given)` runs a task and returns its outcome; see `batch_calls`.
         With `alarms`, the batch is cut short if it is slow, or before one call has taken `call_limit_secs`.
         """
         if alarms is not None and len(self._orders) > 1:
             self._watch(alarms, time.monotonic() + time_limit_secs(self._orders), call_limit_secs / 2, None)
         try:
-            self._run()
+            self._run(perform)
         finally:
             if alarms is not None and self._alarm is not None:
                 alarms.cancel(self._alarm)
@@ -212,14 +202,8 @@ class BatchRun(Generic[_End]):
                 self._small.clear()
             return self.running
 
-    def _run(self) -> None:
-        lock, waiting, ends, perform, finish = (
-            self._lock,
-            self._waiting,
-            self._ends,
-            self._perform,
-            self._finish,
-        )
+    def _run(self, perform: _Perform) -> None:
+        lock, waiting, ends, finish = self._lock, self._waiting, self._ends, self._finish
         fork_guard = ForkGuard("", "")
         small: tuple[Any, ...] | None = None
         check_at = -math.inf
@@ -245,9 +229,19 @@ class BatchRun(Generic[_End]):
                 if self._is_recalled():
                     self.cut()
             if self._finish_small and outcome.error is None and not (outcome.stdout or outcome.peak_bytes):
-                value, size = _small_without_findings(outcome.value)
+                is_observed = type(outcome.value) is Observed
+                value, size = small_copy(outcome.value.value if is_observed else outcome.value)
                 if size:
-                    small = order.attempt, value, size, outcome.started, outcome.finished, outcome.cpu_s
+                    found = outcome.value.findings if is_observed else None
+                    small = (
+                        order.attempt,
+                        value,
+                        size,
+                        found,
+                        outcome.started,
+                        outcome.finished,
+                        outcome.cpu_s,
+                    )
                     continue
             self._report_chars += len(outcome.stdout) + (0 if outcome.error is None else ERROR_CHARS)
             if order.attempt in self._consumed_later and self._hold(order, outcome):
@@ -298,7 +292,7 @@ class BatchRun(Generic[_End]):
     def _store_small(self) -> None:
         if self._small and self._finish_small:
             small, self._small = self._small, []
-            self._ends.update(self._finish_small([small[column::6] for column in range(6)]))
+            self._ends.update(self._finish_small([small[column::7] for column in range(7)]))
 
     def _return_order(self, order: Order) -> None:
         self._store_small()

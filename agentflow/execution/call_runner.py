@@ -11,9 +11,9 @@ import functools
 import math
 import time
 import weakref
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from itertools import takewhile
-from operator import itemgetter
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import compress, groupby
+from operator import attrgetter, itemgetter, sub
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -34,7 +34,7 @@ from agentflow.errors import (
     Unpicklable,
 )
 from agentflow.execution.attempt import Attempt, BatchContext, LostTime
-from agentflow.execution.cache.observing.observation import NO_FINDINGS, PATCHES, Findings, Observed
+from agentflow.execution.cache.observing.observation import PATCHES, Findings, Observed
 from agentflow.execution.cache.pending import PendingEntries
 from agentflow.execution.cache.run_facts import RunHints, findings_of, keep_findings
 from agentflow.execution.cache.serving import Serving, checks_of, record_all
@@ -73,6 +73,11 @@ Refer: TypeAlias = Callable[[AttemptId], Reference | None]
 
 HeldInputs: TypeAlias = dict[AttemptId, StoredValue]
 """Inputs that a task receives directly from its batch, keyed by the attempts that produced them."""
+
+Perform: TypeAlias = Callable[[Order, HeldInputs | None], Any]
+
+SmallEnds: TypeAlias = list[list[Any]]
+"""Attempts that only returned small results, as columns: ids, values, sizes, findings, starts, ends and CPU times."""
 
 
 class Missing(msgspec.Struct, frozen=True):
@@ -200,28 +205,46 @@ class CallRunner:
         A result that is assembled from other results is returned as a `StoredValue`; `local_call` returns a
         private copy instead.
         """
-        kind, table = order.kind, self.table(order)
-        if (table.cache or table.reused) and (found := self._find(order, table)):
-            return found[0]
-        if kind is not CALL and kind not in CALLS:
-            with reading_inputs(table.classes):
-                # The timeout applies here too: listing the items of a map may run the user's iterator.
-                return Attempt(functools.partial(self._combine, order), order, context).run()
-        # Reading this clock is a system call, which tasks without anything to copy are spared.
-        before = THREAD_TIME() if order.inputs or order.call in table.lent else None
-        fn, args, kwargs = self._resolve(order, table, given=given)
+        return self.prepare((order,), context)(order, given)
+
+    def prepare(self, orders: Sequence[Order], context: BatchContext) -> Perform:
+        """Look up what the orders of a batch share, and return the function that does `perform` for each."""
+        table = self.table(orders[0])
+        if table.cache or table.hints:
+            context = msgspec.structs.replace(context, checks=checks_of(self.objects, orders, table))
+        may_be_known = bool(table.cache or table.reused)
+        all_need_resolving = bool(table.with_futures or table.snapshot_secs)
+        calls, settings, lent = table.calls, table.settings, table.lent
+
+        def perform(order: Order, given: HeldInputs | None) -> Any:
+            if may_be_known and (found := self._find(order, table)):
+                return found[0]
+            if order.kind is not CALL and order.kind not in CALLS:
+                with reading_inputs(table.classes):
+                    # The timeout applies here too: listing the items of a map may run the user's iterator.
+                    return Attempt(functools.partial(self._combine, order), order, context).run()
+            if (call := calls[order.call]) is None:
+                return None
+            if all_need_resolving or call.has_handles or order.call in lent:
+                bound = self._bind_copies(order, table, call, given, context)
+            else:
+                bound = functools.partial(call.fn, *call.args, **call.kwargs)
+            return settings.call(Attempt(bound, order, context, settings, table.traceparent).run)
+
+        return perform
+
+    def _bind_copies(
+        self, order: Order, table: CallTable, call: Call, given: HeldInputs | None, context: BatchContext
+    ) -> functools.partial[Any]:
+        """Return a call with private copies of its arguments, and report it if making those was slow."""
+        before = THREAD_TIME()
+        fn, args, kwargs = self._resolve(order, table, call, given=given)
         if given:
             given.clear()  # a task may return its input, which is stored without a copy only if it has no other references
-        if fn is None:
-            return None
-        call = functools.partial(fn, *args, **kwargs)
-        if table.cache or table.hints:
-            context = msgspec.structs.replace(context, checks=checks_of(self.objects, (order,), table))
-        attempt = Attempt(call, order, context, table.settings, table.traceparent)
-        copy_secs = table.snapshot_secs + (0.0 if before is None else THREAD_TIME() - before)
+        copy_secs = table.snapshot_secs + THREAD_TIME() - before
         if copy_secs >= SLOW_COPY_SECS and context.report_loss is not None:
             context.report_loss(LostTime(order.attempt, Losses(copy_secs=copy_secs)))
-        return table.settings.call(attempt.run)
+        return functools.partial(fn, *args, **kwargs)
 
     def shares_arguments(self, order: Order) -> bool:
         """Return whether the bulk of what an order receives also goes to other tasks."""
@@ -257,7 +280,7 @@ class CallRunner:
 
         The masters batch the tasks of a run, but each workflow that a task has returned has its own table of calls.
         """
-        own = list(takewhile(lambda order: order.payload == orders[0].payload, orders))
+        own = list(next(groupby(orders, attrgetter("payload")))[1])
         return self.give_back(orders[len(own) :]), own
 
     def give_back(self, orders: Sequence[Order]) -> list[Completion]:
@@ -318,8 +341,9 @@ class CallRunner:
         """
         table = self.table(order)
         refer = functools.partial(self.stored_reference, table) if pickled else None
-        fn, args, kwargs = self._resolve(order, table, refer, lends=not pickled)
-        assert fn is not None, "only the user's functions are sent to executors"
+        call = table.calls[order.call]
+        assert call is not None, "only the user's functions are sent to executors"
+        fn, args, kwargs = self._resolve(order, table, call, refer, lends=not pickled)
         return Attempt(functools.partial(fn, *args, **kwargs), order, context, table.settings)
 
     def stored_reference(self, table: CallTable, attempt: AttemptId) -> Reference | None:
@@ -354,7 +378,7 @@ class CallRunner:
         if call.fn is not time.sleep:
             return None
         try:
-            _, args, kwargs = self._resolve(order, self.table(order), lends=False)
+            _, args, kwargs = self._resolve(order, self.table(order), call, lends=False)
         except InputsLost:
             return None
         seconds = args[0] if len(args) == 1 and not kwargs else None
@@ -406,18 +430,16 @@ class CallRunner:
         self,
         order: Order,
         table: CallTable,
+        call: Call,
         refer: Refer | None = None,
         *,
         lends: bool = True,
         given: HeldInputs | None = None,
-    ) -> tuple[Callable[..., Any] | None, tuple[Any, ...], dict[str, Any]]:
+    ) -> tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]:
         """Return an order's function and arguments, with handles replaced by results.
 
         If `lends` is true, they are private copies. Otherwise the caller may only read or pickle them.
         """
-        call = table.calls[order.call]
-        if call is None:
-            return None, (), {}
         if table.with_futures and checked_futures(table, order.call) and lends:
             call = with_values(call)
         hints = table.lent.get(order.call)
@@ -515,7 +537,7 @@ class CallRunner:
             raise inputs_lost(self.objects, order, task) from None
 
     def groups_small(self) -> bool:
-        """Return whether the small results of a batch need nothing but `ObjectStore.put_small` and `record_small`."""
+        """Return whether the small results of a batch need nothing but `store_small`."""
         limit = self.max_result_bytes
         # A pickle of text can take twice its size in memory.
         return self.objects.groups_small and (limit is None or limit >= 3 * small_results.MAX_BYTES)
@@ -528,19 +550,23 @@ class CallRunner:
                 if (table := self.table(order)).cache is not None:
                     Serving(self.objects, order, table).check_code(secs)
 
-    def record_small(
+    def store_small(
         self,
         orders: Sequence[Order],
-        attempts: Sequence[AttemptId],
-        values: Sequence[Any],
-        secs: Iterable[float],
+        ends: SmallEnds,
         pending: PendingEntries,
-    ) -> None:
-        """Record the small results of some of a batch's attempts for their run's cache. Their calls had no findings."""
+    ) -> Sequence[int] | None:
+        """Store small results of a batch, also in their run's cache. Return their sizes, or None as `put_small` does."""
+        attempts, values, sizes, findings, starts, finishes, _ = ends
+        for attempt, found in compress(zip(attempts, findings, strict=True), findings):
+            keep_findings(self.objects, attempt, found)
+        if (stored := self.objects.put_small(attempts, values, sizes)) is None:
+            return None
         if self._has_seen_cache and (table := self.table(orders[0])).cache is not None:
             order_of = {order.attempt: order for order in orders}
             servings = [Serving(self.objects, order_of[each], table) for each in attempts]
-            record_all(servings, values, secs, NO_FINDINGS, pending)
+            record_all(servings, values, map(sub, finishes, starts), findings, pending)
+        return stored
 
     def complete(
         self, order: Order, outcome: CallOutcome, *, keep: bool = True, pending: PendingEntries | None = None
@@ -724,7 +750,7 @@ class CallRunner:
             return None
         assert pending is not None, "only a simulation has none, and no cache either"
         serving = Serving(self.objects, order, table)
-        record_all([serving], [value], [outcome.finished - outcome.started], findings, pending)
+        record_all([serving], [value], [outcome.finished - outcome.started], [findings], pending)
         return serving
 
     def _count_readers(self, order: Order) -> int:

@@ -84,7 +84,7 @@ class CallerSettings(NamedTuple):
         """Call a function with these settings. If it returns a coroutine, they apply to that too."""
         if self.has_bars:
             add_pandas_methods()
-        if not self.values and not has_pandas_overrides():
+        if not self.values and not _overrides:
             return fn()
         with self._applied():
             value = fn()

@@ -22,13 +22,14 @@ import msgspec
 from agentflow._util.sent_classes import reading_calls, reading_inputs
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.attempt import BatchContext
+from agentflow.execution.batch_calls import batch_calls
 from agentflow.execution.batch_reports import End, ReportWriter
 from agentflow.execution.batch_run import BatchRun
 from agentflow.execution.cache.far_writes import FarFolder, Written
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.call_runner import CallRunner, HeldInputs
 from agentflow.execution.compile import CallTable
-from agentflow.execution.current_task import enter, follow_libraries, stamp_records
+from agentflow.execution.current_task import follow_libraries, stamp_records
 from agentflow.execution.engine_classes import with_classes
 from agentflow.execution.future_arguments import values_by_name
 from agentflow.execution.global_state.hooks import follow_global_state
@@ -38,9 +39,8 @@ from agentflow.execution.pickle_pieces import Places, read_pieces
 from agentflow.execution.sent_calls import read_calls, table_of
 from agentflow.execution.sent_modules import importing_from
 from agentflow.execution.shipping import Pickled
-from agentflow.executors import captured_output
 from agentflow.executors.adapters.base import Channel, InputLost
-from agentflow.executors.base import IS_WANTED, THREAD_TIME, CallOutcome, perform, sampled
+from agentflow.executors.base import IS_WANTED, THREAD_TIME, CallOutcome
 from agentflow.executors.log_records import process_id
 from agentflow.executors.packing import pack
 from agentflow.executors.peak_memory import peak_meter
@@ -197,29 +197,26 @@ class _Execution:
         follow_libraries()
         follow_global_state()  # again, for the libraries that the calls have imported
         follow_inline_backend()
-        calls, capture = CallRunner(cast("ObjectStore", self._values)), captured_output.current()
-        cpu_clock = sampled(THREAD_TIME)
-
-        def call(order: Order, given: HeldInputs | None) -> Any:
-            self._set_variables()
-            enter(order, context.worker, context.pool, context.locked)
-            return calls.perform(order, given, context)
+        calls = CallRunner(cast("ObjectStore", self._values), clock=self._clock)
 
         def perform_one(order: Order, given: HeldInputs | None) -> CallOutcome:
-            outcome = perform(functools.partial(call, order, given), self._clock, capture, "", cpu_clock)
+            outcome = perform(order, given)
             if len(orders) == 1 and job.sender != process_id():
                 outcome.peak_bytes = peak_meter().leave(outcome.finished - outcome.started)
             return outcome
 
         reports = ReportWriter(orders, self._ship)
         is_cancelled = lambda: not self._channel.is_wanted()  # noqa: E731
-        batch = BatchRun(orders, perform_one, reports.finish, self._post, job.max_bytes, is_cancelled)
+        batch = BatchRun(orders, reports.finish, self._post, job.max_bytes, is_cancelled)
         if len(orders) > 1:
             batch.collect_small(reports.finish_small)
         # After a timeout nothing more is reported, so the results of earlier calls must be sent well before that.
         shortest = min([each.timeout or math.inf for each in orders]) / job.speed
         with _watched(context, self._channel, lambda: batch.running) as context:
-            return self._progress(batch.run(_alarms, shortest / 2))
+            perform = batch_calls(
+                calls, orders, context, cpu_clock=THREAD_TIME, set_variables=lambda _: self._set_variables()
+            )
+            return self._progress(batch.run(perform_one, _alarms, shortest / 2))
 
     def _set_variables(self) -> None:
         for variable, value in self._variables.items():

@@ -21,19 +21,19 @@ from agentflow.core.control.commands import Ended
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import Unpicklable
 from agentflow.execution.attempt import BatchContext
+from agentflow.execution.batch_calls import batch_calls
 from agentflow.execution.batch_reports import End, ReportReader, ReportWriter
 from agentflow.execution.batch_run import BatchRun
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.call_runner import CallRunner, HeldInputs
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable
-from agentflow.execution.current_task import enter, follow_libraries, stamp_records
+from agentflow.execution.current_task import follow_libraries, stamp_records
 from agentflow.execution.inline_charts import follow_inline_backend
 from agentflow.execution.sent_calls import SentCalls, read_calls, table_of
 from agentflow.execution.shipping import InFile, Pickled, Shipped, Shipper, ship
 from agentflow.execution.work import Work
-from agentflow.executors import captured_output
-from agentflow.executors.base import CallOutcome, perform, sampled
+from agentflow.executors.base import CallOutcome
 from agentflow.executors.nested_processes import globals_in_main
 from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.pickling import unpack
@@ -214,14 +214,12 @@ class ShippedBatch(msgspec.Struct, frozen=True):
         # A timeout kills this process, so the results of earlier calls must be sent well before that.
         shortest = min([each.timeout or math.inf for each in orders]) / (self.clock[2] or 1.0)
         with contextlib.ExitStack() as in_main:
-            tasks = _Tasks(self, table, in_main)
+            tasks = _Tasks(self, orders, table, in_main)
             reports = ReportWriter(orders, tasks.ship)
-            batch = BatchRun(
-                orders, tasks.perform, reports.finish, send_to_program, self.max_bytes, self._is_recalled
-            )
+            batch = BatchRun(orders, reports.finish, send_to_program, self.max_bytes, self._is_recalled)
             if len(orders) > 1:
                 batch.collect_small(reports.finish_small)
-            return batch.run(_ALARMS, shortest / 2)
+            return batch.run(tasks.perform, _ALARMS, shortest / 2)
 
     def _is_recalled(self) -> bool:
         return bool(self.prefix) and os.path.exists(self.prefix + RECALL_SUFFIX)
@@ -233,18 +231,19 @@ class _Tasks:
     The process's main thread owns it. The thread that cuts the batch short also calls `ship`, for other attempts.
     """
 
-    def __init__(self, batch: ShippedBatch, table: CallTable, in_main: contextlib.ExitStack) -> None:
+    def __init__(
+        self, batch: ShippedBatch, orders: Sequence[Order], table: CallTable, in_main: contextlib.ExitStack
+    ) -> None:
         self._batch = batch
         self._table = table
         self._in_main = in_main
         self._function: object = None
-        self._runner = CallRunner(cast("ObjectStore", _ShippedValues(table, batch.values)))
-        self._capture = captured_output.current()
-        self._cpu_clock = sampled(time.process_time)
         self._meter = peak_meter()
         self._meter.leave(0.0)  # each task is measured, instead of the whole call
         now, monotonic, speed = batch.clock
-        self._clock = lambda: now + (time.monotonic() - monotonic) * speed
+        values = cast("ObjectStore", _ShippedValues(table, batch.values))
+        runner = CallRunner(values, clock=lambda: now + (time.monotonic() - monotonic) * speed)
+        self._perform = batch_calls(runner, orders, batch.context, cpu_clock=time.process_time)
 
     def perform(self, order: Order, given: HeldInputs | None) -> CallOutcome:
         call = self._table.calls[order.call]
@@ -253,16 +252,10 @@ class _Tasks:
             reseed()  # or after an earlier function's seed, every process would draw the same numbers
             self._in_main.close()
             self._in_main.enter_context(globals_in_main(call.fn))
-        task = functools.partial(self._call, order, given)
         self._meter.reset()
-        outcome = perform(task, self._clock, self._capture, "", self._cpu_clock)
+        outcome = self._perform(order, given)
         outcome.peak_bytes = self._meter.read(outcome.finished - outcome.started)
         return outcome
-
-    def _call(self, order: Order, given: HeldInputs | None) -> Any:
-        context = self._batch.context
-        enter(order, context.worker, context.pool)
-        return self._runner.perform(order, given, context)
 
     def ship(self, order: Order, result: Result | StoredValue, findings: Findings | None) -> Shipped:
         shipped = ship(result.value, "the result", functools.partial(self._path, order))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import operator
 from collections.abc import Callable, Sequence
 from itertools import repeat
 from typing import Any, NamedTuple
@@ -16,10 +15,10 @@ from agentflow.core.control.ranges import MIN_RANGE
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import AgentflowError
 from agentflow.execution.attempt import BatchContext
-from agentflow.execution.batch_run import SmallEnds, small_outcomes
+from agentflow.execution.batch_run import small_outcomes
 from agentflow.execution.cache.pending import PendingEntries
 from agentflow.execution.cache.serving import checks_of
-from agentflow.execution.call_runner import BatchLost, CallRunner, OrderReturned
+from agentflow.execution.call_runner import BatchLost, CallRunner, OrderReturned, SmallEnds
 from agentflow.execution.tracing import spans_here
 from agentflow.executors.base import CallOutcome, Runner
 from agentflow.executors.futures import ExecutorRunner
@@ -51,7 +50,7 @@ class Work:
     calls : CallRunner
         Looks up the calls and stores the results.
     context : BatchContext
-        The part of their context that all work of the worker shares.
+        The part of their context that does not depend on where they run.
     has_pipe : bool
         Whether the worker uses agentflow's own processes, which can send it messages.
 
@@ -173,17 +172,14 @@ class Work:
 
     def complete_small(self, ends: SmallEnds) -> dict[AttemptId, Ended]:
         """Do what `complete` would for each of these attempts, if possible with one call of the store."""
-        attempts, values, sizes, *times = ends
+        attempts, _, _, _, *times = ends
         if self.is_wanted and not self._spans and self._calls.groups_small():
             # After a failure they are stored one by one below, so that each attempt reports its own error.
             with contextlib.suppress(AgentflowError):
-                stored = self._calls.objects.put_small(attempts, values, sizes)
-                if stored is not None:
-                    secs = map(operator.sub, times[1], times[0])
-                    self._calls.record_small(self.orders, attempts, values, secs, self.pending)
+                if (stored := self._calls.store_small(self.orders, ends, self.pending)) is not None:
                     return _completed(attempts, times, stored)
         orders = {order.attempt: order for order in self.orders}
-        outcomes = small_outcomes(values, times)
+        outcomes = small_outcomes(ends)
         return {
             each: self.complete(orders[each], outcome)
             for each, outcome in zip(attempts, outcomes, strict=True)

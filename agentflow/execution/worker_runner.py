@@ -22,6 +22,7 @@ from agentflow.core.nodes.worker import Exited, Notice, Wait
 from agentflow.errors import InvalidConfig, LockHeld
 from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.attempt import BatchContext, LostTime
+from agentflow.execution.batch_calls import batch_calls
 from agentflow.execution.batch_run import BatchRun
 from agentflow.execution.call_runner import CallRunner, HeldInputs, InputsLost
 from agentflow.execution.current_task import CurrentTask, enter
@@ -42,7 +43,7 @@ from agentflow.executors import (
     ThreadRunner,
     captured_output,
 )
-from agentflow.executors.base import THREAD_TIME, Call, CallOutcome, Done, perform, sampled
+from agentflow.executors.base import THREAD_TIME, Call, CallOutcome, Done
 from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.timeouts import Alarms, CallTimedOut, Stopwatch
 from agentflow.ids import AttemptId, NodeId, RunId
@@ -131,9 +132,6 @@ class WorkerRunner:
         self._notify = notify
         self._warn = warn
         self._board = board or OutputBoard()
-        self._context = BatchContext(
-            worker, self._board.pool, report_loss=self._receive, is_wanted=self._is_wanted
-        )
         self._is_here = isinstance(runner, ThreadRunner | InlineRunner)
         self._works: dict[AttemptId, Work] = {}
         self._batches: dict[AttemptId, BatchRun[Ended] | ProcessBatch | EngineBatch] = {}
@@ -205,9 +203,9 @@ class WorkerRunner:
                 return
         first, has_pipe = orders[0], isinstance(self.runner, ProcessRunner)
         self.orders.update({order.attempt: order for order in orders})
-        work = self._works[first.attempt] = Work(
-            orders, self.runner, self._calls, self._context, has_pipe=has_pipe
-        )
+        is_wanted = functools.partial(self._is_wanted, first.attempt)
+        context = BatchContext(self._worker, self._board.pool, report_loss=self._receive, is_wanted=is_wanted)
+        work = self._works[first.attempt] = Work(orders, self.runner, self._calls, context, has_pipe=has_pipe)
         if timeouts := {order.attempt: order.timeout for order in orders if order.timeout}:
             work.stopwatch = Stopwatch(timeouts, self._alarms, self._calls.speed, self._expire)
         try:
@@ -249,7 +247,7 @@ class WorkerRunner:
             runner.start_prepared(key, batch.prepare, functools.partial(self._receive, batch=batch), ended)
         elif self._is_here or self.in_threads or runner is self._helper:
             runner.start(
-                key, functools.partial(self._perform, first, None, work.local_context(self._notify)), ended
+                key, functools.partial(self._perform, first, work.local_context(self._notify)), ended
             )
         elif isinstance(runner, ExecutorRunner) and runner.adapter is not None:
             from agentflow.execution.engine_batch import EngineBatch
@@ -272,12 +270,11 @@ class WorkerRunner:
         is_measured = (
             len(work.orders) == 1 and captured_output.is_worker_process()
         )  # see `ThreadRunner._perform`
-        capture, cpu_clock = None, sampled(THREAD_TIME)
 
-        def perform_one(order: Order, given: HeldInputs | None) -> CallOutcome:
-            outcome = perform(
-                functools.partial(self._perform, order, given, context), calls.clock, capture, "", cpu_clock
-            )
+        def perform_and_check(
+            perform: Callable[..., CallOutcome], order: Order, given: HeldInputs | None
+        ) -> CallOutcome:
+            outcome = perform(order, given)
             calls.check_code(order, outcome.finished - outcome.started, work.pending)
             return outcome
 
@@ -290,27 +287,34 @@ class WorkerRunner:
         def report(ends: list[Ended]) -> None:
             self._report(work.published(ends))
 
-        batch = self._batches[key] = BatchRun(
-            work.orders, perform_one, finish, report, calls.max_result_bytes
-        )
+        batch = self._batches[key] = BatchRun(work.orders, finish, report, calls.max_result_bytes)
 
         def run() -> list[Ended]:
-            nonlocal capture
-            capture, work.began_at = captured_output.current(), calls.clock()
+            work.began_at = calls.clock()
             if len(work.orders) > 1 and calls.groups_small():
                 batch.collect_small(work.complete_small)
-            return batch.run(self._alarms)
+            perform = batch_calls(
+                calls, work.orders, context, cpu_clock=THREAD_TIME, set_variables=self._take_slot
+            )
+            table = calls.table_in_memory(work.orders[0])
+            may_have_cache = table is None or table.cache is not None
+            return batch.run(
+                functools.partial(perform_and_check, perform) if may_have_cache else perform, self._alarms
+            )
 
         return run
 
-    def _perform(self, order: Order, given: HeldInputs | None, context: BatchContext) -> Any:
+    def _perform(self, order: Order, context: BatchContext) -> Any:
+        self._take_slot(order)
+        enter(order, context.worker, context.pool, context.locked)
+        return self._calls.perform(order, None, context)
+
+    def _take_slot(self, order: Order) -> None:
         self._last[threading.get_ident()] = order
         set_slot(self, order)
-        enter(order, context.worker, context.pool, context.locked)
-        return self._calls.perform(order, given, context)
 
-    def _is_wanted(self, order: Order) -> bool:
-        work = self._works.get(order.batch or order.attempt)
+    def _is_wanted(self, key: AttemptId) -> bool:
+        work = self._works.get(key)
         return work is not None and work.is_wanted
 
     def _receive(self, message: Any, batch: ProcessBatch | None = None) -> None:

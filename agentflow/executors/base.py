@@ -136,13 +136,14 @@ def sampled(cpu_clock: Clock) -> Clock:
 
 
 def perform(
-    call: Call,
+    call: Callable[..., Any],
     clock: Clock = time.monotonic,
     capture: Capture | None = None,
     thread: str = "",
     cpu_clock: Clock = THREAD_TIME,
+    *args: Any,
 ) -> CallOutcome:
-    """Run a call and return its outcome, catching any exception.
+    """Run `call(*args)` and return its outcome, catching any exception.
 
     Each call runs in a new context, so a `ContextVar` that one task sets (NumPy's error state, the decimal
     context) does not affect the next task on the same thread.
@@ -158,7 +159,7 @@ def perform(
     context = Context()
     started, cpu = clock(), cpu_clock()
     try:
-        value = context.run(call)
+        value = context.run(call, *args)
         if value.__class__ is CoroutineType:
             value = _complete(value, context)
     except BaseException as caught:

@@ -216,9 +216,9 @@ class VirtualTasks:
             return completion, completion.has_value
 
         batch = BatchRun(
-            orders, perform_one, finish, lambda ends: parts.append((0.0, ends)), self._runner.max_result_bytes
+            orders, finish, lambda ends: parts.append((0.0, ends)), self._runner.max_result_bytes
         )
-        rest = batch.run()
+        rest = batch.run(perform_one)
         parts.append((max(clock - now, 0.0), rest))
         return BatchOutcome(
             tuple((delay, tuple((each.attempt, each) for each in ends)) for delay, ends in parts if ends)

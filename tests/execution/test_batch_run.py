@@ -28,7 +28,7 @@ class Chain:
             )
             for i in range(len(functions))
         ]
-        self.batch = BatchRun(orders, self.perform, self.finish, self.reported.extend)
+        self.batch = BatchRun(orders, self.finish, self.reported.extend)
 
     def perform(self, order, given):
         inputs = [
@@ -45,7 +45,7 @@ class Chain:
         return "stored", True
 
     def run(self):
-        return self.batch.run()
+        return self.batch.run(self.perform)
 
 
 def large():

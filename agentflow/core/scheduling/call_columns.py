@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import repeat
+from operator import itemgetter
 from typing import Any
 
 from agentflow.core.scheduling.handles import Call
@@ -46,12 +47,14 @@ class CallColumns(Sequence[Call]):
 
     def __getitem__(self, at: int | slice) -> Any:
         shared, names, wanted = self.shared, self.names, range(self._size)[at]
-        parts = [column[at] for column in self.columns]
-        if isinstance(wanted, range):
+        parts = [*map(itemgetter(at), self.columns)]
+        if type(wanted) is range:
             return CallColumns(shared, parts, names, len(wanted))
-        first = len(parts) - len(names)
-        kwargs = dict(zip(names, parts[first:], strict=True), **shared.kwargs) if names else shared.kwargs
-        return Call(shared.fn, (*parts[:first], *shared.args), kwargs, shared.has_handles, shared.is_async)
+        kwargs = shared.kwargs
+        if names:
+            kwargs = dict(zip(names, parts[-len(names) :], strict=True), **kwargs)
+            del parts[-len(names) :]
+        return Call(shared.fn, tuple(parts) + shared.args, kwargs, shared.has_handles, shared.is_async)
 
     def __iter__(self) -> Iterator[Call]:
         shared, first = self.shared, len(self.columns) - len(self.names)

@@ -51,10 +51,14 @@ _UNOBSERVED: Final = Findings(doubt="what it did was not observed")
 def checks_of(objects: ObjectStore, orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Checks]:
     """Return the checks of those attempts whose results may be stored in a cache, or reused."""
     found = {}
+    uncached: dict[int, Checks] = {}  # shared, so that a batch sends them to its process once
     for order in orders if table.cache or table.hints else ():
         checks = Serving(objects, order, table).checks if table.cache else None
         if checks is None and table.hints and order.kind in CALLS:
-            checks = Checks([], table.hints_at(order.call), is_cached=False)
+            hints = table.hints_at(order.call)
+            checks = uncached.get(id(hints)) or uncached.setdefault(
+                id(hints), Checks([], hints, is_cached=False)
+            )
         if checks is not None:
             found[order.attempt] = checks
     return found
@@ -69,16 +73,16 @@ def record_all(
     servings: Sequence[Serving],
     values: Sequence[Any],
     secs: Iterable[float],
-    findings: Findings | None,
+    findings: Iterable[Findings | None],
     pending: PendingEntries,
 ) -> None:
     """Add results to the entries of their batch if they may be stored, and leave their receipts in the object store.
 
-    Their calls took `secs` each, and had the same findings. Each step is done for all of them before the next, which is
+    Their calls took `secs` each, and had these findings. Each step is done for all of them before the next, which is
     faster than the other way round because its code stays in the processor's cache.
     """
-    ended, findings = pending.ended or time.monotonic(), findings or _UNOBSERVED
-    examined = list(map(Serving.examine, servings, values, secs, repeat(ended), repeat(findings)))
+    ended, found = pending.ended or time.monotonic(), [each or _UNOBSERVED for each in findings]
+    examined = list(map(Serving.examine, servings, values, secs, repeat(ended), found))
     receipts = [
         serving.stage(*each) if isinstance(each, _Storable) else each
         for serving, each in zip(servings, examined, strict=True)

@@ -31,7 +31,7 @@ from agentflow.execution.cache.observing.patches import Hook, Hooks, bypasses_ho
 from agentflow.execution.cache.observing.randomness import NUMPY, Draws, observe_numpy
 from agentflow.execution.cache.observing.torch_draws import TORCH_HOOKS
 
-__all__ = ["NO_FINDINGS", "PATCHES", "Findings", "Observation", "Observed", "clock_doubt"]
+__all__ = ["PATCHES", "Findings", "Observation", "Observed", "clock_doubt"]
 
 
 def _stop_watching_later(patches: Patches) -> None:
@@ -55,9 +55,6 @@ class Findings(msgspec.Struct, frozen=True, array_like=True):
     randomness: str = ""
     has_chart: bool = False
     """Whether the call made or saved a figure, and so depends on Matplotlib's settings."""
-
-
-NO_FINDINGS: Final = Findings()
 
 
 class Observed(NamedTuple):
