@@ -284,7 +284,10 @@ def _poll(backend: Backend, runs: dict[RunId, TaskOutput]) -> None:
     telemetry = backend.telemetry()
 
     def look() -> None:
-        for attempt, live in backend.plane().live.items():
+        running = backend.plane().live
+        # A range stands for up to a thousand brief calls. A slow one cuts its batch short, and then is among these.
+        for attempt in sorted([*running.singles, *running.ranges]):
+            live = running[attempt]
             if live.run.id in runs and (found := telemetry.output(live.worker.id, attempt)) is not None:
                 runs[live.run.id].add_running(attempt, found.text)
 
