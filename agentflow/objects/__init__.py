@@ -33,7 +33,8 @@ There are four stores, all of which implement `ObjectStore`:
 * `MemoryStore` serves a cluster in one process. Near the `memory_limit` it spills results to
   `temporary_values`, which are files in the cluster's `scratch` folder, and `Headroom` reduces the number of
   running tasks. Worker processes return large results through the same folder. Those of Dask and Ray stay there
-  as `parcels`, and the store holds `engine_values` for them.
+  as `parcels`, and the store holds `engine_values` for them. On the threads of `upkeep`, it spills the intermediate
+  results of older runs and has the `allocators` return freed memory.
 * `FileStore` holds the results of `Cluster(objects=url)`; `DividedStore` keeps everything else in memory.
 * `SharedFiles` is a folder used by several processes on one machine, such as a home.
 * `RemoteFiles` is a bucket or mounted folder used by several machines.

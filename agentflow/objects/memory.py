@@ -6,10 +6,17 @@ those that are not always stay in memory.
 A value is in a temporary file if a worker process produced it or if it was spilled. Above the memory limit,
 the thread that stores a value spills the least recently used results. Given the order in which a run's tasks
 are scheduled, these are needed last or not at all.
+
+Below the limit, only *spare* results are spilled, which no task needs, and only those beyond their allowance. That is
+optional, so it never fails a task, limits the running tasks or fills the disk.
 """
 
 from __future__ import annotations
 
+import errno
+import logging
+import math
+import shutil
 import threading
 import time
 from collections.abc import Callable, Collection, Sequence
@@ -19,6 +26,7 @@ from typing import Any, Final, TypeVar
 from agentflow._util.forks import free_in_children
 from agentflow.core.value_copies import is_constant
 from agentflow.errors import StorageFailed
+from agentflow.objects.allocators import trim
 from agentflow.objects.base import UNREAD, Key, ObjectStore, StoreStats, lost
 from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.engine_values import ON_ENGINE, EngineParts, EngineValue, detach_some
@@ -28,6 +36,7 @@ from agentflow.objects.scratch import Scratch, temporary_root
 from agentflow.objects.sizes import measure, size_bytes
 from agentflow.objects.small_results import SmallResults, copy_each
 from agentflow.objects.temporary_values import TemporaryValue, plain_value, spill
+from agentflow.objects.upkeep import Upkeep
 from agentflow.objects.value_files import Damaged
 
 _T = TypeVar("_T")
@@ -44,6 +53,17 @@ CHECK_EVERY: Final = 1 << 22
 CHECK_EVERY_SECS: Final = 0.01
 """Since sizes are estimates, it is also measured when a result is stored this long after the last measurement."""
 
+TRIM_BYTES: Final = 1 << 26
+BUSY_TRIM_BYTES: Final = 1 << 30
+"""Freed memory is returned when this many bytes of values have left memory; the second applies while more keep leaving."""
+
+TRIM_DELAY_SECS: Final = 0.2
+
+DISK_RESERVE_BYTES: Final = 1 << 30
+"""Spare results leave this much of the disk free."""
+
+_log = logging.getLogger("agentflow")
+
 
 class MemoryStore(ObjectStore):
     """A store in memory that can spill results to disk.
@@ -51,7 +71,7 @@ class MemoryStore(ObjectStore):
     Parameters
     ----------
     limit : MemoryLimit, optional
-        The limit near which results are spilled. By default they never are.
+        The limit near which results are spilled. By default they never are, and the store starts no thread.
 
     Attributes
     ----------
@@ -85,6 +105,14 @@ class MemoryStore(ObjectStore):
         """The results from `put_small`. None of them is also in `_values`."""
         self._spillable: dict[Key, int] = {}
         """The sizes of the in-memory results that can be spilled, least recently used first."""
+        self._spare: dict[Key, int] = {}
+        """The same for those of them that are spare, oldest first."""
+        self._spare_bytes = self._allowance_bytes = 0
+        self._freed_bytes = self._seen_freed_bytes = 0
+        """What has left memory since the latest trim, and how much of it had when the trimmer last looked."""
+        self._has_reported_disk = False
+        self._spiller = Upkeep("agentflow-spill")
+        self._trimmer = Upkeep("agentflow-trim", TRIM_DELAY_SECS)
         self._derived: dict[Key, dict[object, Any]] = {}
         self._spillable_bytes = self._unchecked_bytes = 0
         self._check_at = 0.0
@@ -239,11 +267,30 @@ class MemoryStore(ObjectStore):
         value, _ = self._values.get(key, (None, 0))
         return value if type(value) in ON_ENGINE else None
 
+    def large_among(self, attempts: Sequence[int]) -> set[int]:
+        """Return those attempts whose results are in memory, and worth spilling once they are spare."""
+        sizes, limit = self._spillable, self._limit
+        if not sizes or limit is None or limit.bytes is None:
+            return set()
+        return {each for each in attempts if sizes.get(("value", each), 0) >= SPILLED_FROM}
+
+    def mark_spare(self, attempts: Sequence[int], allowance_bytes: int) -> None:
+        """Note that no task needs these results. Another thread spills the oldest such results beyond the allowance."""
+        with self._lock:
+            self._allowance_bytes = allowance_bytes
+            for key in zip(repeat("value"), attempts):
+                if size := self._spillable.get(key):
+                    self._spare_bytes += size - self._spare.pop(key, 0)
+                    self._spare[key] = size
+        if self._spare_bytes > allowance_bytes:
+            self._spiller.request(self._spill_spare)
+
     def delete(self, key: Key) -> bool:
         """Remove a value, and return whether it existed."""
         with self._lock:
             before = self._pop(key)
             self._deletes += before is not None
+        self._trim_if_due()
         return before is not None
 
     def delete_results(self, attempts: Collection[int]) -> None:
@@ -282,8 +329,10 @@ class MemoryStore(ObjectStore):
 
     def close(self) -> None:
         """Delete the temporary folder. The values that were in it remain readable; see also `detach_some`."""
+        self._limit = None
+        self._spiller.close()
+        self._trimmer.close()
         with self._spilling:
-            self._limit = None
             for key, (value, _) in list(self._values.items()):
                 if type(value) is TemporaryValue:
                     try:
@@ -308,11 +357,19 @@ class MemoryStore(ObjectStore):
         entry = self._values.pop(key, None)
         if entry is not None:
             self._bytes -= entry[1]
-            self._spillable_bytes -= self._spillable.pop(key, 0)
+            self._unlist(key)
+            if type(entry[0]) not in _ELSEWHERE:
+                self._freed_bytes += entry[1]
             self._derived.pop(key, None)
         elif (entry := self._find(key)) is not None:
             self._small.remove([int(key[1])])
         return entry
+
+    def _unlist(self, key: Key) -> None:
+        """Remove a result from those that can be spilled. The caller must hold the lock."""
+        if key in self._spillable:
+            self._spillable_bytes -= self._spillable.pop(key)
+            self._spare_bytes -= self._spare.pop(key, 0)
 
     def _read(
         self, key: Key, value: TemporaryValue | EngineValue | EngineParts, *, is_kept: bool = False
@@ -326,7 +383,12 @@ class MemoryStore(ObjectStore):
     def _make_room(self) -> None:
         """Spill results until the process is below its limit, or none is left in memory."""
         with self._spilling:
+            stored_bytes = self._unchecked_bytes
             self._unchecked_bytes, self._check_at = 0, time.monotonic() + CHECK_EVERY_SECS
+            if (
+                stored_bytes >= CHECK_EVERY
+            ):  # or tasks could fill the memory faster than the spiller empties it
+                self._spill_spare(stored_bytes)
             if (limit := self._limit) is None:
                 return
             excess = limit.excess(self._spillable_bytes)
@@ -335,20 +397,79 @@ class MemoryStore(ObjectStore):
                     key = next(iter(self._spillable), None)
                     if key is None:
                         return
-                    self._spillable_bytes -= self._spillable.pop(key)
+                    self._unlist(key)
                     value, size = self._values[key]
                 try:
-                    file = spill(
-                        value if type(value) is StoredValue else StoredValue(value), self.scratch.new_path
-                    )
+                    file = self._spill(key, value, size)
                 except OSError as error:
                     raise _disk_full(limit, size, error) from error
                 if file is not None:
                     excess -= size
                     self.headroom.note_spill(file, limit.working_bytes)
-                    with self._lock:
-                        if self._values.get(key, (None,))[0] is value:
-                            self._values[key] = (file, size)
+
+    def _spill_spare(self, most_bytes: float = math.inf) -> None:
+        """Spill the oldest spare results until the rest fit into their allowance, or `most_bytes` are written."""
+        while most_bytes > 0 and self._limit is not None:
+            with self._lock:
+                if self._spare_bytes <= self._allowance_bytes:
+                    return
+                key = next(iter(self._spare))
+                # It stays spillable, since the memory limit may use the disk's reserve.
+                self._spare_bytes -= self._spare.pop(key)
+                value, size = self._values[key]
+            most_bytes -= size
+            try:
+                _check_disk_reserve(size)
+                self._spill(key, value, size, is_optional=True)
+            except OSError as error:
+                self._report_disk(error)
+            del value  # outside the lock, because finalizers may run arbitrary code
+
+    def _spill(self, key: Key, value: Any, size: int, *, is_optional: bool = False) -> TemporaryValue | None:
+        """Replace a result by a file, unless it is deleted or replaced meanwhile. Returns and raises like `spill`."""
+        kept = value if type(value) is StoredValue else StoredValue(value)
+        file = spill(kept, self.scratch.new_path, is_optional=is_optional)
+        with self._lock:
+            if file is not None and self._values.get(key, (None,))[0] is value:
+                self._values[key] = (file, size)
+                self._unlist(key)
+                self._freed_bytes += size
+        self._trim_if_due()
+        return file
+
+    def _report_disk(self, error: OSError) -> None:
+        with self._lock:
+            has_reported, self._has_reported_disk = self._has_reported_disk, True
+        if not has_reported:
+            _log.warning(
+                "the intermediate results of older runs stay in memory, because they could not be spilled to %s (%s); "
+                "free space there, set TMPDIR to a larger disk, or call release() on the runs that you have finished with",
+                temporary_root(),
+                error.strerror or error,
+            )
+
+    def _trim_if_due(self) -> None:
+        if self._freed_bytes >= TRIM_BYTES and self._limit is not None:
+            self._trimmer.request(self._trim)
+
+    def _trim(self) -> None:
+        with self._lock:
+            freed = self._freed_bytes
+            # A running job is about to use that memory again, and would pay a page fault for each page.
+            is_busy = (
+                self._limit is not None and self._seen_freed_bytes + CHECK_EVERY < freed < BUSY_TRIM_BYTES
+            )
+            self._freed_bytes = self._seen_freed_bytes = freed if is_busy else 0
+        if is_busy:
+            self._trimmer.request(self._trim)
+        else:
+            trim()
+
+
+def _check_disk_reserve(size: int) -> None:
+    free = shutil.disk_usage(temporary_root()).free
+    if free - size < DISK_RESERVE_BYTES:
+        raise OSError(errno.ENOSPC, f"only {free:,} bytes are free")
 
 
 def _if_constant(kept: Any) -> Any:

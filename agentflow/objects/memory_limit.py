@@ -6,7 +6,6 @@ limits. What other processes of a cgroup use, such as other kernels and worker p
 
 from __future__ import annotations
 
-import ctypes
 import functools
 import math
 import re
@@ -18,15 +17,13 @@ from typing import Any, Final
 from agentflow._util import cgroups
 from agentflow._util.numeric import number
 from agentflow.errors import InvalidConfig
+from agentflow.objects.allocators import trim_always
 from agentflow.objects.temporary_values import TemporaryValue
 
 __all__ = ["Headroom", "MemoryLimit", "allowed_bytes"]
 
 SPILL_AT: Final = 0.5
 """The fraction of the limit above which results are spilled. The rest is reserved for running tasks."""
-
-_M_TRIM_THRESHOLD: Final = -1
-_M_MMAP_THRESHOLD: Final = -3
 
 _UNITS: Final = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
 _SIZE: Final = re.compile(r"\s*(\d+(?:\.\d*)?)\s*(?:([kmgt])(i)?b?|b)?\s*", re.IGNORECASE)
@@ -75,25 +72,13 @@ class MemoryLimit:
         shares = [limit - max(cgroups.used_bytes(group) - used, 0) for group, limit in self._groups.items()]
         excess = max(stored_bytes, used) - int(SPILL_AT * min([self.bytes, *shares]))
         if excess > 0:
-            _return_freed_memory()
+            trim_always()
         return excess
 
     @functools.cached_property
     def _groups(self) -> dict[Path, int]:
         """The limits that this process shares with others. One that the user chose is for this process alone."""
         return cgroups.memory_limits() if self._is_automatic else {}
-
-
-@functools.cache
-def _return_freed_memory() -> None:
-    """Configure glibc to return freed memory to the operating system, as Dask's workers do.
-
-    By default it retains up to 64 MiB per thread, so spilling a value might free nothing.
-    """
-    if sys.platform == "linux" and hasattr(libc := ctypes.CDLL(None), "malloc_trim"):
-        libc.mallopt(_M_MMAP_THRESHOLD, 1 << 20)
-        libc.mallopt(_M_TRIM_THRESHOLD, 1 << 21)
-        libc.malloc_trim(ctypes.c_size_t(0))
 
 
 def bytes_in(size: Any) -> float | None:

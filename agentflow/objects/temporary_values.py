@@ -7,11 +7,14 @@ is held.
 from __future__ import annotations
 
 import contextlib
+import functools
 import io
 import os
 import pickle
+import sys
 import types
 import weakref
+from collections import deque
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
@@ -32,6 +35,16 @@ from agentflow.objects.value_files import (
 __all__ = ["TemporaryValue", "plain_value", "spill", "write_value"]
 
 _BY_REFERENCE: Final = (type, types.FunctionType, types.ModuleType, types.CodeType)
+
+_PICKLED_EXACTLY: Final = sys.stdlib_module_names | {
+    "numpy",
+    "pandas",
+    "polars",
+    "pyarrow",
+    "scipy",
+    "xarray",
+}
+"""The packages whose own classes are the same after pickling as after copying."""
 
 _pinned: ContextVar[list[Any]] = ContextVar("agentflow_pinned")
 
@@ -106,10 +119,13 @@ def write_value(path: str, pickled: bytes, buffers: list[memoryview]) -> int:
         raise
 
 
-def spill(kept: StoredValue, new_path: Callable[[], str]) -> TemporaryValue | None:
+def spill(
+    kept: StoredValue, new_path: Callable[[], str], *, is_optional: bool = False
+) -> TemporaryValue | None:
     """Write a stored value to a file. Return None if it cannot be pickled, or if spilling it would free no memory.
 
-    Classes, functions and the objects that readers share stay in memory and keep their identity.
+    Classes, functions and the objects that readers share stay in memory and keep their identity. If spilling `is_optional`,
+    the result is also None for a value that pickling might change.
 
     Raises
     ------
@@ -120,15 +136,18 @@ def spill(kept: StoredValue, new_path: Callable[[], str]) -> TemporaryValue | No
     if id(kept.value) in shared:
         return None
     pinned: list[Any] = []
+    survives: Callable[[type], bool] = functools.cache(_survives_pickling)
 
     class Pickler(pickle.Pickler):
         def reducer_override(self, obj: Any) -> Any:
-            if obj is _find_pinned or not (
-                id(obj) in shared or isinstance(obj, _BY_REFERENCE) or type(obj) is object
-            ):
+            if obj is _find_pinned:
                 return NotImplemented
-            pinned.append(obj)
-            return _find_pinned, (len(pinned) - 1,)
+            if id(obj) in shared or isinstance(obj, _BY_REFERENCE) or type(obj) is object:
+                pinned.append(obj)
+                return _find_pinned, (len(pinned) - 1,)
+            if is_optional and not survives(type(obj)):
+                raise pickle.PicklingError(f"pickling might change a {type(obj).__name__}")
+            return NotImplemented
 
     def dumps(value: Any, /, *, buffer_callback: Callable[[pickle.PickleBuffer], Any]) -> bytes:
         file = io.BytesIO()
@@ -142,6 +161,16 @@ def spill(kept: StoredValue, new_path: Callable[[], str]) -> TemporaryValue | No
         return None
     path = new_path()
     return TemporaryValue(path, write_value(path, pickled, buffers), pinned)
+
+
+def _survives_pickling(kind: type) -> bool:
+    """Return whether unpickling an instance gives what `copying` would give a reader."""
+    if kind.__module__.partition(".")[0] in _PICKLED_EXACTLY:
+        return not kind.__module__.startswith("numpy.ma")  # it forgets that a mask is hard
+    # Other objects are copied by their reductions too, unless they have `__deepcopy__`, as a subclass of an array does.
+    # But only pickle calls `__getattr__` and a container's own methods before the attributes are set.
+    has_hooks = hasattr(kind, "__deepcopy__") or hasattr(kind, "__getattr__")
+    return not has_hooks and not issubclass(kind, dict | list | set | deque)
 
 
 def _find_pinned(index: int) -> Any:

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import platform
 import signal
 import subprocess
 import sys
@@ -68,6 +69,27 @@ def test_live_values_of_three_times_the_memory_are_spilled(tmp_path, settings, p
     """
     assert printed in output_of(tmp_path, program)
     assert not os.listdir(tmp_path)
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators are left alone")
+@pytest.mark.parametrize("make", ["np.ones(10_000)", "pa.repeat(1.0, 10_000)"])
+def test_the_memory_of_a_released_run_goes_back_to_the_system(tmp_path, make):
+    program = f"""
+        import psutil, pyarrow as pa
+
+        def load(_):
+            parts = [{make} for _ in range(200)]
+            later.append(np.ones(10_000))  # glibc returns the end of a heap by itself
+            return parts
+
+        later = []
+        with af.Cluster(masters=1) as cluster:
+            run = cluster.map(load, range(12)).wait(progress=False)
+            full = psutil.Process().memory_info().rss
+            run.release()
+        print(full - psutil.Process().memory_info().rss)
+    """
+    assert int(output_of(tmp_path, program)) > 120e6
 
 
 def test_a_full_disk_gives_an_error_that_says_what_to_do_and_the_cluster_goes_on(tmp_path):
