@@ -34,6 +34,7 @@ The other modules:
 - `pending_run`: submitting from an agent's coroutine, which must not block the cluster's loop.
 - `engine_leftovers`: taking the values of unreferenced runs off Dask and Ray.
 - `retention`, `reuse`, `shared_runs`: freeing results, reusing those of an earlier run, and the runs of other programs.
+- `spare_results`: finding the intermediate results that all runs keep within one allowance of memory.
 - `pruning`: deleting the old runs of programs that have ended.
 - `freed`: reading the results that a run has freed, without changing the run.
 - `apply`, `table`: one call per row of a DataFrame, and a run's inputs and results as a DataFrame.

@@ -25,6 +25,7 @@ from agentflow.cluster.revision import revise
 from agentflow.cluster.run import Cancelled, Run, progress_of
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.cluster.slot_shortage import SlotShortage
+from agentflow.cluster.spare_results import SpareResults
 from agentflow.cluster.submit import map_flow
 from agentflow.core.control.commands import (
     FIRST_CACHED,
@@ -128,6 +129,7 @@ class RunManager:
         self.retention = retention
         self.registry = RunRegistry() if retention is None else retention.registry
         self._shortage = SlotShortage(backend)
+        self._spare = SpareResults()
         self.lost_writes = LostWrites()
         self._commands = commands
         self._undeleted: dict[RunId, tuple[RunState, set[AttemptId]]] = {}
@@ -439,6 +441,7 @@ class RunManager:
             progress.has_reported_loss = True
             progress.context.copy().run(_report_repeats, progress, repeated)
         progress.update(update, final)
+        self._spare.note_update(progress, update)
 
     def _resume(self, run_id: RunId, version: int, pending: Iterable[int] = ()) -> None:
         """Follow a run again that a retry has brought to `version`."""
