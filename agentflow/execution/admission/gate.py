@@ -188,6 +188,7 @@ class AdmissionGate:
                 self._wake.clear()
                 pause = RESOLUTION_SECS
             time.sleep(pause)
+            self._meter.find_sleepers()
             with self._lock:
                 load, batches = self._meter.read(self._cores), self._meter.running()
                 if self._is_closed or not self._is_crowded():

@@ -1,8 +1,13 @@
+import _thread
 import hashlib
+import os
 import queue
+import socket
 import statistics
+import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -36,20 +41,64 @@ def test_sixteen_tasks_that_wait_for_each_other_finish(monkeypatch, has_thread_c
         assert sorted(cluster.map(lambda _: barrier.wait(60), range(16)).result()) == list(range(16))
 
 
-def test_tasks_that_compute_use_few_of_the_sixteen_slots():
+def hash_for_a_while():
+    end = time.thread_time() + 0.02
+    while time.thread_time() < end:
+        hashlib.sha256(DATA)
+
+
+def on_a_pool():
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(hash_for_a_while).result()
+
+
+def on_a_native_thread():
+    done = queue.SimpleQueue()
+    _thread.start_new_thread(lambda: done.put(hash_for_a_while()), ())
+    done.get()
+
+
+@pytest.mark.parametrize("work", [hash_for_a_while, on_a_pool, on_a_native_thread])
+def test_tasks_that_compute_use_few_of_the_sixteen_slots(work):
+    if work is not hash_for_a_while and sys.platform != "linux":
+        pytest.skip("only Linux shows what other threads do")
     running = set()
 
     def compute(item):
         running.add(item)
-        end = time.thread_time() + 0.02
-        while time.thread_time() < end:
-            hashlib.sha256(DATA)
+        work()
         count = len(running)
         running.remove(item)
         return count
 
     with af.Cluster() as cluster:
         assert statistics.median(cluster.map(compute, range(32)).result()) <= 4
+
+
+@pytest.mark.parametrize("busy", ["main", "native"])
+def test_tasks_that_wait_for_a_socket_use_all_slots_beside_a_busy_thread(monkeypatch, busy):
+    monkeypatch.setattr(line, "SERIAL_PATIENCE_SECS", 1000)
+    if busy == "native" and not os.path.exists("/proc/self/wchan"):
+        pytest.skip("this system does not show what a thread waits for")
+    arrived, deadline = [], time.monotonic() + 60
+    server, client = socket.socketpair()
+
+    def request(item):
+        arrived.append(item)
+        return client.recv(1)
+
+    def answer_when_all_wait():
+        while len(arrived) < 16 and time.monotonic() < deadline:
+            hashlib.sha256(DATA)
+        server.sendall(bytes([len(arrived)] * 16))
+
+    with server, client, af.Cluster() as cluster:
+        run = cluster.map(request, range(16))
+        if busy == "main":
+            answer_when_all_wait()
+        else:
+            _thread.start_new_thread(answer_when_all_wait, ())
+        assert set(run.result()) == {bytes([16])}
 
 
 @pytest.mark.usefixtures("one_at_a_time")
