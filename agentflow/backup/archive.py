@@ -40,7 +40,8 @@ __all__ = [
     "write_backup",
 ]
 
-FORMAT: Final = 1
+FORMAT: Final = 2
+"""Format 1 has whole exceptions in place of their outlines, and is read in the same way."""
 
 _MANIFEST: Final = "backup.json"
 _TABLES: Final = "tables"

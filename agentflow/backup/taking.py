@@ -11,6 +11,8 @@ tables, and only the new values are copied.
 from __future__ import annotations
 
 import asyncio
+import functools
+import logging
 import time
 from collections.abc import Callable, Collection
 from pathlib import Path
@@ -18,6 +20,7 @@ from typing import Final
 
 from agentflow.backup.archive import BackupWriter, Item, Manifest, PackedValues, items_of, write_backup
 from agentflow.backup.incarnation import apply_commands, largest_token
+from agentflow.backup.stripping import strip_errors
 from agentflow.backup.tables import LEADER_SECS, TablesSnapshot, read_disks, read_running
 from agentflow.core.control.commands import CancelRun, ForgetRun
 from agentflow.core.control.identity import values_url
@@ -39,6 +42,8 @@ __all__ = ["back_up_home", "back_up_machines"]
 
 ROUNDS: Final = 4
 """The maximum number of copy rounds. After that, runs that were released meanwhile are dropped from the tables."""
+
+_log = logging.getLogger("agentflow")
 
 Absent = dict[RunId, list[Item]]
 """The values that were missing from the store, by run."""
@@ -162,6 +167,7 @@ def copy_values(
 def _copy_round(plane: Plane, values: PackedValues, writer: BackupWriter) -> Absent:
     """Copy the values that the backup lacks. Active and recent runs come first: theirs are deleted soonest."""
     absent: Absent = {}
+    with_objects: set[RunId] = set()
     for run in sorted(plane.runs.values(), key=lambda run: (run.done, -run.submitted_at)):
         for item in items_of(run):
             if item.member in writer:
@@ -173,7 +179,13 @@ def _copy_round(plane: Plane, values: PackedValues, writer: BackupWriter) -> Abs
                     absent.setdefault(run.id, []).append(item)
                 continue
             with packed:
-                writer.add(item.member, packed)
+                writer.add(item.member, strip_errors(packed, functools.partial(with_objects.add, run.id)))
+    if with_objects:
+        _log.warning(
+            "the backup has whole exceptions of %s, with any API key in them, because an earlier release stored the results "
+            "of a chunk inside its exception; keep the file private, or release these runs and take another backup",
+            some(sorted(with_objects)),
+        )
     return absent
 
 

@@ -26,7 +26,7 @@ from agentflow.execution.arguments import Wrapper, shared_part
 from agentflow.execution.failures import shorten
 from agentflow.execution.global_state.calls import current
 from agentflow.execution.lazy_arguments import copy_call
-from agentflow.executors.exceptions import copy_exception, message_of
+from agentflow.executors.exceptions import OUTCOMES, copy_exception, message_of
 from agentflow.objects.copying import IMMUTABLE, CopyContext, has_immutable_items
 from agentflow.objects.lending import RepeatedLoan
 
@@ -54,7 +54,6 @@ Outcome: TypeAlias = tuple[Any, str | None]
 CHECK_SECS: Final = 1e-4
 """The shortest interval at which a chunk checks whether it was cancelled. That takes as long as a tiny call."""
 
-_OUTCOMES: Final = "_agentflow_outcomes"
 _ITEM: Final = "_agentflow_item"
 
 
@@ -111,7 +110,7 @@ class EveryItem(InBatches):
                 found.append(None)
         if first is None:
             return found
-        vars(first)[_OUTCOMES] = [(value, errors.get(at)) for at, value in enumerate(found)]
+        vars(first)[OUTCOMES] = [(value, errors.get(at)) for at, value in enumerate(found)]
         raise first
 
 
@@ -126,7 +125,7 @@ def _failure_of_chunk(error: BaseException) -> BaseException:
 
 def outcomes_in(error: BaseException) -> list[Outcome] | None:
     """Return a copy of the outcomes that the exception of an `EveryItem` task carries; None if it has none."""
-    outcomes = vars(error).get(_OUTCOMES)
+    outcomes = vars(error).get(OUTCOMES)
     return CopyContext().copy_all(outcomes) if type(outcomes) is list else None
 
 

@@ -85,7 +85,7 @@ class Raised:
         return traceback_with(self.scopes)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _raised, (pack_exception(self.error), places_of(self.trace))
+        return _raised, (pack_exception(self.error, with_outline=True), places_of(self.trace))
 
 
 def _raised(error: bytes, places: tuple[Place, ...]) -> Raised:

@@ -4,7 +4,9 @@ The type, message, notes, chain and all picklable attributes are preserved. Plai
 the traceback, and rebuilds an exception by calling its class with `args`, which many constructors do not
 accept.
 
-Stored errors refer to `_Sent`, `_Anatomy` and `Left` by name, so these must not be renamed.
+An exception that may be stored also gets an outline, which lacks the objects that it holds. A backup keeps only that.
+
+Stored errors refer to `_Sent`, `_Anatomy`, `_Outline` and `Left` by name, so these must not be renamed.
 """
 
 from __future__ import annotations
@@ -14,17 +16,25 @@ import io
 import pickle
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from types import GetSetDescriptorType, MemberDescriptorType
+from types import BuiltinFunctionType, GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final, NamedTuple
 
-from agentflow.errors import RemoteError
+from agentflow.errors import RemoteError, TaskFailed
 from agentflow.errors.tracebacks import Place, places_of, traceback_of
 from agentflow.executors.pickling import dumps, is_picklable, unpack
 
 MAX_CHAINED = 50
 """The maximum number of chained exceptions that are sent. The earliest causes are dropped."""
+
+PACKED: Final = re.compile(
+    rb"\x80[\x04\x05]\x95.{8}]\x94\(?\x8c\x1eagentflow\.executors\.exceptions\x94\x8c\x05_Sent", re.DOTALL
+)
+"""Matches the beginning of the output of `pack_exception`."""
+
+OUTCOMES: Final = "_agentflow_outcomes"
+"""The attribute in which the exception of a chunk carries the results of its other items."""
 
 _ADDRESS: Final = re.compile("0x[0-9a-fA-F]+")
 """Matches object addresses, which differ between processes and are ignored when comparing messages."""
@@ -41,9 +51,10 @@ class _Sent(NamedTuple):
     context: int | None
     is_context_hidden: bool
     parts: tuple[int, ...]
+    outline: bytes = b""
 
 
-def pack_exception(error: BaseException) -> bytes:
+def pack_exception(error: BaseException, *, with_outline: bool = False) -> bytes:
     """Serialize an exception with its chain and the locations in its traceback."""
     chain = list(_chain(error))
     at = {id(each): i for i, each in enumerate(chain)}
@@ -57,6 +68,7 @@ def pack_exception(error: BaseException) -> bytes:
             at.get(id(each.__context__)),
             each.__suppress_context__,
             tuple(at[id(part)] for part in _parts(each) if id(part) in at),
+            _outline_of(each) if with_outline else b"",
         )
         for each in chain
     ]
@@ -83,6 +95,42 @@ def unpack_exception(data: bytes) -> BaseException:
         for link, value in links.items():
             object.__setattr__(make(at), link, value)  # the class may be a frozen dataclass
     return made[0]
+
+
+def strip_exception(data: bytes, on_kept: Callable[[], None]) -> bytes:
+    """Reduce the output of `pack_exception` to the outlines of what a traceback shows. No code in it is run.
+
+    An exception of release 0.5 that carries results cannot be separated from them. It stays whole, and `on_kept` is called.
+    """
+    sent: list[_Sent] = _InertUnpickler(data).load()
+    stripped = [_Sent(b"", "", "", (), None, None, False, ())] * len(sent)
+    waiting: list[int | None] = [0]
+    while waiting:
+        at = waiting.pop()
+        if at is None or stripped[at].name:
+            continue
+        each = sent[at]
+        if each.is_context_hidden:  # `raise ... from None` is the way to hide a message with a secret
+            each = each._replace(context=None)
+        if not each.outline and OUTCOMES.encode() in each.data:
+            on_kept()
+            stripped[at] = each
+        else:
+            stripped[at] = each._replace(data=b"", outline=each.outline or _outline_of_old(each))
+        waiting += [*each.parts, each.cause, each.context]
+    return pickle.dumps(stripped)
+
+
+def allocate_exception(kind: type[BaseException], *args: Any) -> Any:
+    """Return an instance of a class without running the user's constructor, or raise `TypeError`.
+
+    A group needs its `args`. The default suits pydantic's ValidationError, which needs a title and a list.
+    """
+    allocators: list[Any] = [each.__new__ for each in kind.__mro__]
+    for new in (each for each in allocators if isinstance(each, BuiltinFunctionType)):
+        with suppress(Exception):  # the class needs another allocator
+            return new(kind, *(args or ("", [])))
+    raise TypeError(f"{kind.__qualname__} cannot be created without its constructor")
 
 
 def copy_exception(error: BaseException) -> BaseException:
@@ -127,19 +175,20 @@ def _parts(error: BaseException) -> tuple[BaseException, ...]:
 
 
 class Left:
-    """A placeholder for an exception's attribute or argument that could not be pickled."""
+    """A placeholder for an exception's attribute or argument that could not be pickled, or that a backup omits."""
 
-    def __init__(self, kind: str) -> None:
+    def __init__(self, kind: str, place: str = "the process of the task") -> None:
         self._kind = kind
+        self._place = place
 
     def __getattr__(self, name: str) -> Any:
-        raise AttributeError(f"no {name!r}: the {self._kind} stayed in the process of the task; use it there")
+        raise AttributeError(f"no {name!r}: the {self._kind} stayed in {self._place}; use it there")
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Left, (self._kind,)
+        return Left, (self._kind, self._place)
 
     def __repr__(self) -> str:
-        return f"<{self._kind}, left in the process of the task>"
+        return f"<{self._kind}, left in {self._place}>"
 
 
 class _Anatomy(NamedTuple):
@@ -152,8 +201,11 @@ class _Anatomy(NamedTuple):
     members: dict[str, Any]
     text: str | None = None
 
-    def make(self, parts: list[BaseException]) -> BaseException:
-        """Rebuild the exception; `members` are the attributes that built-in classes keep outside of `__dict__`."""
+    def make(self, parts: list[BaseException], allocate: Callable[[Any], Any] | None = None) -> BaseException:
+        """Rebuild the exception; `members` are the attributes that built-in classes keep outside of `__dict__`.
+
+        Without `allocate`, an extension's class that has its own allocator raises `TypeError`.
+        """
         kind = self.kind
         if self.name != kind.__qualname__ or self.text is not None:
             overrides = {} if self.text is None else {"__str__": lambda _, text=self.text: text}
@@ -168,7 +220,7 @@ class _Anatomy(NamedTuple):
                 error = new(kind, *self.args)
                 builtin.__init__(error, *self.args)  # type: ignore[misc]
             except Exception:  # a built-in class that does not accept its own `args`
-                error = new(kind)
+                error = (allocate or new)(kind)
             object.__setattr__(error, "args", self.args)
         error.__dict__.update(self.attributes)
         for name, value in self.members.items():
@@ -200,8 +252,8 @@ def _packed(error: BaseException) -> bytes:
 
 def _unpacked(sent: _Sent, parts: list[BaseException]) -> BaseException:
     try:
-        found = unpack(sent.data)
-        made: BaseException = found.make(parts) if isinstance(found, _Anatomy) else found
+        found = unpack(sent.data or sent.outline)
+        made: BaseException = found.make(parts) if isinstance(found, _Anatomy | _Outline) else found
         return made
     except Exception:
         return RemoteError(f"{sent.name}: {sent.text}", report=sent.text)
@@ -267,3 +319,88 @@ def _buffer_http_error(error: BaseException) -> bool:
         http.HTTPError.__init__(error, *args)
         error.args = args
     return True
+
+
+# --- outlines ---------------------------------------------------------------------------------------------
+
+
+class _Outline(NamedTuple):
+    """An `_Anatomy` without objects. Its class is the first of the pickles in `kinds` that the reader can use."""
+
+    kinds: list[bytes]
+    name: str
+    args: tuple[Any, ...]
+    attributes: dict[str, Any]
+    members: dict[str, Any]
+    text: str
+
+    def make(self, parts: list[BaseException]) -> BaseException:
+        """Rebuild the exception. If its class needs the missing objects for the message, a subclass supplies that."""
+        for pickled in self.kinds:
+            with suppress(Exception):  # it is not installed here, or is no class
+                if issubclass(kind := unpack(pickled), BaseException):
+                    return self._make_as(kind, parts)
+        return self._make_as(Exception, parts)
+
+    def _make_as(self, kind: type[BaseException], parts: list[BaseException]) -> BaseException:
+        anatomy = _Anatomy(kind, self.name, self.args, self.attributes, self.members)
+        error = anatomy.make(parts, allocate_exception)
+        if message_of(error) != self.text:
+            with suppress(Exception):  # the class is final; the task's report still has the message
+                return anatomy._replace(text=self.text).make(parts, allocate_exception)
+        return error
+
+
+def _outline_of(error: BaseException) -> bytes:
+    """Serialize an exception's class and notes, its numbers, and the strings that are part of its message."""
+    text = message_of(error)
+
+    def is_kept(value: Any) -> bool:
+        if type(value) is str:  # a traceback also shows the file and the line of a SyntaxError
+            return value in text or isinstance(error, SyntaxError)
+        return value is None or type(value) in (bool, int, float)
+
+    def outline(value: Any) -> Any:
+        return value if is_kept(value) else Left(type(value).__name__, "the cluster that was backed up")
+
+    with suppress(Exception):  # as in `_packed`, an exception may be broken in any way
+        whole = {
+            name: _picklable(value) for name, value in vars(error).items() if name in ("__notes__", OUTCOMES)
+        }
+        if isinstance(error, TaskFailed):  # it has the class and the attributes of another; see `own_type`
+            error = vars(error).get("_raised", error)
+        kind = next(each for each in type(error).__mro__ if is_picklable(each))
+        args = (error.message,) if isinstance(error, BaseExceptionGroup) else tuple(map(outline, error.args))
+        attributes = {name: outline(value) for name, value in vars(error).items() if name != "__notes__"}
+        members = {name: value for name, value in _members(error) if value is not None and is_kept(value)}
+        return dumps(
+            _Outline([dumps(kind)], type(error).__qualname__, args, attributes | whole, members, text)
+        )
+    return b""
+
+
+def _outline_of_old(sent: _Sent) -> bytes:
+    """Return an outline for an exception that was stored without one, as by release 0.5.
+
+    Its pickle names its class before any other exception's, or the bases of a class that is pickled by value.
+    """
+    reader = _InertUnpickler(sent.data)
+    with suppress(Exception):  # reading ends at the first object that needs a real class
+        reader.load()
+    return pickle.dumps(_Outline(reader.named, sent.name, (sent.text,), {}, {}, sent.text))
+
+
+class _InertUnpickler(pickle.Unpickler):
+    """Reads plain data and `_Sent`. It imports nothing, and lists a pickle of each other global in `named`."""
+
+    def __init__(self, data: bytes) -> None:
+        super().__init__(io.BytesIO(data))
+        self.named: list[bytes] = []
+
+    def find_class(self, module: str, name: str) -> Any:
+        if module.startswith("agentflow.") and name in ("_Sent", "Place"):  # `Place` has had other modules
+            return _Sent if name == "_Sent" else Place
+        self.named.append(
+            pickle.PROTO + b"\x04" + pickle.GLOBAL + f"{module}\n{name}\n".encode() + pickle.STOP
+        )
+        return lambda *_: None

@@ -12,7 +12,7 @@ from concurrent.futures import CancelledError
 from typing import Any, Final
 
 from agentflow.errors import AgentflowError, CommandFailed, TaskFailed, UpstreamFailed
-from agentflow.executors.exceptions import pack_exception, unpack_exception
+from agentflow.executors.exceptions import allocate_exception, pack_exception, unpack_exception
 
 __all__ = ["with_own_type"]
 
@@ -90,7 +90,7 @@ class _Combined(Exception):
     def __reduce__(self) -> tuple[Any, ...]:
         facts = dict(vars(self))
         message, raised = facts.pop("_message"), facts.pop("_raised")
-        return _unpickled, (type(self)._shown_as(message, **facts), pack_exception(raised))
+        return _unpickled, (type(self)._shown_as(message, **facts), pack_exception(raised, with_outline=True))
 
     def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
         return self.__reduce__()
@@ -102,20 +102,16 @@ def _unpickled(error: TaskFailed | UpstreamFailed, raised: bytes) -> TaskFailed:
 
 def _instance(ours: type, raised: Exception) -> TaskFailed:
     """Return an empty instance of `ours` and of the most specific class of `raised` that allows it."""
-    # A group needs its exceptions. pydantic's ValidationError needs a title and a list.
-    args = (raised.message, raised.exceptions) if isinstance(raised, ExceptionGroup) else ("", [])
+    args = (raised.message, raised.exceptions) if isinstance(raised, ExceptionGroup) else ()
     classes: list[type] = [
         each
         for each in type(raised).__mro__
         if issubclass(each, Exception) and not issubclass(each, TimeoutError)
     ]
     for theirs in classes:
-        # Only allocators that are written in C: the user's constructor must not run again.
-        allocators: list[Any] = [each.__new__ for each in theirs.__mro__]
-        for new in (each for each in allocators if isinstance(each, types.BuiltinFunctionType)):
-            with contextlib.suppress(Exception):  # the class is final, or needs another allocator
-                made: TaskFailed = new(_class_of(ours, theirs), *args)
-                return made
+        with contextlib.suppress(Exception):  # the class is final, or needs its constructor
+            made: TaskFailed = allocate_exception(_class_of(ours, theirs), *args)
+            return made
     raise AssertionError("Exception itself can be extended")
 
 

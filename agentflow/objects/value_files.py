@@ -34,6 +34,7 @@ __all__ = [
     "plain_dumps",
     "read_value",
     "seek_pickle",
+    "split_value",
     "unpack_value",
     "unpickle",
 ]
@@ -153,20 +154,20 @@ def seek_pickle(file: IO[bytes]) -> None:
 
 def unpack_value(data: Any, *, checked: bool = True) -> Any:
     """Rebuild a value from the contents of its file, which then back its large arrays. Raises like `read_value`."""
-    return unpickle(*_parts(data, checked))
+    return unpickle(*split_value(data, checked))
 
 
 def is_whole(path: str) -> bool:
     """Return whether a value's file exists and passes all checksums, without unpickling it."""
     try:
         with open(path, "rb") as file:
-            _parts(contents_of(file, os.fstat(file.fileno()).st_size), checked=True)
+            split_value(contents_of(file, os.fstat(file.fileno()).st_size), checked=True)
     except (FileNotFoundError, Damaged):
         return False
     return True
 
 
-def _parts(data: Any, checked: bool) -> tuple[memoryview, list[memoryview]]:
+def split_value(data: Any, checked: bool) -> tuple[memoryview, list[memoryview]]:
     """Return the pickle and the buffers in the bytes of a file, or raise `Damaged`."""
     whole = memoryview(data).cast("B")
     if len(whole) < _HEAD.size:

@@ -142,7 +142,7 @@ def test_a_backup_with_any_byte_changed_or_cut_off_is_refused(file, stride):
 @pytest.mark.parametrize(
     ("members", "said"),
     [
-        ({"backup.json": '{"format": 2}', "another": ""}, "of format 2, this agentflow supports up to 1"),
+        ({"backup.json": '{"format": 3}', "another": ""}, "of format 3, this agentflow supports up to 2"),
         ({"backup.json": '{"format": 1}', "results/../../outside": ""}, "a member that no backup has"),
         ({"backup.json": '{"format": 1}', "/results/1": ""}, "a member that no backup has"),
         ({"readme": ""}, "is not a backup"),
