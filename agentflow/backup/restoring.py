@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from agentflow._util.git_ignore import ignore_in_git
 from agentflow._util.portable_files import open_descriptor, sync_folder
 from agentflow.backup.archive import Backup, PackedValues, items_of, read_backup
 from agentflow.backup.incarnation import first_write, jump, save_to, start_tokens_above
@@ -25,7 +26,7 @@ from agentflow.execution.shared_values import remote_values
 from agentflow.ids import NodeId
 from agentflow.objects import Key
 from agentflow.remote.home import FORMAT, SETTINGS, Home, new_cluster_id
-from agentflow.remote.values import MARKER, home_values
+from agentflow.remote.values import MARKER, home_values, ignore_values_in_git
 from agentflow.transport.certificates import check_name
 
 __all__ = ["restore_home", "restore_machines"]
@@ -89,11 +90,13 @@ def restore_machines(path: Path, target: Path, masters: Sequence[NodeId], object
             on_error.callback(lambda: [values.delete(key) for key in written])
             _put_values(backup, values, written)
             values.put(MARKER, identity.id)
-            if os.path.isdir(local := values.url.removeprefix("file://")):
-                _sync_tree(Path(local))
+            if values.local_folder is not None:
+                _sync_tree(Path(values.local_folder))
+            ignore_in_git(folder, *[f"{master}.db*" for master in masters])
             for master in masters:
                 save_to(folder / f"{master}.db", master, write)
         on_error.pop_all()
+    ignore_values_in_git(values)
     return backup
 
 

@@ -29,6 +29,7 @@ from tempfile import SpooledTemporaryFile, TemporaryDirectory, gettempdir
 from typing import IO, Any
 
 from agentflow._util.forks import free_in_children
+from agentflow._util.git_ignore import GITIGNORE, ignore_in_git
 from agentflow._util.portable_files import make_folder
 from agentflow.errors import ObjectLost
 from agentflow.objects.base import (
@@ -198,6 +199,8 @@ def _prepare_private(files: UrlFiles, folder: str) -> None:
     """Create the folder. In a bucket, which has no folders, check that files can be written."""
     if folder.startswith("/") or files.is_local:
         files.fs.makedirs(folder, exist_ok=True)
+        if files.is_local:
+            ignore_in_git(folder, "*")
     else:
         files.probe(folder)
 
@@ -397,6 +400,11 @@ class RemoteFiles(ObjectStore):
         self._count("deletes")
         return True
 
+    @property
+    def local_folder(self) -> str | None:
+        """The store's folder, or None if it is not in this machine's file system."""
+        return self._files.root if self._files.is_local else None
+
     def open_packed(self, key: Key) -> IO[bytes]:
         """Open a value's raw bytes, in the format of `value_files`, or raise `FileNotFoundError`."""
         if self._files.is_local:
@@ -431,7 +439,8 @@ class RemoteFiles(ObjectStore):
     def stats(self) -> StoreStats:
         """Return the contents of the store, and this process's operation counts."""
         files = self._files
-        found = files.retry(functools.partial(files.fs.find, files.root, detail=True)).values()
+        listed = files.retry(functools.partial(files.fs.find, files.root, detail=True))
+        found = [each for path, each in listed.items() if not path.endswith(GITIGNORE)]
         with self._lock:
             return StoreStats(
                 count=len(found), bytes=sum(int(each["size"] or 0) for each in found), **self._counts

@@ -21,6 +21,7 @@ from typing import Final
 
 from agentflow._util import janitor
 from agentflow._util.forks import ForkGuard, free_in_children
+from agentflow._util.git_ignore import ignore_in_git
 
 __all__ = ["Scratch", "temporary_root"]
 
@@ -72,6 +73,7 @@ class Scratch:
                 folder = tempfile.mkdtemp(prefix=PREFIX, dir=root)
                 self._remove = weakref.finalize(self, _remove, folder, _lock(folder), ForkGuard("", ""))
                 janitor.register(folder)
+                ignore_in_git(folder, "*")  # TMPDIR may be inside a project
                 self._folder, self._owner = folder, os.lstat(folder).st_uid
         return os.path.join(self._folder, str(next(self._numbers)))
 

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
 from agentflow._util.forks import free_in_children
+from agentflow._util.git_ignore import GITIGNORE
 from agentflow._util.portable_files import make_folder, retry_in_use
 from agentflow.errors import InvalidConfig
 from agentflow.objects.base import (
@@ -320,7 +321,7 @@ class SharedFiles(ObjectStore):
         with os.scandir(self.folder) as files:
             for each in files:
                 with suppress(FileNotFoundError):
-                    if not each.name.startswith((NEW, _SMALL)):
+                    if not each.name.startswith((NEW, _SMALL, GITIGNORE)):
                         sizes.append(each.stat().st_size)
         with self._lock:
             return StoreStats(

@@ -26,7 +26,7 @@ from agentflow._util.portable_files import (
 )
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.remote.home import Home
+from agentflow.remote.home import CLIENT_FILE, Home
 from agentflow.transport.tcp import Address
 
 __all__ = ["AgentRegistry", "NoRegistry"]
@@ -77,7 +77,7 @@ class AgentRegistry:
 
     def may_have_others(self) -> bool:
         """Return whether any process has left a file. This does not wait for the home's lock."""
-        return any(self._folder.glob("*"))
+        return any(self._folder.glob(CLIENT_FILE))
 
     def is_alive(self, process: NodeId) -> bool:
         """Return whether a process is running and registered."""
@@ -143,7 +143,7 @@ class AgentRegistry:
 
     def _others(self) -> Iterator[tuple[NodeId, _Entry]]:
         """Yield the entries of the other running processes, and delete the files of dead ones."""
-        for path in self._folder.glob("*"):
+        for path in self._folder.glob(CLIENT_FILE):
             if path.name == self._process:
                 continue
             descriptor = open_descriptor(path, os.O_RDWR)

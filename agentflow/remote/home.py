@@ -19,16 +19,31 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.git_ignore import GITIGNORE, HEX_DIGIT, ignore_in_git
 from agentflow._util.portable_files import locked, make_folder, retry_in_use
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId, in_order
 from agentflow.remote import node_lock
 
-__all__ = ["Home", "HomeSettings", "NodeFile", "WorkerSettings"]
+__all__ = ["CLIENT_FILE", "VALUE_FILES", "Home", "HomeSettings", "NodeFile", "WorkerSettings"]
 
 FORMAT: Final = 7
 """The format of `cluster.json` and of the folder. Formats 1 to 6 have older disks, and no dedicated workers."""
 
+
+CLIENT_FILE: Final = f"user.{HEX_DIGIT * 8}"
+"""Matches the id of a client's process, with which the names of its files begin."""
+
+VALUE_FILES: Final = (
+    "payload-*",
+    "facts-*",
+    "receipt-*",
+    "value-[0-9]*",
+    "error-[0-9]*",
+    ".small-*",
+    ".new-*",
+)
+"""The patterns of the files in a folder of values."""
 
 SETTINGS: Final = "cluster.json"
 SETTINGS_COPY: Final = "cluster.copy.json"
@@ -229,11 +244,29 @@ class Home:
                 make_folder(self.folder / "values")
             self.folder.chmod(0o700)
             with self.alone():
+                self._ignore_in_git()
                 if self.exists:
                     return self.settings(), False
                 made = make()
                 self.write_settings(made)
                 return made, True
+
+    def _ignore_in_git(self) -> None:
+        """Name our files one by one: a project may have its own folder `agents`, `nodes` or `output` here."""
+        patterns = [SETTINGS, SETTINGS_COPY, "cluster.lock", "modules.json", "locks.db*", ".new-*"]
+        patterns += [
+            "certs/authority",
+            "certs/user",
+            "disks/before-recovery-*",
+            "nodes/.new-*",
+            "variables/.new-*",
+        ]
+        patterns += [f"{each}/master-[0-9]*" for each in ("certs", "nodes", "disks")]
+        patterns += [f"{each}/worker-[0-9]*" for each in ("certs", "nodes", "output")]
+        patterns += [f"{each}/{CLIENT_FILE}*" for each in ("agents", "nodes", "variables")]
+        if (self.folder / "values").is_dir():  # otherwise it must not be created; see `found`
+            patterns += [f"values/{each}" for each in VALUE_FILES]
+        ignore_in_git(self.folder, *patterns)
 
     @contextlib.contextmanager
     def writing(self) -> Iterator[None]:
@@ -255,7 +288,7 @@ class Home:
 
     def has_values(self) -> bool:
         """Return whether the folder of values contains anything."""
-        return any((self.folder / "values").glob("*"))
+        return any(each.name != GITIGNORE for each in (self.folder / "values").glob("*"))
 
     def module_folders(self) -> list[str]:
         """Return the import path for runs that earlier releases stored. Newer runs carry their own."""

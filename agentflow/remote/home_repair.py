@@ -7,6 +7,7 @@ deleted `cluster.json`.
 from __future__ import annotations
 
 import logging
+import re
 import shlex
 import shutil
 from pathlib import Path
@@ -139,7 +140,9 @@ def _roles(home: Home) -> dict[str, Role]:
     """Return the role of each name that has a certificate folder. A home's nodes are named after their roles."""
     roles = {}
     for folder in (home.folder / "certs").iterdir():
-        if folder.is_dir() and folder.name != "authority":
+        if folder.is_dir() and re.fullmatch(
+            r"user|(master|worker)-\d+", folder.name
+        ):  # others are the user's
             kind = folder.name.partition("-")[0]
             roles[folder.name] = Role(kind) if kind in (Role.MASTER, Role.WORKER) else Role.CLIENT
     return roles

@@ -23,8 +23,8 @@ from agentflow._util.portable_files import make_folder
 from agentflow.errors import Refused
 from agentflow.execution.run_code import code_in, unpack_code
 from agentflow.executors.variables import variables_here
-from agentflow.objects.folder_writes import NEW, write_failed, write_file
-from agentflow.remote.home import Home
+from agentflow.objects.folder_writes import write_failed, write_file
+from agentflow.remote.home import CLIENT_FILE, Home
 from agentflow.remote.home_clients import open_clients
 
 __all__ = [
@@ -114,7 +114,7 @@ def delete_unused_variables(home: Home) -> None:
 
 def _delete_unused(home: Home) -> None:
     # In this order: a program that opens the home meanwhile has none of these files.
-    files = [each for each in (home.folder / VARIABLES).glob("*") if not each.name.startswith(NEW)]
+    files = list((home.folder / VARIABLES).glob(f"{CLIENT_FILE}-*"))
     clients = open_clients(home) if files else set()
     if not (files := [each for each in files if each.name.rpartition("-")[0] not in clients]):
         return

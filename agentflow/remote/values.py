@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from agentflow._util.git_ignore import ignore_in_git
 from agentflow._util.paths import sqlite_url, url_of
 from agentflow._util.portable_files import make_folder
 from agentflow.core.control.identity import values_url
@@ -28,7 +29,7 @@ from agentflow.objects.scratch import Scratch
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.objects.shared_memory import version_of
 from agentflow.objects.url_files import missing_folder
-from agentflow.remote.home import SETTINGS, Home, HomeSettings
+from agentflow.remote.home import SETTINGS, VALUE_FILES, Home, HomeSettings
 
 __all__ = [
     "ADDRESS",
@@ -38,6 +39,7 @@ __all__ = [
     "checked_url",
     "home_locks",
     "home_values",
+    "ignore_values_in_git",
     "mark_place",
     "open_place",
 ]
@@ -133,7 +135,14 @@ def open_place(url: str, standing: Standing, *, waits_for_folder: bool = True) -
     if is_marked_somewhere and url not in standing.objects and MARKER not in store:
         store.close()
         raise _wrong_place_error(url, standing)
+    ignore_values_in_git(store)
     return store
+
+
+def ignore_values_in_git(store: RemoteFiles) -> None:
+    """Keep the values of a history out of git, if they are in a local folder."""
+    if store.local_folder is not None:
+        ignore_in_git(store.local_folder, MARKER, *VALUE_FILES)
 
 
 def _make_folder(url: str, folder: Path) -> None:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
+from agentflow._util.git_ignore import ignore_in_git
 from agentflow.core.nodes.standing import Objection, Standing
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig, NoResponders
@@ -166,9 +167,13 @@ def run_master(
     began = began_at(credentials.cluster)
     log_to_stderr(name, json=log_json)
     settings = NodeSettings(name, began, credentials, peers, TRACE_LIMIT)
-    master = MasterProcess(
-        settings, raft, HEALTH, lambda: SqliteDisk(data / f"{name}.db", name), is_standalone=True
-    )
+
+    def open_disk() -> SqliteDisk:
+        disk = SqliteDisk(data / f"{name}.db", name)
+        ignore_in_git(data, f"{name}.db*", "before-recovery-*")
+        return disk
+
+    master = MasterProcess(settings, raft, HEALTH, open_disk, is_standalone=True)
 
     def begin() -> None:
         metrics_url = _serve_http(master, metrics)

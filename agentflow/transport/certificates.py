@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from agentflow._util.git_ignore import ignore_in_git
 from agentflow._util.paths import path_of
 from agentflow._util.portable_files import make_folder, sync_file, sync_folder
 from agentflow.errors import InvalidConfig
@@ -161,6 +162,7 @@ def make_authority(folder: Path | str, cluster: str) -> None:
         )
     )
     make_folder(place)
+    _ignore_keys(place)
     replace_file(place / AUTHORITY_KEY, _key_pem(key))
     replace_file(place / AUTHORITY, _signed(made, key))
 
@@ -234,11 +236,17 @@ def issue(
         )
     )
     make_folder(place)
+    _ignore_keys(place)
+    _ignore_keys(source)  # an earlier release may have made it
     if not _holds_certificates(place / AUTHORITY):
         replace_file(place / AUTHORITY, own)
     # A node that reads between these two writes finds a mismatched key, and keeps its previous certificate.
     replace_file(place / KEY, _key_pem(key))
     replace_file(place / CERTIFICATE, _signed(made, signer))
+
+
+def _ignore_keys(folder: Path) -> None:
+    ignore_in_git(folder, AUTHORITY, AUTHORITY_KEY, CERTIFICATE, KEY, ".*.pem.[0-9]*")
 
 
 def read_identity(certificate: Path) -> tuple[Identity, float]:

@@ -133,7 +133,7 @@ def test_a_killed_program_leaves_no_process_and_no_file(tmp_path):
         try:
             assert process.stdout.readline() == "ready\n"
             children = psutil.Process(process.pid).children(recursive=True)
-            assert list(tmp_path.glob("*/*"))
+            assert list(tmp_path.glob("*/[!.]*"))
         finally:
             process.send_signal(signal.SIGKILL)
 
@@ -152,7 +152,7 @@ def test_closing_deletes_the_files_and_results_can_still_be_read(settings, tmp_p
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     with af.Cluster(masters=1, workers=1, max_tasks=1, **settings) as cluster:
         run = cluster.map(lambda i: np.full(1 << 20, i), range(3)).wait(SOON)
-        assert list(tmp_path.glob("*/*"))
+        assert list(tmp_path.glob("*/[!.]*"))
     assert not os.listdir(tmp_path)
     run.result()[1][:] = 7
     assert [each.max() for each in run.result()] == [0, 1, 2]

@@ -26,7 +26,7 @@ EXPECTED = {"squares": [0, 1, 4, 9, 16], "total": 30, "nested": {"nested": [30, 
 
 
 def files(folder):
-    return sorted(path for path in Path(folder).rglob("*") if path.is_file())
+    return sorted(path for path in Path(folder).rglob("*") if path.is_file() and path.name != ".gitignore")
 
 
 @pytest.fixture(params=["memory", "file"])

@@ -145,6 +145,7 @@ class StandaloneNodes(SeparateNodes):
         for node in self.masters:
             (self.disks / node).mkdir(parents=True)
             (restored / f"{node}.db").rename(self.disks / node / f"{node}.db")
+        (restored / ".gitignore").unlink()
         restored.rmdir()
         self.machine.sync(self.disks)
 

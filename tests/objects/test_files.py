@@ -36,7 +36,7 @@ def store(url):
 
 
 def only_file(folder):
-    (found,) = [path for path in Path(folder).rglob("*") if path.is_file()]
+    (found,) = [path for path in Path(folder).rglob("[!.]*") if path.is_file()]
     return found
 
 

@@ -46,7 +46,7 @@ def test_a_home_on_a_full_disk_is_refused_with_the_reason(tmp_path, monkeypatch)
     monkeypatch.setattr(folder_writes, "sync_file", fail)
     with pytest.raises(af.InvalidConfig, match=r"home='.*' cannot be used: No space left on device"):
         af.Cluster(masters=1, workers=1, home=tmp_path)
-    assert [path.name for path in tmp_path.iterdir() if path.is_file()] == ["cluster.lock"]
+    assert {path.name for path in tmp_path.iterdir() if path.is_file()} == {"cluster.lock", ".gitignore"}
 
 
 def test_a_home_that_was_moved_under_its_processes_says_how_to_go_on(tmp_path):

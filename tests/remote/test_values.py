@@ -50,4 +50,4 @@ def test_a_place_that_a_group_shares_stays_readable_for_it(tmp_path):
         open_place(folder.as_uri(), Standing(IDENTITY)).put(("payload", "run-1"), 1)
     finally:
         os.umask(usual)
-    assert [stat.S_IMODE(path.stat().st_mode) for path in sorted(folder.rglob("*"))] == [0o750, 0o640]
+    assert [stat.S_IMODE(path.stat().st_mode) for path in sorted(folder.rglob("*"))] == [0o750, 0o640, 0o640]

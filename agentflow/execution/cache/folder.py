@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from agentflow._util.forks import free_in_children
+from agentflow._util.git_ignore import HEX_DIGIT, ignore_in_git
 from agentflow._util.portable_files import make_folder
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.entry_files import Entry, Found, entry_file, read_entry, read_packed
@@ -57,6 +58,7 @@ ABANDONED_SECS: Final = 3600.0
 
 _UPGRADED_AT_ONCE: Final = 2048
 
+_ID: Final = HEX_DIGIT * 16
 _VALUE: Final = re.compile(r"[0-9a-f]{16}\.value")
 _OLD_ENTRY: Final = re.compile(r"[0-9a-f]{64}\.entry")
 _INCOMPLETE: Final = re.compile(
@@ -104,6 +106,7 @@ class CacheFolder:
                 with suppress(FileExistsError):
                     os.mkdir(subfolder, 0o700)
                 check_private(Path(subfolder))
+            ignore_in_git(path, f"{MARKER}*", f"entries/{_ID}.value*", f"packs/{_ID}.pack*")
             if is_old:  # the marker comes last, so that an interrupted upgrade is continued
                 self._upgrade(names_in(self._values))
                 write_atomically(str(path / MARKER), [json.dumps({"format": FORMAT}).encode()])
