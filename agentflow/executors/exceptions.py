@@ -328,10 +328,7 @@ class _Outline(NamedTuple):
     """An `_Anatomy` without objects. Its class is the first of the pickles in `kinds` that the reader can use."""
 
     kinds: list[bytes]
-    name: str
-    args: tuple[Any, ...]
-    attributes: dict[str, Any]
-    members: dict[str, Any]
+    anatomy: _Anatomy
     text: str
 
     def make(self, parts: list[BaseException]) -> BaseException:
@@ -340,10 +337,10 @@ class _Outline(NamedTuple):
             with suppress(Exception):  # it is not installed here, or is no class
                 if issubclass(kind := unpack(pickled), BaseException):
                     return self._make_as(kind, parts)
-        return self._make_as(Exception, parts)
+        return self._make_as(self.anatomy.kind, parts)
 
     def _make_as(self, kind: type[BaseException], parts: list[BaseException]) -> BaseException:
-        anatomy = _Anatomy(kind, self.name, self.args, self.attributes, self.members)
+        anatomy = self.anatomy._replace(kind=kind)
         error = anatomy.make(parts, allocate_exception)
         if message_of(error) != self.text:
             with suppress(Exception):  # the class is final; the task's report still has the message
@@ -373,9 +370,8 @@ def _outline_of(error: BaseException) -> bytes:
         args = (error.message,) if isinstance(error, BaseExceptionGroup) else tuple(map(outline, error.args))
         attributes = {name: outline(value) for name, value in vars(error).items() if name != "__notes__"}
         members = {name: value for name, value in _members(error) if value is not None and is_kept(value)}
-        return dumps(
-            _Outline([dumps(kind)], type(error).__qualname__, args, attributes | whole, members, text)
-        )
+        anatomy = _Anatomy(Exception, type(error).__qualname__, args, attributes | whole, members)
+        return dumps(_Outline([dumps(kind)], anatomy, text))
     return b""
 
 
@@ -387,7 +383,9 @@ def _outline_of_old(sent: _Sent) -> bytes:
     reader = _InertUnpickler(sent.data)
     with suppress(Exception):  # reading ends at the first object that needs a real class
         reader.load()
-    return pickle.dumps(_Outline(reader.named, sent.name, (sent.text,), {}, {}, sent.text))
+    return pickle.dumps(
+        _Outline(reader.named, _Anatomy(Exception, sent.name, (sent.text,), {}, {}), sent.text)
+    )
 
 
 class _InertUnpickler(pickle.Unpickler):
