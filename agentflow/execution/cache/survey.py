@@ -30,7 +30,7 @@ from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, 
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash, bindings_of
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.fingerprints.files import File, path_now
-from agentflow.execution.cache.fingerprints.value_hash import Budget
+from agentflow.execution.cache.fingerprints.value_hash import Budget, NumberTemplate
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder, Entry
 from agentflow.execution.cache.observing.facts import secs_to_settle
@@ -105,14 +105,15 @@ class Survey(CodeHash):
     def write(self, tag: bytes, data: Any = b"") -> None:  # noqa: D102
         super().write(tag, data)
         if tag == b"installed":
-            module, _, version = data.partition(b":")[0].partition(b" ")
-            if version:
-                self.parts[f"the version of {module.partition(b'.')[0].decode()}"] = zlib.crc32(version)
-        elif tag != b"again":  # its number depends on the other parts
-            # Checksums are written to disk, and that of a password would give away four of its bytes.
-            self._checksum = zlib.crc32(
-                hashlib.sha256(data).digest() if tag == b"plain" else data, self._checksum
-            )
+            self.parts.update(_version_part(data))
+        else:
+            self._checksum = zlib.crc32(_for_checksum(tag, data), self._checksum)
+
+    def write_number(self, template: NumberTemplate, data: bytes) -> None:  # noqa: D102
+        super().write_number(template, data)
+        head, tail, versions = _surveyed(template)
+        self.parts.update(versions)
+        self._checksum = zlib.crc32(head + _for_checksum(b"plain", data) + tail, self._checksum)
 
     def add_other(self, value: Any) -> None:  # noqa: D102
         if type(value) is File and self.folder is not None:
@@ -188,6 +189,30 @@ class Survey(CodeHash):
             survey = functools.partial(_inputs_of, helper, ignored, self.folder)
             found.append(memo_of(helper, self.functions, objects, survey))
         return tuple(filter(None, found))
+
+
+def _version_part(installed: bytes) -> dict[str, int]:
+    """Return what the name of installed code adds to the `parts` of a survey."""
+    module, _, version = installed.partition(b":")[0].partition(b" ")
+    return {f"the version of {module.partition(b'.')[0].decode()}": zlib.crc32(version)} if version else {}
+
+
+def _for_checksum(tag: bytes, data: Any) -> Any:
+    """Return the bytes that a write adds to the checksum of a part."""
+    if tag == b"plain":
+        # Checksums are written to disk, and that of a password would give away four of its bytes.
+        return hashlib.sha256(data).digest()
+    # A version is a part of its own, and the number of an object depends on the other parts.
+    return b"" if tag in (b"installed", b"again") else data
+
+
+@functools.lru_cache(64)
+def _surveyed(template: NumberTemplate) -> tuple[bytes, bytes, dict[str, int]]:
+    """Return what a template adds to a checksum before and after its number, and what it adds to the parts."""
+    head, tail = (
+        b"".join(_for_checksum(*each) for each in half) for half in (template.before, template.after)
+    )
+    return head, tail, dict(part for name in template.installed for part in _version_part(name).items())
 
 
 def memos_in(code: Any) -> tuple[Memo, ...]:

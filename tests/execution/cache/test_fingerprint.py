@@ -16,7 +16,9 @@ from hypothesis import strategies as st
 
 import agentflow as af
 from agentflow.core.scheduling import Call
+from agentflow.execution.cache.fingerprints import value_hash
 from agentflow.execution.cache.fingerprints.calls import ARGUMENT_BYTES, Fingerprinter
+from agentflow.execution.cache.survey import Survey
 from agentflow.execution.cache.unchanged import marks_of, unchanged
 from agentflow.execution.compile import compile_flow
 
@@ -443,3 +445,24 @@ def test_arguments_that_share_a_part_differ_from_equal_ones():
     row = []
     assert submitted([row], row)([row], row) is True
     assert submitted([row], row)([row], []) is False
+
+
+def test_numpy_numbers_have_the_digest_of_their_parts_without_being_taken_apart(monkeypatch):
+    numbers = [each for code in "?bBhHiIlLqQefdFD" for each in np.array([0, 1, -7]).astype(code)]
+    numbers += [np.float64("nan"), np.float64("-0"), set(np.arange(9))]
+    others = [np.timedelta64(1, "s"), np.timedelta64(1, "D"), np.str_("a"), np.str_("bc")]
+
+    def hashed(value):
+        survey, argument = (
+            Survey(value_hash.Budget(1e9), None),
+            value_hash.ArgumentHash(value_hash.Budget(1e9)),
+        )
+        return survey.digest_of(lambda: value), survey.parts, argument.digest_of(value), argument.installed
+
+    with monkeypatch.context() as slow:
+        slow.setattr(value_hash, "_templates", {})
+        slow.setattr(value_hash, "_is_numpy_number", lambda _: False)
+        expected = hashed(numbers), hashed(others)
+    assert (hashed(numbers), hashed(others)) == expected
+    monkeypatch.delattr(value_hash, "parts_of")
+    assert hashed(numbers) == expected[0]

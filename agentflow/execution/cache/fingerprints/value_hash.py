@@ -15,6 +15,7 @@ import functools
 import hashlib
 import itertools
 import marshal
+import math
 import operator
 import types
 from collections.abc import Collection
@@ -32,13 +33,14 @@ from agentflow.execution.cache.fingerprints.value_parts import (
     Place,
     TooLarge,
     has_identity,
+    is_a,
     least_bytes,
     library_of,
     parts_of,
 )
 from agentflow.objects.copying import CopyContext
 
-__all__ = ["ArgumentHash", "Budget", "ValueHash", "is_code"]
+__all__ = ["ArgumentHash", "Budget", "NumberTemplate", "ValueHash", "is_code"]
 
 _SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 _HANDLES: Final = (TaskHandle, MapHandle)
@@ -53,6 +55,12 @@ _ITEM_BYTES: Final = 4
 
 _MARSHAL_VERSION: Final = 2
 """The last format that does not depend on reference counts or on interning."""
+
+_LABEL: Final = b"%b %d "
+"""The tag and the length that come before each piece of data."""
+
+_templates: Final[dict[type, NumberTemplate]] = {}
+"""For the types of NumPy numbers that have been met. Any thread adds to it, in single operations."""
 
 
 class Budget:
@@ -122,6 +130,8 @@ class ValueHash:
             self._budget.require(len(value) * _ITEM_BYTES)
             if kind in (tuple, frozenset) or self.is_new(value):
                 self._add_container(value)
+        elif kind in _templates:
+            self.write_number(_templates[kind], _number_bytes(value))
         elif kind is ArrayData:
             self._add_array(value.array)
         elif kind is Place:
@@ -139,7 +149,7 @@ class ValueHash:
         if size > self._budget.left:
             raise TooLarge
         self._budget.left -= size
-        self._hash.update(b"%b %d " % (tag, size))
+        self._hash.update(_LABEL % (tag, size))
         self._hash.update(data)
 
     def write_installed(self, name: str) -> None:
@@ -150,6 +160,13 @@ class ValueHash:
     def write_plain(self, value: Any) -> None:
         """Write a scalar, or a built-in container of scalars or of flat rows."""
         self.write(b"plain", marshal.dumps(value, _MARSHAL_VERSION))
+
+    def write_number(self, template: NumberTemplate, data: bytes) -> None:
+        """Write what `add_object` would for a NumPy number."""
+        if self._budget.left < 0:
+            raise TooLarge
+        self.installed |= template.installed
+        self._hash.update(template.head + data + template.tail)
 
     def is_new(self, value: Any) -> bool:
         """Number a mutable object and return True on its first visit.
@@ -239,12 +256,30 @@ class ValueHash:
 
     def add_object(self, value: Any) -> None:
         """Add an object as its class and its parts; see `parts_of`."""
+        if _is_numpy_number(value):
+            _templates[type(value)] = NumberTemplate(type(value))
+        self._add_parts(value)
+
+    def _add_parts(self, value: Any) -> None:
         if not has_identity(value) or self.is_new(value):
             self._budget.require(least_bytes(value))
             self.write(b"object")
             if library_of(type(value)) != "pytz":  # pytz creates a class for each zone; the parts identify it
                 self.add(named_class(type(value)))
             self.add(parts_of(value))
+
+
+def _is_numpy_number(value: Any) -> bool:
+    """Return whether a value is a NumPy scalar whose type determines its dtype."""
+    return (
+        is_a(value, "numpy", "generic")
+        and value.dtype.type is type(value)
+        and value.dtype.char in "?bBhHiIlLqQefdFD"
+    )
+
+
+def _number_bytes(number: Any) -> bytes:
+    return marshal.dumps(number, _MARSHAL_VERSION)  # it takes any buffer for bytes
 
 
 def _scalar_order(item: Any) -> bytes:
@@ -330,6 +365,41 @@ class ArgumentHash(ValueHash):
         digest = super()._trial_digest(item)
         self.code = outer
         return digest
+
+
+class NumberTemplate:
+    """What is written around the bytes of a NumPy number, which is the same for all of one type. It never changes.
+
+    Writing that again is much faster than taking each number apart. A shorter form would change the keys of stored results.
+
+    Attributes
+    ----------
+    before, after : list
+        The arguments of the calls of `write`.
+    head, tail : bytes
+        What those add to the hash.
+    """
+
+    def __init__(self, kind: type) -> None:
+        recorder, data = _Recorder(), _number_bytes(kind(1))
+        recorder.add_object(kind(1))
+        at = recorder.writes.index((b"plain", data))
+        self.before, self.after = recorder.writes[:at], recorder.writes[at + 1 :]
+        labelled = [_LABEL % (tag, len(each)) + each for tag, each in recorder.writes]
+        self.head, self.tail = b"".join(labelled[: at + 1]).removesuffix(data), b"".join(labelled[at + 1 :])
+        self.installed = recorder.installed
+
+
+class _Recorder(ArgumentHash):
+    def __init__(self) -> None:
+        super().__init__(Budget(math.inf))
+        self.writes: list[tuple[bytes, bytes]] = []
+
+    def write(self, tag: bytes, data: Any = b"") -> None:
+        self.writes.append((tag, data))
+
+    def add_object(self, value: Any) -> None:
+        self._add_parts(value)
 
 
 def _name_of(code: Any) -> str:
