@@ -277,6 +277,23 @@ class CacheFolder:
             if max_bytes is not None and is_over_limit:
                 self._evict(int(max_bytes * EVICT_TO), spared=[*records.values()][-1].id)
 
+    def move(self, moves: Sequence[tuple[Found, Entry]]) -> None:
+        """Give the values of some entries to new ones with other keys, and delete the old ones."""
+        records: dict[bytes, Record] = {}
+        try:
+            for old, new in moves:
+                value = old.packed or self.packed_value(old.entry.key, old.entry.digest)
+                if (record := self.stage(new, [value], None)) is not None:
+                    records[new.key] = record
+            self.publish(records, None)
+        except (
+            OSError,
+            InvalidConfig,
+            Damaged,
+        ):  # a disk that is full or read-only still serves the old entries
+            return
+        self.remove(*[old.entry.key for old, _ in moves])
+
     def discard(self, records: Iterable[Record]) -> None:
         """Delete the values of records that are in no pack."""
         for record in records:

@@ -6,6 +6,9 @@ options of tasks do not count.
 
 Equal calls of one job that depend on equal calls are numbered, so that a hundred repetitions of a simulation stay a
 hundred results.
+
+In the keys of agentflow 0.5 all parts of a client count. A call with a client therefore has such a *former* key too, and
+an entry that is found under it moves to the current one.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ from agentflow.execution.cache.fingerprints.code_origin import version_of
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder, Entry, Found, folder_at
 from agentflow.execution.cache.observing.facts import broken
-from agentflow.execution.cache.observing.hints import Hints
+from agentflow.execution.cache.observing.hints import Hints, names_in
 from agentflow.execution.cache.survey import Reach, Survey, Watch, file_digest
 from agentflow.execution.cache.values import CachedValue, Receipt
 from agentflow.execution.caller_settings import CallerSettings
@@ -104,6 +107,10 @@ class Repeats:
     def number(self, call: bytes) -> int:
         """Return a number that no equal call of the job has."""
         self._position += 1
+        return self.number_again(call)
+
+    def number_again(self, call: bytes) -> int:
+        """Number the last call once more, under another digest."""
         if self._position > self._limit:
             return self._position
         count = self._new[call] = (self._new.get(call) or self._counts.get(call, 0)) + 1
@@ -143,6 +150,8 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
         As in `Makeup`. Position 0 is the function.
     reaches : tuple of Reach
         What its code reaches.
+    former_digest : bytes
+        The `digest` for its former key; empty if it has none.
     """
 
     digest: bytes = b""
@@ -152,6 +161,7 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
     function: str = ""
     arguments: dict[int | str, int] = {}
     reaches: tuple[Reach, ...] = ()
+    former_digest: bytes = b""
 
     @property
     def ambient(self) -> list[Ambient]:
@@ -290,16 +300,48 @@ class RunKeys(msgspec.Struct, dict=True):
             self.folder.refresh()
             vars(self)["_listed_for"] = batch
 
+    def key_to_find(self, call: CallKey, inputs: Sequence[bytes], item: bytes | None = None) -> bytes:
+        """Return `call.key`, and prepare `find` and `find_all` to look under the former key too."""
+        key = call.key(inputs, item)
+        if key and call.former_digest:
+            former = CallKey(call.former_digest).key(inputs, item)
+            if self.folder.may_hold(former):
+                self._former_keys[key] = former, call, inputs
+        return key
+
+    @functools.cached_property
+    def _former_keys(self) -> dict[bytes, tuple[bytes, CallKey, Sequence[bytes]]]:
+        """The former key, the call and its inputs, by the current key."""
+        return self._shared("_former_keys", {})
+
+    def entries(self, keys: Collection[bytes], *, is_used: bool) -> dict[bytes, Found]:
+        """Return the entries with these keys, valid or not. One with a former key is moved if it `is_used`."""
+        found = self.folder.find_all(keys, is_used=is_used, lists=False)
+        known = self._former_keys
+        current = {known[key][0]: key for key in keys if key in known and key not in found}
+        if not current:
+            return found
+        moves = []
+        for former, old in self.folder.find_all(current, is_used=False, lists=False).items():
+            key = current[former]
+            _, call, inputs = known[key]
+            makeup = msgspec.msgpack.encode(call.makeup(inputs))
+            moves.append((old, msgspec.structs.replace(old.entry, key=key, call=call.digest, makeup=makeup)))
+            found[key] = old
+        if is_used and moves:
+            self.folder.move(moves)
+        return found | self.folder.find_all(current.values(), is_used=False, lists=False)
+
     def find(self, key: bytes, *, is_used: bool = True) -> CachedValue | None:
         """Return a reference to the result with this key, if the folder had a valid one at its last `refresh`."""
-        if not key or not self.folder.may_hold(key):
+        if not key or not (self.folder.may_hold(key) or key in self._former_keys):
             return None
         return self.find_all((key,), is_used=is_used).get(key)
 
     def find_all(self, keys: Collection[bytes], *, is_used: bool = True) -> dict[bytes, CachedValue]:
         """Do what `find` does for many keys."""
         hits = {}
-        for key, found in self.folder.find_all(keys, is_used=is_used, lists=False).items():
+        for key, found in self.entries(keys, is_used=is_used).items():
             if found.entry.run == self.run:
                 continue
             if flaw := self.flaw(found.entry):
@@ -307,7 +349,7 @@ class RunKeys(msgspec.Struct, dict=True):
                     _flaws.clear()
                 _flaws[self.run, key] = flaw
             else:
-                hits[key] = self._reference(key, found)
+                hits[key] = self._reference(found)
         return hits
 
     def find_again(self, key: bytes, digest: bytes) -> CachedValue | None:
@@ -315,13 +357,13 @@ class RunKeys(msgspec.Struct, dict=True):
         found = self.folder.find(key) if key else None
         if found is None or found.entry.digest != digest or set(found.entry.classes) - self.classes.keys():
             return None
-        return self._reference(key, found)
+        return self._reference(found)
 
-    def _reference(self, key: bytes, found: Found) -> CachedValue:
+    def _reference(self, found: Found) -> CachedValue:
         entry = found.entry
         classes = {digest: self.classes[digest] for digest in entry.classes} if entry.classes else None
         receipt = Receipt(entry.digest, entry.token, entry.items, "", True, created=entry.created)
-        return CachedValue(receipt, self.path, key, found.size, found.packed, classes)
+        return CachedValue(receipt, self.path, entry.key, found.size, found.packed, classes)
 
     def flaw(self, entry: Entry) -> str:
         """Return why the value of an entry is out of date although its key fits, or ""."""
@@ -374,6 +416,11 @@ class Surveyor(Fingerprinter):
         self._reaches: dict[int, Reach] = {}
         self._classes: dict[int, type] = {}
 
+    @functools.cached_property
+    def former(self) -> Fingerprinter:
+        """Takes the fingerprints for former keys."""
+        return Fingerprinter(is_thorough=True, hasher=self._hasher, has_whole_clients=True)
+
     def reach(self, code: Any) -> Reach:
         """Return what a piece of code reaches."""
         known = self._reaches.get(id(code))
@@ -388,6 +435,8 @@ class Surveyor(Fingerprinter):
         """Return the user's classes in the reaches so far, by digest, except those that cannot be told apart."""
         found: dict[bytes, list[type]] = {}
         for cls in self._classes.values():
+            if self.hash_of(cls).has_filtered_client:  # it comes first, since `class_digests` takes the last
+                found.setdefault(self.former.code_mark(cls)[1], []).append(cls)
             found.setdefault(self.code_mark(cls)[1], []).append(cls)
         return {digest: alike[0] for digest, alike in found.items() if digest and len(alike) == 1}
 
@@ -422,6 +471,11 @@ class CallDigests:
         self._lineages[task] = lineage
         return digest_of(self._salt, call.data, call.code, self._repeats.number(lineage)), after
 
+    def former_digest(self, task: TaskId, call: Fingerprint) -> bytes:
+        """Return the `former_digest` of the task that was added last, given its fingerprint with whole clients."""
+        number = self._repeats.number_again(self._lineages[task] + call.data + call.code)
+        return b"" if call.doubt else digest_of(self._salt, call.data, call.code, number)
+
 
 class KeyMaker:
     """Makes the keys of the runs that use one cache. Any thread may use it."""
@@ -455,8 +509,18 @@ class KeyMaker:
             if fingerprint.doubt:
                 calls[task] = CallKey(doubt=fingerprint.doubt)
                 continue
+            whole = surveyor.former.thorough(call)[0] if surveyor.has_filtered_client(call, code) else None
+            if (
+                whole
+                and not whole.doubt
+                and any("cookies" in names_in(surveyor.hash_of(each)) for each in code)
+            ):
+                fingerprint, whole = whole, None  # code that reads cookies depends on them
             digest, after = numbering.add(task, fingerprint, takes, before, source)
-            calls[task] = CallKey(digest, "", takes, after, known[0], _checksums(call, digests), known[1])
+            former = numbering.former_digest(task, whole) if whole else b""
+            calls[task] = CallKey(
+                digest, "", takes, after, known[0], _checksums(call, digests), known[1], former
+            )
         rc_params = digest_of(settings.rc_params).hex() if settings.rc_params else ""
         return RunKeys(
             self._path,

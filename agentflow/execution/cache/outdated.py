@@ -75,20 +75,23 @@ class _Forecast:
         elif (digests := self._items_in(source.id)) is not None:
             items = [(f"{task}[{at}]", digest) for at, digest in enumerate(digests)]
         else:
-            if call.digest in self._calls:
+            if self._has_result(call):
                 yield Outdated(task, f"it runs for new items of {source.id!r}", certain=False)
             else:
                 yield Outdated(task, self._changes(task, f"{task}[0]", call, inputs) or _ABSENT)
             return
         found = []
         for name, item in items:
-            key = call.key(inputs, item)
+            key = self._keys.key_to_find(call, inputs, item)
             if (hit := self._keys.find(key, is_used=False)) is not None:
                 found.append(hit.receipt)
             else:
                 yield self._why(task, name, call, inputs, key)
         if len(found) == len(items):
             self._receipts[task] = found[0] if source is None else gathered(found)
+
+    def _has_result(self, call: CallKey) -> bool:
+        return call.digest in self._calls or call.former_digest in self._calls
 
     def _receipt(self, task: TaskId) -> Receipt:
         return self._receipts.get(task) or Receipt()
@@ -103,10 +106,10 @@ class _Forecast:
     def _why(
         self, task: TaskId, name: TaskId, call: CallKey, inputs: Sequence[bytes], key: bytes
     ) -> Outdated:
-        if key and (found := self._keys.folder.find(key, is_used=False)) is not None:
+        if key and (found := self._keys.entries([key], is_used=False).get(key)) is not None:
             return Outdated(name, self._keys.flaw(found.entry) or "its entry in the cache is damaged")
         unknown = [at for at, digest in enumerate(inputs) if not digest]
-        if not unknown or call.digest not in self._calls:
+        if not unknown or not self._has_result(call):
             absent = _ABSENT if name == task else f"{_ABSENT} for its item"
             return Outdated(name, self._changes(task, name, call, inputs) or absent)
         if unknown[-1] >= len(call.takes):

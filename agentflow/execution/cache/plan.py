@@ -49,7 +49,9 @@ def plan_flow(maker: KeyMaker, flow: Workflow, settings: CallerSettings, repeats
         keys.folder.refresh()
         for tasks in _by_depth(flow, keys):
             wanted = {
-                task: call.key(call.inputs(receipt)) for task in tasks if (call := keys.calls[task]).digest
+                task: keys.key_to_find(call, call.inputs(receipt))
+                for task in tasks
+                if (call := keys.calls[task]).digest
             }
             found = keys.find_all(set(filter(None, wanted.values())))
             hits.update({task: found[key] for task, key in wanted.items() if key in found})

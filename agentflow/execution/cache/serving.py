@@ -137,7 +137,7 @@ class Serving:
     def key(self) -> bytes:
         """The key of a call's result; empty if it has none."""
         call = self._keys.calls.get(self._task)
-        return b"" if call is None else call.key(call.inputs(self._receipt), self._item())
+        return b"" if call is None else self._keys.key_to_find(call, call.inputs(self._receipt), self._item())
 
     def find(self) -> CachedValue | None:
         """Return the result if the cache has it. Only the first attempt at a task looks: a retry is meant to run."""
@@ -178,7 +178,7 @@ class Serving:
         if found is None:
             return None
         inputs = call.inputs(self._receipt)
-        wanted = {call.key(inputs, item) for item in found.receipt.items or ()}
+        wanted = {keys.key_to_find(call, inputs, item) for item in found.receipt.items or ()}
         return found if len(keys.find_all(wanted)) == len(wanted) else None
 
     def _reference(self, attempt: AttemptId) -> CachedValue | None:

@@ -109,14 +109,51 @@ def test_no_reversible_checksum_of_a_secret_is_written(book, cluster):
     assert zlib.crc32(marshal.dumps("1234", 2)).to_bytes(4) not in entry.read_bytes()
 
 
-def test_the_cookies_of_a_server_count_in_a_session_that_is_an_argument(book, cluster, url):
-    import requests
+CLIENTS = {
+    "httpx": "s = httpx.Client(timeout=T, transport=httpx.HTTPTransport(retries=T), params={'timeout': P})",
+    "requests": "s = requests.Session(); s.cookies.set('mine', str(P)); a = HTTPAdapter(max_retries=T)\n"
+    "if T > 30: s.mount('http://', a); s.mount('https://', a)",
+    "own adapter": "class A(HTTPAdapter): pass\n"
+    "s = requests.Session(); a = A(max_retries=T); a.timeout, a.mine = T, P; s.mount('http://', a)",
+    "urllib3": "s = urllib3.PoolManager(timeout=T, retries=urllib3.Retry(T, redirect=P))\n"
+    "def ask(s): return s.request('GET', URL).data",
+    "openai": "import openai\ns = openai.OpenAI(base_url=URL, api_key=f'k{P}', timeout=T, max_retries=T)\n"
+    "def ask(s): return s.chat.completions.create(model='m', messages=[]).id",
+}
 
-    fn = book.restart("def f(session): return session.cookies['visit']")["f"]
+
+@pytest.mark.parametrize("name", CLIENTS)
+def test_timeouts_retries_and_a_servers_cookies_count_neither_in_a_global_nor_in_an_argument(
+    book, cluster, url, name
+):
+    def hits(timeout, other):
+        names = book.restart(
+            "import httpx, requests, urllib3\nfrom requests.adapters import HTTPAdapter\n"
+            f"URL, T, P = {url, timeout, other}\ndef ask(s): return s.get(URL).text\n{CLIENTS[name]}\n"
+            "def f(): return ask(s)"
+        )
+        names["f"]()  # the service sets a new cookie
+        calls = [names["f"]], [names["ask"], names["s"]]
+        return [bool(cached_tasks(cluster.submit(*each))) for each in calls]
+
+    assert [hits(30, 0), hits(60, 0), hits(60, 1)] == [[False, False], [True, True], [False, False]]
+
+
+def test_the_cookies_of_a_server_count_in_a_result_and_for_code_that_reads_them(book, cluster, url):
+    names = book.restart(
+        "import requests\ndef login(url):\n with requests.Session() as s: s.get(url); return s\n"
+        "def visit(s): return s.cookies['visit']"
+    )
     for _ in range(2):
-        with requests.Session() as session:
-            session.get(url)
-            assert cluster.submit(fn, session).result() == session.cookies["visit"]
+        flow = af.Workflow()
+        flow.add(names["visit"], flow.add(names["login"], url, cache=False))
+        run = cluster.submit(flow, keep=True)
+        session = run.result("login")
+        assert (
+            run.result("visit")
+            == cluster.submit(names["visit"], session).result()
+            == session.cookies["visit"]
+        )
 
 
 @pytest.mark.parametrize(

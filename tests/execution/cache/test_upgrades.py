@@ -11,6 +11,7 @@ from cached import Notebook, reasons
 from polling import SOON
 
 import agentflow as af
+from agentflow.execution.cache.fingerprints import value_hash
 
 
 @pytest.mark.parametrize(
@@ -29,6 +30,40 @@ def test_the_entries_of_release_0_4_are_listed_and_computed_again(tmp_path, fold
         assert reason in reasons(cluster, flow)["abs"]
         causes = [cluster.submit(flow).wait(SOON).explain("abs").cause for _ in range(2)]
     assert causes == ["completed", "cached"]
+
+
+WITH_CLIENT = """
+import httpx
+SECONDS = 7
+client = httpx.Client(base_url="http://127.0.0.1:1", timeout=SECONDS, verify=False)
+class Page:
+    own = httpx.Client(verify=False)
+    def host(self): return self.own.base_url.host
+def fetch(size): called("fetch"); return Page(), client.base_url.host[0] * size
+def length(page, other): called("length"); return len(page[1]), page[0].host()
+flow = af.Workflow()
+flow.add(length, page := flow.add(fetch, 50_000), client, id="one")
+flow.add(length, page, httpx.Client(base_url=client.base_url, verify=False))
+flow.map(length, flow.map(fetch, flow.add(list, (1, 20_000))), other=client, id="many")
+"""
+
+
+def test_results_whose_keys_hold_whole_clients_are_found_and_then_outlast_another_timeout(
+    tmp_path, monkeypatch
+):
+    book = Notebook(tmp_path)
+    with book.cluster() as cluster:
+        with monkeypatch.context() as released:
+            released.setattr(value_hash, "client_parts", lambda *_: None)
+            expected = cluster.submit(book.restart(WITH_CLIENT)["flow"]).result("many")
+        assert len(book.calls()) == 7
+        count = len(cluster.cache.entries())
+        for seconds in (7, 60):
+            flow = book.restart(WITH_CLIENT, SECONDS=f"SECONDS = {seconds}")["flow"]
+            assert not reasons(cluster, flow)
+            run = cluster.submit(flow, keep=True)
+            assert (run.result("many"), len(run.result("fetch")[1])) == (expected, 50_000)
+            assert (book.calls(), len(cluster.cache.entries())) == ([], count)
 
 
 PROGRAM = """

@@ -85,6 +85,8 @@ class Fingerprinter:
         Hash everything at once, however large it is.
     hasher : callable
         Creates the `CodeHash` for each piece of code.
+    has_whole_clients : bool
+        As for `ValueHash`.
 
     Examples
     --------
@@ -95,7 +97,15 @@ class Fingerprinter:
     (True, False)
     """
 
-    def __init__(self, *, is_thorough: bool = False, hasher: Callable[[Budget], CodeHash] = CodeHash) -> None:
+    def __init__(
+        self,
+        *,
+        is_thorough: bool = False,
+        hasher: Callable[[Budget], CodeHash] = CodeHash,
+        has_whole_clients: bool = False,
+    ) -> None:
+        self._has_whole_clients = has_whole_clients
+        self._has_met_client = False
         self._hasher = hasher
         self._code_bytes = math.inf if is_thorough else CODE_BYTES
         self._budget = Budget(math.inf if is_thorough else ARGUMENT_BYTES)
@@ -151,9 +161,16 @@ class Fingerprinter:
         digest, doubt, hashed = known
         return Fingerprint(data, digest, doubt), digests, hashed
 
+    def has_filtered_client(self, call: Call, code: Iterable[Any]) -> bool:
+        """Return whether `has_whole_clients` would change a comparable call, given the code that `thorough` found in it."""
+        if not self._has_met_client:
+            return False
+        return any(each.has_filtered_client for each in (*map(self.hash_of, code), *self._hash_data(call)[1]))
+
     def of_value(self, value: Any) -> tuple[bytes, list[Any]]:
         """Return the digest of the data in a value, empty if it is incomparable, and the code found in it."""
         hashed = ArgumentHash(self._budget)
+        hashed.has_whole_clients = True  # the cookies of a session may be all that a task has produced
         try:
             digest = hashed.digest_of(value)
         except Incomparable:
@@ -197,11 +214,13 @@ class Fingerprinter:
         known = self._code.get(id(code))
         if known is None:
             hashed, kind = self._hasher(Budget(self._code_bytes)), type(code).__name__
+            hashed.has_whole_clients = self._has_whole_clients
             try:
                 mark = kind, hashed.digest_of(code), ""
             except Incomparable as error:
                 mark = kind, b"", error.reason("its function")
             known = self._code[id(code)] = code, mark, hashed
+            self._has_met_client |= hashed.has_filtered_client
         return known[1]
 
     def hashed_code(self) -> list[Any]:
@@ -246,6 +265,7 @@ class Fingerprinter:
         known = self._arguments.get(id(value))
         if known is None:
             hashed = ArgumentHash(self._budget)
+            hashed.has_whole_clients = self._has_whole_clients
             try:
                 known = value, hashed.digest_of(value), hashed
             except TooLarge:
@@ -253,6 +273,7 @@ class Fingerprinter:
             except Incomparable as error:
                 known = value, error.args, hashed  # the error's traceback would keep the arguments alive
             self._arguments[id(value)] = known
+            self._has_met_client |= hashed.has_filtered_client
         if isinstance(known[1], tuple):
             raise Incomparable(*known[1])
         return known[1], known[2]

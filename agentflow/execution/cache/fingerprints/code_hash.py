@@ -211,7 +211,7 @@ class CodeHash(ValueHash):
                 own = {name: each for name, each in vars(value).items() if name != "_inverted_"}
                 self.add(("member", kind, own))
         elif is_a(value, "http.cookiejar", "CookieJar"):
-            # Tasks share this jar, and fill it. One in an argument or a result is a copy, and all its cookies count.
+            # Tasks share this jar, and fill it. One that is an argument by itself is a copy, and counts in full.
             self.add(["cookies", kind, cookies_given(value)])
         else:
             if kind is types.MethodType and getattr(value, "__name__", "") == "rvs":

@@ -1,7 +1,8 @@
 """Separates the configuration of a library's object from the state that changes when it is used.
 
-A client has an address, headers and credentials, which decide its answers, and open connections, which do not. Most
-rules here are about the parts that clients are built from, so a client that is made of such parts needs none.
+A client has an address, headers and credentials, which decide its answers, and open connections, timeouts and
+retries, which do not. Most rules here are about the parts that clients are built from, so a client that is made of such
+parts needs none.
 
 Invariant: an attribute counts unless a rule leaves it out. One that a new version of a library adds can cause a miss,
 but no stale result. For anything else the user has `cache_key`.
@@ -19,10 +20,13 @@ from typing import Any, Final, TypeAlias
 from agentflow._util.slots import slots_of
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 
-__all__ = ["configuration_of", "cookies_given", "named_class", "part_used"]
+__all__ = ["client_parts", "configuration_of", "cookies_given", "named_class", "part_used"]
 
 _Rule: TypeAlias = tuple[str, ...] | Callable[[Any], tuple[Any, ...] | None]
 """The attributes that do not count, or a function that returns the parts that do."""
+
+_Filters: TypeAlias = dict[str, Callable[[Any], Any] | None]
+"""By the name of an attribute, a function that returns what counts of it; None if nothing does."""
 
 
 def configuration_of(value: Any) -> tuple[Any, ...] | None:
@@ -34,6 +38,27 @@ def configuration_of(value: Any) -> tuple[Any, ...] | None:
         return None if base is not kind and list(slots_of(kind)) else _attributes_except(value, rule)
     # A function would not see what the user's subclass adds.
     return rule(value) if rule and base is kind else None
+
+
+def client_parts(kind: type, parts: tuple[Any, ...]) -> tuple[Any, ...] | None:
+    """Return the `parts_of` a client without its timeouts, its retries and the cookies of servers; None for other objects."""
+    filters = _filters_for(next(each for each in kind.__mro__ if not is_local(each.__module__)))
+    return None if filters is None else _filtered(parts, filters)
+
+
+def _filtered(part: Any, filters: _Filters) -> Any:
+    """Filter the attributes among some parts: pairs of a name and a value, or the dict of a pickled state."""
+    if type(part) is dict:
+        part = tuple(part.items())
+    if type(part) is not tuple:
+        return part
+    if len(part) != 2 or type(part[0]) is not str:
+        return tuple(_filtered(each, filters) for each in part)
+    name, value = part
+    if name not in filters:
+        return part
+    select = filters[name]
+    return name, select and select(value)
 
 
 def named_class(kind: type) -> type:
@@ -72,6 +97,11 @@ def _rule_for(kind: type) -> _Rule | None:
     return next((rule for pattern, rule in _RULES.items() if _matches(kind, pattern)), None)
 
 
+@functools.lru_cache(1024)
+def _filters_for(kind: type) -> _Filters | None:
+    return next((filters for pattern, filters in _CLIENTS.items() if _matches(kind, pattern)), None)
+
+
 def _matches(kind: type, pattern: str) -> bool:
     """Return whether a class belongs to a library, and has or inherits such a name."""
     return not is_local(kind.__module__) and any(
@@ -90,6 +120,20 @@ def _attributes_except(value: Any, names: tuple[str, ...]) -> tuple[Any, ...]:
 
     # The copy is atomic; a task may be adding an attribute.
     return tuple(each for each in vars(value).copy().items() if each[0] not in names and not is_view(*each))
+
+
+def _custom_adapters(adapters: Any) -> Any:
+    """Leave out the adapters of a session if all are the usual one, which is mounted only for its retries and pool size."""
+    return (
+        None if all(type(each).__module__ == "requests.adapters" for each in adapters.values()) else adapters
+    )
+
+
+def _pool_options(options: dict[str, Any]) -> tuple[Any, ...]:
+    """Leave out the timeout and the retries of urllib3, except that those also decide whether it follows a redirect."""
+    retries = options.get("retries")
+    limits = getattr(retries, "total", retries), getattr(retries, "redirect", None)
+    return 0 in limits, {name: each for name, each in options.items() if name not in ("timeout", "retries")}
 
 
 def _aws_client(client: Any) -> tuple[Any, ...] | None:
@@ -168,6 +212,16 @@ _RULES: Final[dict[str, _Rule]] = {
     "sentence_transformers.*": _sentence_module,
 }
 """By a pattern for the name of a class or of one of its bases."""
+
+_CLIENTS: Final[dict[str, _Filters]] = {
+    "requests.*.Session": {"cookies": cookies_given, "adapters": _custom_adapters},
+    "requests.*.HTTPAdapter": {"timeout": None, "max_retries": None},
+    "urllib3.*.PoolManager": {"connection_pool_kw": _pool_options},
+    "httpcore*.*ConnectionPool": {"_retries": None},
+    "httpx*.BaseClient": {"_timeout": None, "_cookies": lambda cookies: cookies_given(cookies.jar)},
+    "*._base_client.BaseClient": {"timeout": None, "max_retries": None},
+}
+"""By the same patterns. They are not among `_RULES`, because results and the keys of agentflow 0.5 have whole clients."""
 
 _DISPLAYS: Final = ("tqdm.std.tqdm", "rich.console.Console", "rich.progress.Progress", "structlog.*Logger*")
 _OUTPUT_METHODS: Final = frozenset(

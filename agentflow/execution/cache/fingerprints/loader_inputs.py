@@ -62,6 +62,8 @@ class LoaderInputs(CodeHash):
         Whether no object counts by its identity, so that another definition may have the same digest.
     """
 
+    has_whole_clients = True  # what a loader derives from a client must get its new timeout
+
     def __init__(
         self, loader: Any, limit_bytes: float, earlier: LoaderInputs | None, own: Collection[str]
     ) -> None:

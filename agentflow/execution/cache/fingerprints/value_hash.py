@@ -24,7 +24,7 @@ from typing import Any, Final
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.execution.cache.fingerprints.code_origin import installed_name, is_local
-from agentflow.execution.cache.fingerprints.configuration import named_class
+from agentflow.execution.cache.fingerprints.configuration import client_parts, named_class
 from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.fingerprints.value_parts import (
     METHODS,
@@ -89,7 +89,13 @@ class ValueHash:
         of an id.
     installed : set of bytes
         The installed modules, functions and classes that were met, with their versions.
+    has_whole_clients : bool
+        Whether all parts of a client count, and not only its `client_parts`. Set it before hashing.
+    has_filtered_client : bool
+        Whether `has_whole_clients` would have changed the digest.
     """
+
+    has_whole_clients = has_filtered_client = False
 
     def __init__(self, budget: Budget) -> None:
         self.seen: dict[int, tuple[int, Any]] = {}
@@ -266,7 +272,10 @@ class ValueHash:
             self.write(b"object")
             if library_of(type(value)) != "pytz":  # pytz creates a class for each zone; the parts identify it
                 self.add(named_class(type(value)))
-            self.add(parts_of(value))
+            parts = parts_of(value)
+            if not self.has_whole_clients and (filtered := client_parts(type(value), parts)):
+                parts, self.has_filtered_client = filtered, True
+            self.add(parts)
 
 
 def _is_numpy_number(value: Any) -> bool:
