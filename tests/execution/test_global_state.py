@@ -3,9 +3,12 @@
 import asyncio
 import copy
 import functools
+import importlib.util
 import io
 import pickle
 import random
+import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -234,3 +237,36 @@ def test_own_generators_own_figures_unseeded_draws_and_numpy_need_no_turn(cluste
         return TURN.holder is None
 
     assert cluster.submit(task).result(timeout=SOON)
+
+
+NUMBA = """
+import random, numba, agentflow as af
+
+def compiled(seed):
+    random.seed(seed)
+    return numba.njit(lambda: random.random() + random.getrandbits(1))() < 2
+
+with af.Cluster(masters=1, workers=1) as cluster:
+    assert cluster.submit(compiled, 1).result()
+assert compiled(2)
+"""
+
+
+def test_numba_compiles_draws_in_and_after_a_seeded_task():
+    if not importlib.util.find_spec("numba"):
+        pytest.skip("needs numba")
+    # Its first compilation in a process fills its table of functions.
+    subprocess.run([sys.executable, "-c", NUMBA], check=True)
+
+
+def test_a_hooked_function_passes_for_the_native_one(cluster):
+    names = {random.Random.random.__get__(random.seed.__self__): "random"}
+
+    def look_up():
+        random.seed(1)
+        holder = type("Holder", (), {"draw": random.random})()
+        assert b"agentflow" not in pickle.dumps(random.random)
+        return names[random.random], holder.draw(), copy.deepcopy(random.random)()
+
+    draw = random.Random(1).random
+    assert cluster.submit(look_up).result(timeout=SOON) == ("random", draw(), draw())

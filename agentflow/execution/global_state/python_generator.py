@@ -6,6 +6,7 @@ The call gets the real one because `random.random` is native: a reference to it 
 from __future__ import annotations
 
 import _random
+import functools
 import random as _module
 from types import BuiltinMethodType
 from typing import Any, Final
@@ -129,13 +130,37 @@ def follow_python() -> None:
     _REAL.__class__ = Random
 
 
+class _Hooked(functools.partial[Any]):
+    """Replaces a native function, and equals it, since numba looks functions up by value. A partial adds no frame."""
+
+    native: Any
+
+    def __eq__(self, other: object) -> bool:
+        return other is self or other == self.native
+
+    def __hash__(self) -> int:
+        return hash(self.native)
+
+    def __get__(self, *_: Any) -> Any:  # from Python 3.14 on, a partial in a class is a method
+        return self
+
+    def __reduce__(self) -> Any:
+        return self.native.__reduce__()
+
+    def __deepcopy__(self, memo: object) -> _Hooked:
+        return self
+
+
+@functools.cache  # numba's table refers to it weakly, and must outlast the hooks
+def _hooked(native: Any) -> _Hooked:
+    hooked = _Hooked(getattr(_REAL, native.__name__))
+    vars(hooked).update(native=native, __self__=_REAL, __name__=native.__name__)
+    return hooked
+
+
 def _replace_native_functions() -> None:
     """Hook `random.random` and `random.getrandbits` in all modules. That slows them, so it waits for the first seed."""
     functions = (_module.random, _module.getrandbits)
-    pairs = [
-        (each, getattr(_REAL, each.__name__))
-        for each in functions
-        if getattr(each, "__self__", None) is _REAL
-    ]
+    pairs = [(each, _hooked(each)) for each in functions if _Seeded.bypasses_hooks(each)]
     FOR_TASKS.undo_later(_replace_native_functions, lambda: rebind({id(new): old for old, new in pairs}))
     rebind({id(old): new for old, new in pairs})

@@ -203,7 +203,7 @@ def _is_random(name: str, fn: types.FunctionType) -> bool:
     """Return whether a variable of a function may be the module `random` or one of its functions."""
     if name in fn.__globals__:
         value = fn.__globals__[name]
-        is_method = type(value) in (types.MethodType, types.BuiltinMethodType)
+        is_method = type(value) in (types.MethodType, types.BuiltinMethodType, type(random.random))
         return value is random or (
             is_method and type(value.__self__) in (random.Random, type(global_generator(PYTHON)))
         )
