@@ -142,6 +142,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         timeout: float | None = None,
         max_running: Any = None,
         rate_limit: Any = None,
+        task_seed: Any = None,
         return_exceptions: Any = False,
         idempotency_key: str | None = None,
         commit_timeout: float | None = None,
@@ -163,6 +164,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         retries, timeout, max_running, rate_limit : optional
             How often a failed call is repeated; the seconds after which a call fails; the most calls of the function at
             once; and the most per unit of time, such as "10/s".
+        task_seed : int, optional
+            Makes the draws from `random` and `np.random` repeatable; see `Workflow.add`.
         return_exceptions : bool
             As for `map`.
         idempotency_key : str, optional
@@ -218,6 +221,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         timeout: float | None = None,
         max_running: Any = None,
         rate_limit: Any = None,
+        task_seed: Any = None,
         return_exceptions: Any = False,
         idempotency_key: str | None = None,
         commit_timeout: float | None = None,
@@ -239,6 +243,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         retries, timeout, max_running, rate_limit : optional
             How often a failed call is repeated; the seconds after which a call fails; the most calls of the function at
             once; and the most per unit of time, such as "10/s".
+        task_seed : int, optional
+            Makes the draws from `random` and `np.random` repeatable; see `Workflow.add`.
         return_exceptions : bool
             Return the exception of a failed call in place of its result, after its retries. Each item is then a task,
             whatever `chunksize` is. If the function accepts this keyword, it gets it; write `af.Option(True)` then.
@@ -283,6 +289,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         timeout: float | None = None,
         max_running: Any = None,
         rate_limit: Any = None,
+        task_seed: Any = None,
         return_exceptions: Any = False,
         idempotency_key: str | None = None,
         commit_timeout: float | None = None,
@@ -310,6 +317,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         retries, timeout, max_running, rate_limit : optional
             How often a failed call is repeated; the seconds after which a call fails; the most calls of the function at
             once; and the most per unit of time, such as "10/s".
+        task_seed : int, optional
+            Makes the draws from `random` and `np.random` repeatable; see `Workflow.add`.
         return_exceptions, idempotency_key, commit_timeout, keep, reuse
             As for `map`.
         **options

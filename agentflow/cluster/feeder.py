@@ -304,6 +304,12 @@ def common_settings(options: dict[str, Any]) -> dict[str, Any]:
                 field=option,
             )
     node = GivenOptions(options).node("call", ())
+    if node.task_seed is not None:
+        raise InvalidConfig(
+            "task_seed= needs the position of each call, and these calls have none; write "
+            "cluster.map(fn, items, task_seed=...), or pass each call a seed",
+            field="task_seed",
+        )
     return {OPTIONS[option]: getattr(node, OPTIONS[option]) for option in options}
 
 

@@ -18,7 +18,8 @@ Submitting:
 - `compile` splits a workflow into the graph for the masters and a table of calls for the object store.
   `arguments` snapshots the arguments, and `caller_settings` the settings of libraries such as NumPy and
   pandas, with `chart_settings` for Matplotlib.
-- `batches` implements `chunksize=`. `copied_generators` warns if tasks would draw the same random numbers.
+- `batches` implements `chunksize=`, and `task_seeds` `task_seed=`.
+- `copied_generators` warns if tasks would draw the same random numbers.
 - `joblib_calls` turns the calls of joblib and scikit-learn into tasks, and `dask_tasks` the nodes of a Dask graph.
 - `lost_writes` warns of a call that only writes to its copy of an argument.
 - `stored_flow`, `shared_values` and `run_code` store a run for other processes, with the source of the user's

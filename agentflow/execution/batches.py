@@ -60,6 +60,9 @@ _ITEM: Final = "_agentflow_item"
 class InBatches(Wrapper):
     """Calls a function on each item of a list. Stored runs refer to this class by name."""
 
+    before_item: Callable[[], None] | None = None
+    """Called before each item. `task_seeds` sets it in a copy."""
+
     def __init__(self, fn: Callable[..., Any]) -> None:
         if inspect.iscoroutinefunction(fn.fn if isinstance(fn, Wrapper) else fn):
             raise InvalidConfig(
@@ -76,11 +79,15 @@ class InBatches(Wrapper):
         call, own = _separate(self.fn, items, kwargs)
         found: list[Any] = []
         try:
-            _call_each(call, own, found)
+            _call_each(call, self._announced(own), found)
         except Exception as error:
             _note_item(error, items, len(found))
             raise
         return found
+
+    def _announced(self, items: Iterable[Any]) -> Iterator[Any]:
+        before = self.before_item
+        return iter(items) if before is None else (before() or item for item in items)
 
 
 class EveryItem(InBatches):
@@ -95,7 +102,7 @@ class EveryItem(InBatches):
         call, own = _separate(self.fn, items, kwargs)
         found: list[Any] = []
         errors: dict[int, str] = {}
-        rest, first = iter(own), None
+        rest, first = self._announced(own), None
         while len(found) < len(items):
             try:
                 _call_each(call, rest, found)

@@ -375,6 +375,11 @@ class MapHandle(Ordered, SuggestsNames, Generic[Result_co]):
         return f"<MapHandle {self.id!r} of {self.flow.name!r}: {what}>"
 
 
+def item_position(task: TaskId) -> int:
+    """Return the position of an item in its map, given the id of its task."""
+    return int(task[task.rfind("[") + 1 : -1])
+
+
 def item_ids(handle: MapHandle) -> tuple[TaskId, ...]:
     """Return the ids of a map's tasks; none unless it is static."""
     items = handle._items

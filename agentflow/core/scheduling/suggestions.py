@@ -63,6 +63,7 @@ OF_OPTIONS: Final = suggestion_table(
         "resources={'gpu': 1}": "cores gpus memory num_cpus num_gpus threads",
         "retry_on=": "autoretry_for retry_condition_fn retry_exceptions",
         "cache=, on af.Cluster(cache='folder')": "cache_key_fn cache_policy memoize persist_result pure",
+        "task_seed=": "random_seed random_state seed",
         "timeout=": "execution_timeout soft_time_limit task_time_limit time_limit timeout_seconds",
         "when='one_failed' for a task after it": "errback link_error on_error on_failure on_failure_callback",
         "after= for a task after it": "callback link on_success on_success_callback",

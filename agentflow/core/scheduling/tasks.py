@@ -293,7 +293,7 @@ class Option(msgspec.Struct, frozen=True):
     value: Any
 
 
-YIELDING_OPTIONS: Final = frozenset({"cache", "concurrency", "max_running", "rate_limit"})
+YIELDING_OPTIONS: Final = frozenset({"cache", "concurrency", "max_running", "rate_limit", "task_seed"})
 """The options that go to the function if it can take them. Each has the name of its field of `TaskNode`.
 
 Every new option belongs here, because existing programs may pass that keyword to their functions.
@@ -349,6 +349,8 @@ class TaskNode(msgspec.Struct):
         How many tasks of its `async def` function run at once in one slot.
     max_running : int, optional
         How many calls of its function run at once in the whole cluster.
+    task_seed : int, optional
+        The seed of its own streams of `random` and `np.random`; see `Workflow.add`.
 
     Raises
     ------
@@ -383,6 +385,7 @@ class TaskNode(msgspec.Struct):
     rate_limit: str | None = None
     concurrency: int | None = None
     max_running: int | None = None
+    task_seed: int | None = None
 
     if TYPE_CHECKING:
         # More types are accepted than stored.
@@ -409,6 +412,7 @@ class TaskNode(msgspec.Struct):
             rate_limit: str | None = None,
             concurrency: int | None = None,
             max_running: int | None = None,
+            task_seed: int | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -466,6 +470,8 @@ class TaskNode(msgspec.Struct):
             self.concurrency = checked_count("concurrency", self.concurrency)
         if self.max_running is not None:
             self.max_running = checked_count("max_running", self.max_running)
+        if self.task_seed is not None:
+            self.task_seed = count("task_seed", self.task_seed)
 
     def _settle_demands(self) -> None:
         for field, example in (("resources", {"gpu": 1}), ("requires", {"arch": "x86_64"})):

@@ -149,6 +149,7 @@ class Workflow(Viewable, SuggestsNames):
             "asks_for_cache",
             "calls",
             "expansions",
+            "first_item",
             "is_used",
             "maps",
             "parts",
@@ -171,6 +172,9 @@ class Workflow(Viewable, SuggestsNames):
 
     returns_exceptions = False
     """Whether its run returns the exception of a failed call in place of the result."""
+
+    first_item = 0
+    """If its map is a batch of a stream, the position of the first item in that stream."""
 
     asks_for_cache = False
     """Whether a task was added with an explicit `cache=True`."""
@@ -248,6 +252,7 @@ class Workflow(Viewable, SuggestsNames):
         rate_limit: Any = None,
         concurrency: Any = None,
         max_running: Any = None,
+        task_seed: Any = None,
         kwargs: Mapping[str, Any] | None = None,
         **keyword_args: Any,
     ) -> TaskHandle[Result_co]:
@@ -305,6 +310,9 @@ class Workflow(Viewable, SuggestsNames):
         max_running : int, optional
             How many calls of the function run at once in the whole cluster, in all runs together. Those of an
             `async def` function share a slot. As with `rate_limit`, a function that can take the keyword receives it.
+        task_seed : int, optional
+            Gives the call its own streams of `random` and `np.random`, derived from this number and the task's id, or in
+            a map the item's position. As with `rate_limit`, a function that can take the keyword receives it instead.
         kwargs : dict, optional
             Further keyword arguments of the function, for names that are also options.
 
@@ -391,6 +399,7 @@ class Workflow(Viewable, SuggestsNames):
         rate_limit: Any = None,
         concurrency: Any = None,
         max_running: Any = None,
+        task_seed: Any = None,
         kwargs: Mapping[str, Any] | None = None,
         **keyword_args: Any,
     ) -> MapHandle[Result_co]:
@@ -1073,6 +1082,11 @@ def calls_in(flow: Workflow) -> Collection[Call]:
     if flow._unlisted is None or "calls" in vars(flow) or len(flow._unlisted[0]) != len(flow):
         return flow.calls.values()
     return flow._unlisted[1]
+
+
+def nodes_in(flow: Workflow) -> list[TaskNode]:
+    """List the tasks that are stored as nodes. All others have the default settings."""
+    return [each for each in flow._nodes.values() if isinstance(each, TaskNode)] if flow._has_nodes() else []
 
 
 def has_uniform_arguments(flow: Workflow) -> bool:

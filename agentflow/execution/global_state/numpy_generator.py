@@ -15,9 +15,9 @@ from collections.abc import Callable
 from typing import Any, ClassVar, Final
 
 from agentflow._util.patching import Patches
-from agentflow.execution.global_state.calls import LOCK, Share, call_here
+from agentflow.execution.global_state.calls import LOCK, RunningCall, Share, call_here
 
-__all__ = ["NUMPY", "Router", "follow_numpy", "numpy_state"]
+__all__ = ["NUMPY", "Router", "follow_numpy", "give_private_stream", "numpy_state"]
 
 NUMPY: Final = "numpy.random"
 
@@ -46,10 +46,11 @@ class _Seeded(Share):
         self._unused = _unused.setdefault(kind, [])
         self.stream = _Stream(self._unused.pop() if self._unused else kind(0))
         self._changes = router.program.changes
+        self.is_private = False
 
     def close(self, *, is_last: bool) -> None:
         router, program = self._router, self._router.program
-        if is_last and program.changes == self._changes:
+        if is_last and not self.is_private and program.changes == self._changes:
             router.select(self.stream)
             program.bits.state, program.gauss = self.stream.bits.state, router.pending_gauss()
         router.select(program)
@@ -174,6 +175,11 @@ class _StandIn:
 
     def __reduce__(self) -> Any:
         return self.__getattr__("__reduce__")()
+
+
+def give_private_stream(call: RunningCall) -> None:
+    """Give a call a stream to seed, which never passes to the program."""
+    call.share(_Seeded).is_private = True
 
 
 def numpy_state() -> bytes:

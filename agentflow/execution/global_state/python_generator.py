@@ -1,6 +1,7 @@
 """Lends the global generator of `random` to the call that has seeded it. Meanwhile all others draw from a copy.
 
 The call gets the real one because `random.random` is native: a reference to it in a closure or an argument cannot be hooked.
+A call with `task_seed=` that reaches no such reference gets a generator of its own instead, and needs no turn.
 """
 
 from __future__ import annotations
@@ -8,15 +9,24 @@ from __future__ import annotations
 import _random
 import functools
 import random as _module
+from collections.abc import Callable
 from types import BuiltinMethodType
 from typing import Any, Final
 
 from agentflow._util.global_generators import global_generator
 from agentflow._util.patching import FOR_TASKS
 from agentflow.execution.cache.observing.patches import rebind
-from agentflow.execution.global_state.calls import LOCK, TURN, TurnShare, call_here, current
+from agentflow.execution.global_state.calls import (
+    LOCK,
+    TURN,
+    RunningCall,
+    Share,
+    TurnShare,
+    call_here,
+    current,
+)
 
-__all__ = ["follow_python"]
+__all__ = ["follow_python", "give_private_stream", "is_hooked", "is_native"]
 
 _NATIVE: Final[Any] = _random.Random
 _REAL: Final = global_generator("random")
@@ -28,17 +38,34 @@ _seeded: Final[set[_Seeded]] = set()
 """The shares of the running calls. While there is none, a draw takes no lock."""
 
 
+_private: Final[set[_Private]] = set()
+"""Those that need no turn."""
+
+
+def is_native(value: Any) -> bool:
+    """Return whether a value is a function of the global generator that has no hook."""
+    return type(value) is BuiltinMethodType and value.__self__ is _REAL
+
+
+class _Private(Share):
+    def __init__(self) -> None:
+        _private.add(self)
+        self.generator = _NATIVE(0)
+        self.gauss_next = None
+
+    def close(self, *, is_last: bool) -> None:
+        _private.discard(self)
+
+
 class _Seeded(TurnShare):
     use = "calls random.seed()"
     remedy = "rng = random.Random(seed)"
-
-    @staticmethod
-    def bypasses_hooks(value: Any) -> bool:
-        return type(value) is BuiltinMethodType and value.__self__ is _REAL
+    bypasses_hooks = staticmethod(is_native)
 
     def __init__(self) -> None:
         _seeded.add(self)
         self._state = self._found = _NATIVE.getstate(_REAL)
+        self.is_private = False
         self.gauss_next = None
 
     def install(self) -> None:
@@ -50,14 +77,30 @@ class _Seeded(TurnShare):
         _NATIVE.setstate(_REAL, _NATIVE.getstate(_COPY))
 
     def close(self, *, is_last: bool) -> None:
-        if is_last and _NATIVE.getstate(_REAL) == self._found:
+        if is_last and not self.is_private and _NATIVE.getstate(_REAL) == self._found:
             _NATIVE.setstate(_REAL, self._state)
             _REAL.gauss_next = self.gauss_next
         _seeded.discard(self)
 
 
+def give_private_stream(call: RunningCall, draws_natively: Callable[[], bool]) -> None:
+    """Give a call a stream to seed, which never passes to the program."""
+    FOR_TASKS.once(_replace_native_functions, _replace_native_functions)
+    if draws_natively():
+        call.share(_Seeded).is_private = True
+    else:
+        call.share(_Private)
+
+
+def _private_here() -> _Private | None:
+    call = call_here()
+    return None if call is None else call.shares.get(_Private)
+
+
 def _generator() -> Any:
     """Return the generator that has the caller's state."""
+    if own := _private_here():
+        return own.generator
     if (call := call_here()) is not None and _Seeded in call.shares:
         TURN.take(call)
         return _REAL
@@ -65,7 +108,7 @@ def _generator() -> Any:
 
 
 def _set(method: Any, value: Any) -> None:
-    if (call := call_here()) is not None:
+    if (call := call_here()) is not None and _Private not in call.shares:
         FOR_TASKS.once(_replace_native_functions, _replace_native_functions)
         call.share(_Seeded)
     with LOCK:
@@ -74,7 +117,7 @@ def _set(method: Any, value: Any) -> None:
 
 def _variables() -> Any:
     call = call_here()
-    return vars(_REAL if call is None else call.shares.get(_Seeded, _REAL))
+    return vars(_REAL if call is None else call.shares.get(_Private) or call.shares.get(_Seeded, _REAL))
 
 
 class _Routed(_random.Random):
@@ -83,12 +126,16 @@ class _Routed(_random.Random):
     __slots__ = ()
 
     def random(self) -> Any:
+        if _private and (own := _private_here()):
+            return _draw_float(own.generator)
         if not _seeded or (TURN.holder or False) is current.get():
             return _draw_float(self)
         with LOCK:
             return _draw_float(_generator())
 
     def getrandbits(self, k: int, /) -> Any:
+        if _private and (own := _private_here()):
+            return _draw_bits(own.generator, k)
         if not _seeded or (TURN.holder or False) is current.get():
             return _draw_bits(self, k)
         with LOCK:
@@ -99,6 +146,9 @@ class _Routed(_random.Random):
             _set(_NATIVE.seed, n)
             return
         # A forked child does this before `LOCK` is freed, so it must neither lock nor wait.
+        if own := _private_here():
+            own.generator.seed()
+            return
         call, holder = call_here(), TURN.holder
         is_lent = holder is not None and holder is not call and _Seeded in holder.shares
         _NATIVE.seed(_COPY if is_lent else _REAL)
@@ -122,6 +172,11 @@ class Random(_module.Random, _Routed):  # type: ignore[misc]
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _module.Random, (), self.getstate()
+
+
+def is_hooked() -> bool:
+    """Return whether `follow_python` is in effect."""
+    return type(_REAL) is Random
 
 
 def follow_python() -> None:
@@ -161,6 +216,6 @@ def _hooked(native: Any) -> _Hooked:
 def _replace_native_functions() -> None:
     """Hook `random.random` and `random.getrandbits` in all modules. That slows them, so it waits for the first seed."""
     functions = (_module.random, _module.getrandbits)
-    pairs = [(each, _hooked(each)) for each in functions if _Seeded.bypasses_hooks(each)]
+    pairs = [(each, _hooked(each)) for each in functions if is_native(each)]
     FOR_TASKS.undo_later(_replace_native_functions, lambda: rebind({id(new): old for old, new in pairs}))
     rebind({id(old): new for old, new in pairs})
