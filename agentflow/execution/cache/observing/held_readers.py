@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 import weakref
 from collections.abc import Sequence
-from types import FunctionType
 from typing import Any, Final
 
 from agentflow._util.global_names import global_names
@@ -28,8 +27,8 @@ _NAMES: Final = {name for hooks in HOOKS.values() for name in " ".join(hooks).sp
 _MAX_ITEMS: Final = 32
 """A longer container in an argument is taken for data, and is not searched."""
 
-_searched: Final[weakref.WeakKeyDictionary[Any, tuple[Hints, str]]] = weakref.WeakKeyDictionary()
-"""For a function or class, the last hints of the submission for which it was searched, and the result. Any thread sets one."""
+_searched: Final[dict[int, tuple[weakref.ref[Any], Hints, str]]] = {}
+"""By the id of some code, the last hints of the submission for which it was searched, and the result. Any thread sets one."""
 
 
 def reader_in(fingerprinter: Fingerprinter) -> str:
@@ -63,15 +62,14 @@ def _links_in_arguments(value: Any) -> Links:
 
 
 def _hook_code(code: Any, hints: Sequence[Hints]) -> str:
-    is_shared = type(code) is FunctionType or isinstance(code, type)  # each call may have a copy of an object
-    if is_shared and (known := _searched.get(code)) and known[0] is hints[-1]:
-        return known[1]
+    if (known := _searched.get(id(code))) and known[1] is hints[-1]:
+        return known[2]
     for each in reach([code], links_to_data):
         _hook_parts(each, links_to_data(each))
     # The fingerprint also looks into what cannot be changed, such as a library's objects.
     left = next((each.__name__ for each in Fingerprinter().hash_of(code).natives if bypasses_hook(each)), "")
-    if is_shared:
-        _searched[code] = hints[-1], left
+    if type(code).__weakrefoffset__:
+        _searched[id(code)] = weakref.ref(code, functools.partial(_searched.pop, id(code))), hints[-1], left
     return left
 
 
