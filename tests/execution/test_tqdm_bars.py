@@ -5,6 +5,7 @@ import io
 
 import pytest
 
+from agentflow._util.patching import FOR_TASKS
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.current_task import current_task, enter, follow_libraries
 from agentflow.execution.live_output import OutputBoard
@@ -16,6 +17,14 @@ tqdm = pytest.importorskip("tqdm").tqdm
 @pytest.fixture(autouse=True)
 def _without_monitor_thread(monkeypatch):
     monkeypatch.setattr(tqdm, "monitor_interval", 0)
+
+
+@pytest.fixture(autouse=True)
+def patches_held():
+    """Keep another test's cluster from undoing the patches when it becomes idle."""
+    FOR_TASKS.hold(watch)
+    yield
+    FOR_TASKS.release(watch)
 
 
 def watch(task):

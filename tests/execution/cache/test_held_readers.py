@@ -71,3 +71,14 @@ def test_a_reader_that_cannot_be_replaced_is_called_again(tmp_path):
         first = cluster.submit(flow).wait(SOON)
         with pytest.warns(ComputedAgain, match=r"call listdir\(\) by its name"):
             cluster.submit(flow, reuse=first).wait(SOON)
+
+
+def test_a_reader_is_hooked_in_a_process_that_has_imported_only_its_extension_module(cluster, tmp_path):
+    read_csv = original_of(pytest.importorskip("pyarrow.csv").read_csv)
+    run, path = None, tmp_path / "table"
+    task = eval(
+        "lambda: read(at)['x'][0].as_py()", {"__name__": "__main__", "read": read_csv, "at": str(path)}
+    )
+    for x in (1, 22):
+        path.write_text(f"x\n{x}\n")
+        assert (run := cluster.submit(task, reuse=run)).result(timeout=SOON) == x

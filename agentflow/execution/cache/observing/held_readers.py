@@ -7,6 +7,8 @@ has all its globals that way. The submission finds them by name, and the call's 
 from __future__ import annotations
 
 import functools
+import importlib
+import sys
 import weakref
 from collections.abc import Sequence
 from typing import Any, Final
@@ -23,6 +25,14 @@ from agentflow.execution.definitions import links_to_data
 __all__ = ["hook_readers", "reader_in"]
 
 _NAMES: Final = {name for hooks in HOOKS.values() for name in " ".join(hooks).split()}
+
+_PUBLIC_MODULES: Final = {
+    "_duckdb": "duckdb",
+    "_sqlite3": "sqlite3",
+    "pyarrow._csv": "pyarrow.csv",
+    "pyarrow._json": "pyarrow.json",
+}
+"""Unpickling a reader imports only its extension module, and its hook waits for the public one."""
 
 _MAX_ITEMS: Final = 32
 """A longer container in an argument is taken for data, and is not searched."""
@@ -49,6 +59,9 @@ def hook_readers(call: functools.partial[Any], hints: Sequence[Hints]) -> str:
     """Hook the readers that a call holds, if its last hints name one. Return the name of one that is left, or ""."""
     left = ""
     if hints[-1].unhooked or any(map(bypasses_hook, call.args)):  # a task may return one
+        for extension, public in _PUBLIC_MODULES.items():
+            if extension in sys.modules:
+                importlib.import_module(public)
         for each in reach([call], _links_in_arguments):
             _hook_parts(each, _links_in_arguments(each))
             if is_code(each):
