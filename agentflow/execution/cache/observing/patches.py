@@ -111,13 +111,13 @@ class Hooks:
         self._patches.release(holder)
 
     @contextlib.contextmanager
-    def held(self) -> Iterator[None]:
+    def held(self, *, lingers: bool = False) -> Iterator[None]:
         """Keep the hooks in place within a block, and then `release` them."""
         self.hold(holder := object())
         try:
             yield
         finally:
-            self.release(holder)
+            self.release(holder, lingers=lingers)
 
     def _patch(self, modules: list[str]) -> None:
         is_installed(
