@@ -48,7 +48,7 @@ The other modules:
 - `completion`, `like_futures`: waiting for several runs, with `as_completed` or with the standard library.
 - `stream`, `read_ahead`, `thread_bound`: `imap`, which submits an iterable in batches, and the reading of its items.
 - `revision`: gives a run the redefined functions before a retry.
-- `cache`: the public `Cache`.
+- `cache`: the public `Cache`. `start_over` says why a slow map finds none of its earlier results.
 - `as_executor`, `schedule`: submitting work through a `ClusterExecutor`, or periodically.
 - `as_joblib`, `joblib_runs`: the backend for joblib, and the runs that it makes of one call of joblib's Parallel.
 - `as_dask`, `dask_graph`: the scheduler for Dask's collections, and the workflow that it makes of a Dask graph.

@@ -26,6 +26,7 @@ from agentflow.cluster.run import Cancelled, Run, progress_of
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.cluster.slot_shortage import SlotShortage
 from agentflow.cluster.spare_results import SpareResults
+from agentflow.cluster.start_over import report_start_over
 from agentflow.cluster.submit import map_flow
 from agentflow.core.control.commands import (
     FIRST_CACHED,
@@ -180,6 +181,8 @@ class RunManager:
         plan, settings = None, self.settings_for_tasks(settings)
         if self._key_maker is not None:
             plan = plan_flow(self._key_maker, flow, settings, repeats)
+            if reuse is None and not (repeats and repeats.has_committed):
+                report_start_over(flow, plan)
         observes = is_reusable and repeats is None
         submit = functools.partial(
             self._submit, flow, key, timeout, keep, reuse, settings, tick, plan, observes

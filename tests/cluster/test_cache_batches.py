@@ -8,6 +8,7 @@ from cached import Notebook, cached_tasks
 from polling import SOON
 
 import agentflow as af
+from agentflow.cluster.start_over import TRAIL_ITEMS
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.pack_set import PackSet
 from agentflow.execution.worker_runner import WorkerRunner
@@ -48,7 +49,7 @@ def test_items_are_written_in_batches_before_they_are_reported(book, cluster, mo
     record = book.restart(source)["record"]
     expected = list(map(record, range(COUNT)))
     assert cluster.map(record, range(COUNT)).result() == expected
-    assert (sum(writes), max(unwritten)) == (COUNT, 0)
+    assert (sum(writes), max(unwritten)) == (COUNT + TRAIL_ITEMS, 0)
     assert len(book.entries()) <= len(writes) < COUNT / 4
     again = cluster.map(book.restart(source)["record"], range(COUNT))
     assert (again.result(), len(cached_tasks(again))) == (expected, COUNT)

@@ -43,7 +43,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     run : str
         Identifies the run that wrote it.
     workflow, task, function : str
-        Names for people. An entry without a task only remembers the digest of a file.
+        Names for people. An entry without a task is no result: it has the digest of a file, or a step of a map's trail.
     created, secs : float
         The Unix time at which it was written, and the duration of the call.
     versions : tuple of str

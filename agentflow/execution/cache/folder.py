@@ -216,8 +216,17 @@ class CacheFolder:
 
     def write(self, entry: Entry, value: Sequence[bytes | memoryview], max_bytes: int | None) -> None:
         """Stage and publish one entry."""
-        if (record := self.stage(entry, value, max_bytes)) is not None:
-            self.publish({entry.key: record}, max_bytes)
+        self.write_all([(entry, value)], max_bytes)
+
+    def write_all(
+        self, entries: Iterable[tuple[Entry, Sequence[bytes | memoryview]]], max_bytes: int | None
+    ) -> None:
+        """Stage entries with their values, and publish them together."""
+        records = {
+            entry.key: record for entry, value in entries if (record := self.stage(entry, value, max_bytes))
+        }
+        if records:
+            self.publish(records, max_bytes)
 
     def stage(
         self, entry: Entry, value: Sequence[bytes | memoryview], max_bytes: int | None
@@ -279,20 +288,11 @@ class CacheFolder:
 
     def move(self, moves: Sequence[tuple[Found, Entry]]) -> None:
         """Give the values of some entries to new ones with other keys, and delete the old ones."""
-        records: dict[bytes, Record] = {}
-        try:
-            for old, new in moves:
-                value = old.packed or self.packed_value(old.entry.key, old.entry.digest)
-                if (record := self.stage(new, [value], None)) is not None:
-                    records[new.key] = record
-            self.publish(records, None)
-        except (
-            OSError,
-            InvalidConfig,
-            Damaged,
-        ):  # a disk that is full or read-only still serves the old entries
-            return
-        self.remove(*[old.entry.key for old, _ in moves])
+        copies = ((new, [old.packed or self.packed_value(old.entry.key, new.digest)]) for old, new in moves)
+        # A disk that is full or read-only still serves the old entries.
+        with suppress(OSError, InvalidConfig, Damaged):
+            self.write_all(copies, None)
+            self.remove(*[old.entry.key for old, _ in moves])
 
     def discard(self, records: Iterable[Record]) -> None:
         """Delete the values of records that are in no pack."""

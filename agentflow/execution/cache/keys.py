@@ -100,6 +100,11 @@ class Repeats:
         self._new: dict[bytes, int] = {}
         self._committed = self._position = 0
 
+    @property
+    def has_committed(self) -> bool:
+        """Whether an earlier workflow of the job was submitted."""
+        return self._committed > 0
+
     def begin(self) -> None:
         """Begin a workflow. The calls since the last `commit` were not submitted, and do not count."""
         self._new, self._position = {}, self._committed

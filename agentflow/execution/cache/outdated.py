@@ -21,7 +21,7 @@ from agentflow.execution.cache.survey import changed_parts
 from agentflow.execution.cache.values import Receipt
 from agentflow.ids import TaskId
 
-__all__ = ["Outdated", "outdated"]
+__all__ = ["Outdated", "changes_since", "outdated"]
 
 NAMED: Final = 5
 """A reason names at most this many changes."""
@@ -119,32 +119,10 @@ class _Forecast:
         return Outdated(name, f"it runs if the result of {call.takes[unknown[0]]!r} changes", certain=False)
 
     def _changes(self, task: TaskId, name: TaskId, call: CallKey, inputs: Sequence[bytes]) -> str:
-        """Name what differs from the result that a task used last, apart from inputs that are not known yet."""
+        """Name what differs from the result that a task used last."""
         latest = self._latest
         entry = latest.get((name, self._keys.workflow, None)) or latest.get((name, None, call.function))
-        if entry is None:
-            return ""
-        if entry.facts is None:
-            return "its result is from an earlier agentflow, which did not record the files that it used"
-        old, new = msgspec.msgpack.decode(entry.makeup, type=Makeup), call.makeup(inputs)
-        changes = [f"{part} changed" for part in changed_parts(old.parts, new.parts)]
-        fn = self._flow.calls[task].fn
-        for which in {**old.arguments, **new.arguments}:
-            # Another function or file is an argument that differs too, but its name says more.
-            if old.arguments.get(which) != new.arguments.get(which) and not (which == 0 and changes):
-                changes.append(f"{_argument(fn, which)} changed")
-        if len(old.inputs) != len(inputs):
-            changes.append("its dependencies changed")
-        else:
-            for at, (other, was, digest) in enumerate(
-                zip((*call.takes, *call.after), old.inputs, inputs, strict=True)
-            ):
-                if digest and was != zlib.crc32(digest):
-                    changes.append(
-                        f"the result of {other!r} changed" if at < len(call.takes) else f"{other!r} ran again"
-                    )
-        more = f", and {len(changes) - NAMED:,} more" if len(changes) > NAMED else ""
-        return ", ".join(changes[:NAMED]) + more
+        return "" if entry is None else changes_since(entry, call, inputs, self._flow.calls[task].fn)
 
     @cached_property
     def _entries(self) -> list[Entry]:
@@ -164,6 +142,30 @@ class _Forecast:
         for entry in self._entries:
             latest[entry.task, entry.workflow, None] = latest[entry.task, None, entry.function] = entry
         return latest
+
+
+def changes_since(entry: Entry, call: CallKey, inputs: Sequence[bytes], fn: Any) -> str:
+    """Name what differs between a call of `fn` and that of an entry, apart from inputs that are not known yet."""
+    if entry.facts is None:
+        return "its result is from an earlier agentflow, which did not record the files that it used"
+    old, new = msgspec.msgpack.decode(entry.makeup, type=Makeup), call.makeup(inputs)
+    changes = [f"{part} changed" for part in changed_parts(old.parts, new.parts)]
+    for which in {**old.arguments, **new.arguments}:
+        # Another function or file is an argument that differs too, but its name says more.
+        if old.arguments.get(which) != new.arguments.get(which) and not (which == 0 and changes):
+            changes.append(f"{_argument(fn, which)} changed")
+    if len(old.inputs) != len(inputs):
+        changes.append("its dependencies changed")
+    else:
+        for at, (other, was, digest) in enumerate(
+            zip((*call.takes, *call.after), old.inputs, inputs, strict=True)
+        ):
+            if digest and was != zlib.crc32(digest):
+                changes.append(
+                    f"the result of {other!r} changed" if at < len(call.takes) else f"{other!r} ran again"
+                )
+    more = f", and {len(changes) - NAMED:,} more" if len(changes) > NAMED else ""
+    return ", ".join(changes[:NAMED]) + more
 
 
 def _argument(fn: Any, which: int | str) -> str:

@@ -31,34 +31,39 @@ class Plan(NamedTuple):
     hits : dict
         The tasks that are in the cache together with all that they depend on. Dynamic maps are left to the workers, so
         that a run has the same tasks with and without a cache.
+    wanted : dict
+        The key of each task that was looked up.
     """
 
     keys: RunKeys
     hits: dict[TaskId, CachedValue]
+    wanted: dict[TaskId, bytes]
+
+    def receipt(self, task: TaskId) -> Receipt | None:
+        """Return the receipt of a hit."""
+        return self.hits[task].receipt if task in self.hits else None
 
 
 def plan_flow(maker: KeyMaker, flow: Workflow, settings: CallerSettings, repeats: Repeats | None) -> Plan:
     """Look a workflow up."""
-    hits: dict[TaskId, CachedValue] = {}
-
-    def receipt(task: TaskId) -> Receipt | None:
-        return hits[task].receipt if task in hits else None
-
     with gc_paused():  # the collector would search the keys and hits of a large map again and again
         keys = maker.of_flow(flow, settings, repeats)
+        plan = Plan(keys, {}, {})
         keys.folder.refresh()
         for tasks in _by_depth(flow, keys):
+            calls = zip(tasks, map(keys.calls.__getitem__, tasks), strict=True)
             wanted = {
-                task: keys.key_to_find(call, call.inputs(receipt))
-                for task in tasks
-                if (call := keys.calls[task]).digest
+                task: key
+                for task, call in calls
+                if (key := keys.key_to_find(call, call.inputs(plan.receipt)))
             }
-            found = keys.find_all(set(filter(None, wanted.values())))
-            hits.update({task: found[key] for task, key in wanted.items() if key in found})
-    if len(hits) < len(flow.calls):
+            found = keys.find_all(set(wanted.values()))
+            plan.wanted.update(wanted)
+            plan.hits.update({task: found[key] for task, key in wanted.items() if key in found})
+    if len(plan.hits) < len(flow.calls):
         keys.folder.prepare()  # it may have been deleted, which is a way to clear it
-    keys.served = frozenset(hits)
-    return Plan(keys, hits)
+    keys.served = frozenset(plan.hits)
+    return plan
 
 
 def _by_depth(flow: Workflow, keys: RunKeys) -> list[list[TaskId]]:
