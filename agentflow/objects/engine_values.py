@@ -68,7 +68,14 @@ class EngineValue:
         What the engine's worker has written to the run's cache, if anything.
     is_final : bool
         Whether no task of its run reads it.
+
+    Attributes
+    ----------
+    load_cached : callable, optional
+        Loads the value from the run's cache, or raises `ObjectLost`. This process reads it so once the engine has lost it.
     """
+
+    load_cached: Callable[[], Any] | None = None
 
     def __init__(
         self,
@@ -108,11 +115,11 @@ class EngineValue:
 
     def read(self) -> Any:
         """Fetch a private copy of the value, or raise `ObjectLost`."""
-        return self._parcel().open()
+        return self._open(self._parcel)
 
     def kept(self) -> StoredValue:
         """Fetch the value for a task that runs elsewhere."""
-        return StoredValue(self._for_task().open())
+        return StoredValue(self._open(self._for_task))
 
     def item(self, at: int) -> Any:
         """Fetch a private copy of one item, for a task that runs elsewhere."""
@@ -126,6 +133,14 @@ class EngineValue:
     def leave_engine(self) -> None:
         """Let the engine free the value. Unless this process has a copy, it is then lost."""
         self._reference = None
+
+    def _open(self, fetch: Callable[[], Parcel]) -> Any:
+        try:
+            return fetch().open()
+        except ObjectLost:
+            if self.load_cached is None:
+                raise
+        return self.load_cached()
 
     def _for_task(self) -> Parcel:
         self._readers += 1

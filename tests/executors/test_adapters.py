@@ -414,6 +414,18 @@ def test_a_result_that_is_lost_before_it_is_cached_is_recomputed(engine, tmp_pat
         assert cluster.submit(load, 5).result(timeout=SOON)[0] == 5
 
 
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_a_cached_result_is_read_without_its_engine(engine, tmp_path, monkeypatch, request, is_shared):
+    if not is_shared:
+        request.getfixturevalue("unshared_cache")
+    with af.Cluster(masters=1, executor=engine, cache=tmp_path / "cache") as cluster:
+        one, many = cluster.submit(load, 5).wait(SOON), cluster.map(load, [6, 7]).wait(SOON)
+        # The other tests need the engine. This is what a closed one answers.
+        monkeypatch.setattr(RayAdapter if engine == "ray" else DaskAdapter, "fetch", lambda *_: None)
+        assert [one.result(timeout=SOON)[0] for _ in range(2)] == [5, 5]
+    assert [each[0] for each in many.result()] == [6, 7]
+
+
 def test_own_modules_reach_the_engine_also_after_an_edit(cluster, tmp_path, monkeypatch):
     (tmp_path / "only_here").mkdir()
     (file := tmp_path / "only_here" / "prices.py").write_text("def price(): return 1")

@@ -6,6 +6,7 @@ Both happen in the worker itself, whatever runs its calls, so an executor needs 
 
 from __future__ import annotations
 
+import functools
 import math
 import os
 import time
@@ -217,6 +218,9 @@ class Serving:
             staged = Staged(
                 self._record_of_entry, order.attempt, receipt, fn, keys.calls[self._task].watches, ended
             )
+            if type(value) is EngineValue:
+                cached = CachedValue(receipt, keys.path, self._key, classes=keys.classes)
+                value.load_cached = functools.partial(cached.load, order.attempt)
         is_last = order.kind is TaskKind.CALL or order.kind in _GATHERS
         pending.add(keys, self._key, staged, self._task if is_last else None)
 
