@@ -19,13 +19,14 @@ from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.folder import folder_at
 from agentflow.execution.cache.keys import KeyMaker
 from agentflow.execution.cache.outdated import Outdated, outdated
+from agentflow.execution.cache.private_files import TrustedPath
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.objects.memory_limit import bytes_in
 
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["Cache", "cache_of", "flow_meant", "outdated_frame"]
+__all__ = ["Cache", "cache_of", "flow_meant", "key_maker_of", "outdated_frame"]
 
 _COLUMNS: Final = ("task", "function", "workflow", "bytes", "run_s", "created_at", "used_at", "key")
 
@@ -45,6 +46,9 @@ class Cache:
     max_age : timedelta or float, optional
         A result that was computed more than this many seconds ago is computed again and replaced. Reading a result
         does not renew it. By default results do not expire.
+    trusted : bool
+        Use the folder whatever its owner and permissions are, as on a drive that cannot change them. Anyone who can write
+        to it can then run code in your program.
 
     Raises
     ------
@@ -72,7 +76,10 @@ class Cache:
         max_bytes: int | str | None = "10 GB",
         *,
         max_age: timedelta | float | None = None,
+        trusted: bool = False,
     ) -> None:
+        if not isinstance(trusted, bool):
+            raise InvalidConfig(f"trusted must be True or False, not {short_repr(trusted)}", field="trusted")
         limit = bytes_in(max_bytes)
         if max_bytes is not None and (limit is None or not 1 <= limit < 2**63):
             raise InvalidConfig(
@@ -89,7 +96,9 @@ class Cache:
             max_age = validate.seconds("max_age", max_age, positive=True, allow_infinity=True, hint=hint)
         self._max_age = max_age
         self._max_bytes = None if limit is None else int(limit)
-        self._folder = folder_at(os.path.realpath(path_of(folder, "cache")))
+        self._is_trusted = trusted
+        path = os.path.realpath(path_of(folder, "cache"))
+        self._folder = folder_at(TrustedPath(path) if trusted else path)
         self._folder.prepare()
 
     @property
@@ -171,11 +180,15 @@ class Cache:
         return hash(self.folder)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return functools.partial(Cache, max_age=self._max_age), (self._folder.path, self._max_bytes)
+        return functools.partial(Cache, max_age=self._max_age, trusted=self._is_trusted), (
+            str(self.folder),
+            self._max_bytes,
+        )
 
     def __repr__(self) -> str:
         max_age = "" if self._max_age is None else f", max_age={self._max_age}"
-        return f"Cache({self._folder.path!r}, max_bytes={self._max_bytes}{max_age})"
+        trusted = ", trusted=True" if self._is_trusted else ""
+        return f"Cache({self._folder.path!r}, max_bytes={self._max_bytes}{max_age}{trusted})"
 
 
 def cache_of(given: Any) -> Cache | None:
@@ -185,6 +198,11 @@ def cache_of(given: Any) -> Cache | None:
             raise InvalidConfig("cache=True: name the folder, as in cache='cache'", field="cache")
         return None
     return given if given is None or isinstance(given, Cache) else Cache(given)
+
+
+def key_maker_of(cache: Cache) -> KeyMaker:
+    """Return a maker of keys for the runs that use a cache."""
+    return KeyMaker(*cache._settings)
 
 
 def flow_meant(cluster: object, work: Any, args: tuple[Any, ...], options: dict[str, Any]) -> Workflow:
@@ -211,5 +229,5 @@ def outdated_frame(cache: Cache, flow: Workflow, settings: CallerSettings) -> pd
     import pandas as pd
 
     flow.validate()
-    keys = KeyMaker(str(cache.folder), cache.max_bytes, cache.max_age).of_flow(flow, settings)
+    keys = key_maker_of(cache).of_flow(flow, settings)
     return pd.DataFrame(list(outdated(flow, keys)), columns=list(Outdated._fields)).astype({"certain": bool})

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from agentflow._util.garbage import CollectionWatcher
-from agentflow.cluster.cache import Cache
+from agentflow.cluster.cache import Cache, key_maker_of
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.freed import call_here, freed_error, restore, restore_sources, with_restored
 from agentflow.cluster.handle_checks import check_handles
@@ -211,7 +211,7 @@ class RunManager:
     def use_cache(self, cache: Cache) -> None:
         """Make all further runs use a cache."""
         self.cache = cache
-        self._key_maker = KeyMaker(str(cache.folder), cache.max_bytes, cache.max_age)
+        self._key_maker = key_maker_of(cache)
 
     def observe(self) -> None:
         """Prepare for observed calls. A cache keeps their hooks in place until `abandon_all`."""

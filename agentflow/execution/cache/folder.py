@@ -66,9 +66,9 @@ _INCOMPLETE: Final = re.compile(
 )
 
 
-@functools.lru_cache(64)
+@functools.lru_cache(64, typed=True)
 def folder_at(path: str) -> CacheFolder:
-    """Return this process's `CacheFolder` for an absolute path."""
+    """Return this process's `CacheFolder` for an absolute path, which may be a `TrustedPath`."""
     folder = CacheFolder(path)
     # A run that an earlier release left at a home may use its folder before any `Cache` has opened that.
     if os.path.isdir(os.path.join(path, "entries")) and not os.path.isdir(os.path.join(path, "packs")):
@@ -85,8 +85,8 @@ class CacheFolder:
 
     def __init__(self, path: str) -> None:
         self.path = path
-        self._values = os.path.join(path, "entries", "")
-        self._packs = PackSet(os.path.join(path, "packs", ""))
+        self._values = path + f"{os.sep}entries{os.sep}"  # only `+` preserves a `TrustedPath`
+        self._packs = PackSet(path + f"{os.sep}packs{os.sep}")
         self._tidying = free_in_children(threading.Lock())
         self._has_swept = False
 
@@ -99,13 +99,14 @@ class CacheFolder:
             if not path.is_dir():
                 make_folder(path)
             elif is_mine(path.stat()) and not any(path.iterdir()):
-                path.chmod(0o700)
-            check_private(path)
+                with suppress(PermissionError):  # the drive has fixed permissions, which are checked next
+                    path.chmod(0o700)
+            check_private(self.path)
             is_old = self._format() < FORMAT
             for subfolder in (self._values, self._packs.folder):
                 with suppress(FileExistsError):
                     os.mkdir(subfolder, 0o700)
-                check_private(Path(subfolder))
+                check_private(subfolder)
             ignore_in_git(path, f"{MARKER}*", f"entries/{_ID}.value*", f"packs/{_ID}.pack*")
             if is_old:  # the marker comes last, so that an interrupted upgrade is continued
                 self._upgrade(names_in(self._values))
@@ -210,7 +211,7 @@ class CacheFolder:
             return False
 
     def _value_path(self, record_id: int) -> str:
-        return f"{self._values}{record_id:016x}.value"
+        return self._values + f"{record_id:016x}.value"
 
     # --- Writing --------------------------------------------------------------------------------------------
 
@@ -257,7 +258,7 @@ class CacheFolder:
         return sum(map(len, file))
 
     def _write_file(self, record_id: int, file: Sequence[bytes | memoryview]) -> None:
-        check_private(Path(self._values))
+        check_private(self._values)
         write_atomically(self._value_path(record_id), file)
 
     def new_probe(self) -> str:
@@ -269,7 +270,7 @@ class CacheFolder:
     def publish(self, records: Mapping[bytes, Record], max_bytes: int | None) -> None:
         """Write staged records in one pack, erase those that their keys had, and evict others if necessary."""
         try:
-            check_private(Path(self._packs.folder))
+            check_private(self._packs.folder)
             # Only these are erased. Two programs that write a key at the same time must not erase each other's records.
             replaced = self._packs.ids_of(records) - {each.id for each in records.values()}
             self._packs.add(list(records.values()))

@@ -13,7 +13,28 @@ from agentflow._util.portable_files import open_descriptor, sync_file
 from agentflow.errors import InvalidConfig
 from agentflow.objects.value_files import Damaged
 
-__all__ = ["check_private", "is_mine", "names_in", "open_private", "unlink", "write_atomically", "write_file"]
+__all__ = [
+    "TrustedPath",
+    "check_private",
+    "is_mine",
+    "names_in",
+    "open_private",
+    "unlink",
+    "write_atomically",
+    "write_file",
+]
+
+
+class TrustedPath(str):
+    """A path in a folder whose permissions are not checked, because of `Cache(trusted=True)`.
+
+    As a type, the choice reaches every process that gets the path. Stored runs refer to this class by name.
+    """
+
+    __slots__ = ()
+
+    def __add__(self, name: str) -> TrustedPath:
+        return TrustedPath(super().__add__(name))
 
 
 def open_private(path: str, flags: int = os.O_RDONLY) -> tuple[int, os.stat_result]:
@@ -26,7 +47,7 @@ def open_private(path: str, flags: int = os.O_RDONLY) -> tuple[int, os.stat_resu
         raise Damaged("this user may not open it") from None
     try:
         seen = os.fstat(descriptor)
-        if not (stat.S_ISREG(seen.st_mode) and _is_private(descriptor, seen)):
+        if not (stat.S_ISREG(seen.st_mode) and (type(path) is TrustedPath or _is_private(descriptor, seen))):
             raise Damaged("others can have written it")
     except BaseException:
         os.close(descriptor)
@@ -92,10 +113,11 @@ def _is_private(file: int | Path, seen: os.stat_result) -> bool:
     )
 
 
-def check_private(path: Path) -> None:
+def check_private(folder: str) -> None:
     """Raise `InvalidConfig` unless only this user can write to a folder."""
+    path = Path(folder)
     seen = path.stat()
-    if not _is_private(path, seen):
+    if type(folder) is not TrustedPath and not _is_private(path, seen):
         fact, advice = (
             (
                 f"others can write to {path}",
@@ -104,4 +126,8 @@ def check_private(path: Path) -> None:
             if is_mine(seen)
             else (f"{path} belongs to another user", "name a folder of your own")
         )
-        raise InvalidConfig(f"{fact}, and reading a cached result can run code; {advice}", field="cache")
+        raise InvalidConfig(
+            f"{fact}, and reading a cached result can run code; {advice}. On a drive with fixed permissions, as under WSL, "
+            "pass cache=af.Cache(folder, trusted=True) if you trust everyone who can write to it",
+            field="cache",
+        )

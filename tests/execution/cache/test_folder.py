@@ -176,6 +176,26 @@ def test_the_folder_is_its_owners_alone(book):
         book.cluster()
 
 
+@on_posix
+@pytest.mark.parametrize("kind", ["threads", "home"])
+def test_a_folder_that_all_can_write_serves_only_those_who_trust_it(book, kind):
+    settings = {"home": book.folder / "home"} if kind == "home" else {}
+    with book.cluster(cache=af.Cache(book.cache, trusted=True), **settings) as cluster:
+        try:
+            for last, found in ((len, []), (max, ["bytes"]), (max, ["bytes", "max"])):
+                subprocess.run(["chmod", "-R", "777", book.cache], check=True)
+                flow = af.Workflow()
+                flow.add(last, flow.add(bytes, 50_000))
+                run = cluster.submit(flow)
+                assert (run.result(timeout=SOON), cached_tasks(run)) == (last(bytes(50_000)), found)
+        finally:
+            cluster.shutdown()
+    with pytest.raises(af.InvalidConfig, match=r"af.Cache\(folder, trusted=True\)"):
+        af.Cache(book.cache)
+    with pytest.raises(af.InvalidConfig, match="True or False"):
+        af.Cache(book.cache, trusted="no")
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="groups are trusted only on Linux")
 @pytest.mark.parametrize("group", ["mine alone", "shared", "shared as a second group", "not listed"])
 def test_permissions_for_a_group_are_trusted_only_if_it_has_no_other_member(
