@@ -34,6 +34,7 @@ from agentflow.execution.cache.private_files import (
     check_private,
     is_mine,
     names_in,
+    stale_as_missing,
     unlink,
     write_atomically,
     write_file,
@@ -178,7 +179,7 @@ class CacheFolder:
         for _ in range(2):  # another program may be replacing it by an equal value
             for record, entry, packed in self._packs.find((key,), is_used=False):
                 if entry.digest == digest:
-                    with suppress(FileNotFoundError):
+                    with suppress(FileNotFoundError), stale_as_missing():
                         return read_packed(self._value_path(record.id), key) if packed is None else packed
         raise FileNotFoundError("it was evicted, or another result has replaced it")
 

@@ -15,17 +15,25 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from agentflow._util.forks import free_in_children
 from agentflow._util.portable_files import retry_in_use
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.pack_index import PackIndex, Summary
 from agentflow.execution.cache.packs import Pack, Record, Table, pack_file
-from agentflow.execution.cache.private_files import names_in, unlink, write_atomically, write_file
+from agentflow.execution.cache.private_files import (
+    names_in,
+    stale_as_missing,
+    unlink,
+    write_atomically,
+    write_file,
+)
 from agentflow.objects.value_files import Damaged
 
 __all__ = ["Copy", "PackSet"]
+
+_T = TypeVar("_T")
 
 MERGED_PACKS: Final = 8
 """This many packs of a similar size are merged into one. An entry is thus copied about five times at most."""
@@ -99,27 +107,27 @@ class PackSet:
 
     def every_copy(self) -> Iterator[Copy]:
         """Yield all intact records."""
-        for pack, rows in self._open(_all_rows, self.refresh()):
-            yield from _decoded(pack, rows).values()
+        for _, copies in self._read(_all_rows, _decoded, self.refresh()):
+            yield from copies.values()
 
     def tables(self) -> dict[str, Table]:
         """Return the tables of the intact packs, by name."""
-        tables = {}
-        for pack, _ in self._open(_all_rows, self.refresh()):
-            with suppress(Damaged):  # it holds no entries
-                tables[os.path.basename(pack.path)] = pack.table()
-        return tables
+        tables = self._read(_all_rows, lambda pack, _: pack.table(), self.refresh())
+        return {os.path.basename(pack.path): table for pack, table in tables}
 
     def _copies(self, keys: Collection[bytes], index: PackIndex) -> Iterator[tuple[Pack, dict[int, Copy]]]:
         """Yield each open pack that has records of these keys, with those by row."""
-        for pack, rows in self._open(lambda index: index.rows_with(keys), index):
-            if copies := {row: each for row, each in _decoded(pack, rows).items() if each.entry.key in keys}:
+        for pack, found in self._read(lambda index: index.rows_with(keys), _decoded, index):
+            if copies := {row: each for row, each in found.items() if each.entry.key in keys}:
                 yield pack, copies
 
-    def _open(
-        self, select: Callable[[PackIndex], Mapping[str, Sequence[int]]], index: PackIndex
-    ) -> Iterator[tuple[Pack, Sequence[int]]]:
-        """Yield each selected pack with its rows. If one has been merged away, go on with the new packs."""
+    def _read(
+        self,
+        select: Callable[[PackIndex], Mapping[str, Sequence[int]]],
+        read: Callable[[Pack, Sequence[int]], _T],
+        index: PackIndex,
+    ) -> Iterator[tuple[Pack, _T]]:
+        """Yield each selected pack with what `read` finds in its rows. If one was merged away, go on with the new ones."""
         visited: set[str] = set()
         while True:
             has_moved = False
@@ -128,12 +136,10 @@ class PackSet:
                     continue
                 visited.add(name)
                 try:
-                    pack = Pack(self.folder + name)
+                    with stale_as_missing(), Pack(self.folder + name) as pack:
+                        yield pack, read(pack, rows)
                 except (FileNotFoundError, Damaged) as error:
                     has_moved |= isinstance(error, FileNotFoundError)
-                    continue
-                with pack:
-                    yield pack, rows
             if not has_moved:
                 return
             index = self.refresh()
@@ -166,7 +172,7 @@ class PackSet:
         return PackIndex({name: known[name] for name in names if name in known}, earlier), frozenset(damaged)
 
     def _summary(self, name: str) -> Summary:
-        with Pack(self.folder + name) as pack:
+        with stale_as_missing(), Pack(self.folder + name) as pack:
             table = pack.table()
             return Summary(pack.size, int(table.outside.sum()), table.prefix.copy())
 
@@ -274,10 +280,7 @@ def _all_rows(index: PackIndex) -> dict[str, range]:
 
 
 def _decoded(pack: Pack, rows: Sequence[int]) -> dict[int, Copy]:
-    try:
-        records = pack.records(rows)
-    except Damaged:
-        return {}
+    records = pack.records(rows)
     return {row: Copy(each, *contents) for row, each in records.items() if (contents := each.decode())}
 
 

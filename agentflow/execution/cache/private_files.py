@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from agentflow._util.own_group import has_access_list, is_own_group
@@ -19,6 +21,7 @@ __all__ = [
     "is_mine",
     "names_in",
     "open_private",
+    "stale_as_missing",
     "unlink",
     "write_atomically",
     "write_file",
@@ -55,6 +58,17 @@ def open_private(path: str, flags: int = os.O_RDONLY) -> tuple[int, os.stat_resu
     return descriptor, seen
 
 
+@contextmanager
+def stale_as_missing() -> Iterator[None]:
+    """Raise `FileNotFoundError` for a file that another machine has deleted. NFS reports that even while it is open."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno == errno.ESTALE:
+            raise FileNotFoundError(errno.ENOENT, error.strerror, error.filename) from error
+        raise
+
+
 def write_atomically(path: str, parts: Iterable[bytes | memoryview]) -> None:
     """Write a file under a temporary name, and rename it. It is not synced."""
     new = f"{path}.{os.urandom(8).hex()}.new"
@@ -85,7 +99,8 @@ def write_file(
 def names_in(folder: str) -> list[str]:
     """List a folder, which may be missing: deleting the cache is a way to clear it."""
     try:
-        return os.listdir(folder)
+        with stale_as_missing():
+            return os.listdir(folder)
     except FileNotFoundError:
         return []
 

@@ -1,6 +1,8 @@
 """The folder's packs: against a dict, damaged, and with writers that overlap or are killed."""
 
+import errno
 import hashlib
+import itertools
 import os
 import random
 import shutil
@@ -288,3 +290,20 @@ def test_a_folder_of_format_2_keeps_its_values_and_times_of_use(tmp_path, monkey
     assert [each.used for each in listed] == [1000, 1000]
     assert [each.suffix for each in old.glob("entries/*")] == [".value"]
     assert cache.size_bytes() == sum(each.size for each in listed)
+
+
+@pytest.mark.parametrize("reads_before", range(6))
+def test_a_pack_that_another_machine_merges_while_it_is_read_costs_no_entry(
+    tmp_path, monkeypatch, reads_before
+):
+    other, reads, read_at = opened(tmp_path), itertools.count(), packs.read_at
+    write(other, {1: b"one", 2: b"two"})
+
+    def as_on_nfs(*args):
+        if next(reads) == reads_before:
+            other._packs.merge(os.listdir(tmp_path / "packs"))
+            raise OSError(errno.ESTALE, "Stale file handle")
+        return read_at(*args)
+
+    monkeypatch.setattr(packs, "read_at", as_on_nfs)
+    assert read(opened(tmp_path), [1, 2], is_used=True) == {1: b"one", 2: b"two"}
