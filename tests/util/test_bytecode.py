@@ -1,6 +1,6 @@
 """The instructions of a function read the same on every release of Python."""
 
-from agentflow._util.bytecode import instructions
+from agentflow._util.bytecode import instructions, unknown_opcodes
 
 
 def operations(fn):
@@ -33,3 +33,7 @@ def test_a_jump_to_an_instruction_with_a_long_argument_is_seen():
     names = ", ".join(f"name{at}" for at in range(300))
     steps = instructions(compile(f"({names}) if condition else last", "", "eval"))
     assert next(step for step in steps if step.is_jump_target).argval == "last"
+
+
+def test_all_opcodes_of_this_python_are_known():
+    assert not unknown_opcodes()

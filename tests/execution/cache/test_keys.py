@@ -1,5 +1,6 @@
 """The cache finds the functions of ordinary notebooks, or says why not."""
 
+import dis
 import importlib
 import marshal
 import sys
@@ -11,6 +12,7 @@ from cached import Notebook, cached_tasks
 from notebook_functions import FOUND, NOT_STORED, service
 
 import agentflow as af
+from agentflow._util.bytecode import unknown_opcodes
 from agentflow.execution.cache.fingerprints.calls import code_digest
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 
@@ -101,6 +103,18 @@ def test_tasks_that_are_meant_to_run_and_filtered_warnings_are_quiet(book, clust
     warnings.filterwarnings("ignore", ".* is not stored in the cache")
     cluster.submit(names["g"]).wait()
     assert not [each for each in recwarn if "cache" in str(each.message)]
+
+
+def test_a_python_with_an_unknown_opcode_stores_and_reuses_nothing(book, cluster, monkeypatch, request):
+    monkeypatch.setitem(dis.opmap, "LOAD_FASTER", 200)
+    unknown_opcodes.cache_clear()
+    request.addfinalizer(unknown_opcodes.cache_clear)
+    fn = book.restart("def f(): called('f'); return 1")["f"]
+    with pytest.warns(UserWarning, match="not stored .* LOAD_FASTER.*upgrade agentflow"):
+        first = cluster.submit(fn).wait()
+    with pytest.warns(UserWarning, match="LOAD_FASTER"):
+        cluster.submit(fn, reuse=first).wait()
+    assert (book.calls(), len(cluster.cache.entries())) == (["f", "f"], 0)
 
 
 def test_no_reversible_checksum_of_a_secret_is_written(book, cluster):

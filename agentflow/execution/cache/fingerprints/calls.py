@@ -21,6 +21,7 @@ import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from agentflow._util.bytecode import unknown_opcodes
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
 from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.execution.cache.fingerprints.cache_key import positional_names, without_ignored
@@ -327,6 +328,11 @@ def _code_in(hashes: Iterable[ArgumentHash]) -> list[Any]:
 
 def _join(marks: list[_CodeMark]) -> tuple[bytes, str]:
     digest = hashlib.sha256(b"".join([_PYTHON, *(mark[1] for mark in marks)])).digest()
+    if unknown := unknown_opcodes():
+        return digest, (
+            f"this Python has opcodes that agentflow does not know, such as {unknown[0]}, so it cannot tell what a "
+            "function depends on; upgrade agentflow, or use an earlier Python"
+        )
     return digest, next((mark[2] for mark in marks if mark[2]), "")
 
 
