@@ -48,7 +48,7 @@ def is_installed(path: str) -> bool:
 
     Unlike `is_library`, this is false for the packages of another environment.
     """
-    return os.path.join(os.path.abspath(path), "").startswith(_installation_folders())
+    return (os.path.abspath(path) + os.sep).startswith(_installation_folders())
 
 
 @functools.cache

@@ -10,7 +10,7 @@ Invariant: findings are stored before their value, and deleted after it. Backups
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -32,6 +32,9 @@ from agentflow.objects.base import ObjectStore
 from agentflow.objects.lending import StoredValue
 
 __all__ = ["RunHints", "findings_of", "hints_of_flow", "keep_findings", "needs_observation"]
+
+FACT_BYTES: Final = 250
+"""The typical size of a fact. Measuring one takes longer than reading a small file."""
 
 
 class RunHints(msgspec.Struct, frozen=True, array_like=True):
@@ -105,7 +108,7 @@ def _of_installed(fn: Any) -> Hints:
 def keep_findings(objects: ObjectStore, attempt: AttemptId, findings: Findings | None) -> None:
     """Store the findings of an attempt, if they limit the use of its value."""
     if findings is not None and (findings.facts or findings.doubt):
-        objects.put(("facts", attempt), StoredValue(findings))
+        objects.put(("facts", attempt), StoredValue(findings), FACT_BYTES * (1 + len(findings.facts)))
 
 
 def findings_of(objects: ObjectStore, attempt: AttemptId) -> Findings | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import os
 import sys
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -39,6 +40,7 @@ _BOOKKEEPERS: Final = (
 """The modules whose files are neither a call's input nor its output."""
 
 _HOOKS: Final = ("agentflow.execution.cache.observing", "agentflow.execution.global_state")
+_HERE: Final = os.path.join(os.path.dirname(__file__), "")
 _BOUNDARY: Final = "agentflow.execution.attempt"
 
 Definition: TypeAlias = tuple[str, str, int]
@@ -78,6 +80,8 @@ def caller() -> Caller:
     between: list[FrameType] = []
     user, memos = None, []
     frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_code.co_filename.startswith(_HERE):  # the hook itself
+        frame = frame.f_back
     while frame is not None and (module := module_of(frame)) != _BOUNDARY:
         code = frame.f_code
         if is_users(code.co_filename):

@@ -15,7 +15,7 @@ import os
 import re
 import stat
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import msgspec
@@ -81,15 +81,19 @@ class Fact(msgspec.Struct, frozen=True, array_like=True, gc=False):
     digest: bytes = b""
 
 
+_WITHOUT_STAMP: Final[dict[Aspect, Callable[[str], bytes]]] = {
+    Aspect.WORKING_DIRECTORY: lambda _: os.getcwdb(),
+    Aspect.NAMES: lambda path: _of_names(os.listdir(path)),
+    Aspect.MATCHES: lambda path: _of_names(_matches(path)),
+}
+_OF_CONTENTS: Final = (Aspect.CONTENTS, Aspect.OUTPUT)
+
+
 def state_of(aspect: Aspect, path: str) -> bytes:
     """Return the current state of one aspect of a path."""
     try:
-        if aspect is Aspect.WORKING_DIRECTORY:
-            return os.getcwdb()
-        if aspect is Aspect.NAMES:
-            return _of_names(os.listdir(path))
-        if aspect is Aspect.MATCHES:
-            return _of_names(_matches(path))
+        if aspect in _WITHOUT_STAMP:
+            return _WITHOUT_STAMP[aspect](path)
         seen = os.stat(path)
     except OSError:
         return ABSENT
@@ -126,7 +130,10 @@ def settled(facts: Iterable[Fact], spare_secs: float) -> tuple[Fact, ...]:
             )
             fact = fact if is_trusted else msgspec.structs.replace(fact, state=None)
         elif (
-            not fact.digest and _has_contents(fact) and (size := _size_and_wait(fact.state)[0]) <= spare_bytes
+            spare_secs
+            and not fact.digest
+            and _has_contents(fact)
+            and (size := _size_and_wait(fact.state)[0]) <= spare_bytes
         ):
             spare_bytes -= size
             fact = msgspec.structs.replace(fact, digest=_digest(fact.path, fact.state))
@@ -179,7 +186,7 @@ def _of_names(names: Iterable[str]) -> bytes:
 
 
 def _has_contents(fact: Fact) -> bool:
-    return fact.aspect in (Aspect.CONTENTS, Aspect.OUTPUT) and fact.state not in (ABSENT, FOLDER, OTHER)
+    return fact.aspect in _OF_CONTENTS and fact.state not in (ABSENT, FOLDER, OTHER)
 
 
 def _size_and_wait(stamp: bytes | None) -> tuple[int, float]:

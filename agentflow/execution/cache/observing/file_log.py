@@ -33,10 +33,11 @@ from agentflow.execution.cache.observing.facts import (
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 from agentflow.execution.cache.observing.memo_files import LOADS, files_of_memo
 
-__all__ = ["FileLog", "file_names", "is_within", "leaves", "local_path", "may_hold_path"]
+__all__ = ["FileLog", "file_names", "is_file_name", "is_within", "leaves", "local_path", "may_hold_path"]
 
 _NOT_DATA: Final = ("/dev/", "/proc/", "/sys/", "\\\\.\\")
 _DATABASES: Final = (".db", ".db3", ".duckdb", ".gpkg", ".mbtiles", ".sqlite", ".sqlite3", "-wal", ".wal")
+_PATH_TYPES: Final = (str, bytes, os.PathLike)
 _FILE_NAME: Final = re.compile(r"[^\n]{1,500}\.[A-Za-z]\w{0,9}")
 _FILE_URL: Final = re.compile(r"file:(?://(?:localhost)?)?(?:/(?=\w:))?([^?]*)")
 
@@ -49,26 +50,31 @@ def local_path(source: Any) -> str:
     >>> [local_path(each) for each in ("a.csv", "file:a%20b.db?mode=ro", "s3://bucket/a.csv", 3)]
     ['a.csv', 'a b.db', '', '']
     """
-    if not isinstance(source, str | bytes | os.PathLike) or len(source := os.fspath(source)) > 4096:
+    if not isinstance(source, _PATH_TYPES) or len(source := os.fspath(source)) > 4096:
         return ""
-    path = str(os.fsdecode(source))
-    if url := _FILE_URL.match(path):
+    path = source if type(source) is str else str(os.fsdecode(source))
+    if ":" in path and (url := _FILE_URL.match(path)):
         return unquote(url[1])
-    return "" if "://" in path or "\0" in path else os.path.expanduser(path)
+    if "://" in path or "\0" in path:
+        return ""
+    return os.path.expanduser(path) if "~" in path else path
 
 
 def file_names(values: Iterable[Any], depth: int = 2) -> Iterator[str]:
-    """Yield the paths, and the strings that end like a file's name, among some values and in small containers.
+    """Yield the names of files among some values and in small containers.
 
     Examples
     --------
     >>> list(file_names([1.5, "1.5", "Yes.", {"source": ["a.nc"]}]))
     ['a.nc']
     """
-    for each in leaves(values, depth):
-        kind = type(each)
-        if _FILE_NAME.fullmatch(each) if kind is str else issubclass(kind, PurePath):
-            yield str(each)
+    return map(str, filter(is_file_name, leaves(values, depth)))
+
+
+def is_file_name(value: Any) -> bool:
+    """Return whether a value is a path, or a string that ends like a file's name."""
+    kind = type(value)
+    return _FILE_NAME.fullmatch(value) is not None if kind is str else issubclass(kind, PurePath)
 
 
 def may_hold_path(values: Iterable[Any]) -> bool:
@@ -79,13 +85,15 @@ def may_hold_path(values: Iterable[Any]) -> bool:
     return False
 
 
-def leaves(values: Iterable[Any], depth: int = 2) -> Iterator[Any]:
-    """Yield some values, with lists, tuples and dicts replaced by their first items."""
+def leaves(values: Iterable[Any], depth: int = 2) -> list[Any]:
+    """Return some values, with lists, tuples and dicts replaced by their first items."""
+    found = []
     for each in values:
         if (kind := type(each)) not in (list, tuple, dict):
-            yield each
+            found.append(each)
         elif depth:
-            yield from leaves(itertools.islice(each.values() if kind is dict else each, 10**depth), depth - 1)
+            found += leaves(itertools.islice(each.values() if kind is dict else each, 10**depth), depth - 1)
+    return found
 
 
 class FileLog:
@@ -105,7 +113,6 @@ class FileLog:
     """
 
     def __init__(self, *, hashes: bool) -> None:
-        self._look = functools.partial(look, hashes=hashes)
         self._hashes = hashes
         self.logs: set[str] = set()
         self.is_relative = False
@@ -119,16 +126,26 @@ class FileLog:
         self._made_by_memos: set[str] = set()
         self._deferred: set[tuple[str, Aspect, str]] = set()
         """The facts in `files_of_memo` that it has set to None."""
+        self._latest: tuple[str, str, str] = "", "", ""
+        """The latest argument of `path_of`, the working directory if it matters, and the result. Most are asked for twice."""
 
     def path_of(self, source: Any) -> str:
         """Return the absolute path in an argument, or "" if it names none of the user's files."""
+        latest, folder, path = self._latest
+        if source is latest and (not folder or folder == os.getcwd()):
+            return path
         if not (path := local_path(source)):
             return ""
+        folder = ""
         if not os.path.isabs(path):
-            self.is_relative = True
-            path = os.path.join(os.getcwd(), path)
-        # After a symbolic link, ".." does not lead back.
-        return _data_path(os.path.realpath(path) if ".." in path else path)
+            self.is_relative, folder = True, os.getcwd()
+            path = os.path.join(folder, path)
+        if ".." in path:  # after a symbolic link, it does not lead back
+            return _data_path(os.path.realpath(path))
+        path = _data_path(path)
+        if type(source) is str:
+            self._latest = source, folder, path
+        return path
 
     def read(self, aspect: Aspect, path: str, memos: Sequence[str] = ()) -> None:
         """Note an input, also for the memoized functions that are running."""
@@ -195,16 +212,14 @@ class FileLog:
             return [], f"{shown(edited)} changed after it was read"
         self._resolve_named(is_native=window is not None)
         # A memo's fact comes last: what it remembers may be older than what this call has seen of the same file.
-        inputs = self._inputs | {
-            key: fact or self._look(*key)
-            for name in memos
-            for key, fact in files_of_memo(name).copy().items()
-        }
+        inputs = self._inputs.copy()
+        for name in memos:
+            inputs.update({key: fact or self._look(*key) for key, fact in files_of_memo(name).copy().items()})
         made = self._outputs | self._folders
         temporary = {each for each in self._folders.copy() if not os.path.exists(each)}
         facts = []
         for (aspect, path), fact in inputs.items():
-            if is_within(path, temporary):
+            if temporary and is_within(path, temporary):
                 continue
             if aspect is Aspect.EXISTENCE:
                 is_tested = path in self._tested and path not in self._folders
@@ -215,10 +230,14 @@ class FileLog:
             elif aspect not in (Aspect.NAMES, Aspect.MATCHES) and state_of(aspect, path) != fact.state:
                 return [], f"{shown(path)} changed after it was read"
             facts.append(fact)
-        facts += self._left_behind(temporary)
+        if made:
+            facts += self._left_behind(temporary)
         if facts and self.is_relative:
-            facts.insert(0, look(Aspect.WORKING_DIRECTORY, ""))
+            facts.insert(0, Fact(Aspect.WORKING_DIRECTORY, b"", state_of(Aspect.WORKING_DIRECTORY, "")))
         return facts, ""
+
+    def _look(self, aspect: Aspect, path: str) -> Fact:
+        return look(aspect, path, hashes=self._hashes)
 
     def _is_known(self, path: str) -> bool:
         is_read = (Aspect.CONTENTS, path) in self._inputs or (Aspect.DATABASE, path) in self._inputs

@@ -20,7 +20,13 @@ from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.observing.catalogs import Catalogs
 from agentflow.execution.cache.observing.clock import word_for_now
 from agentflow.execution.cache.observing.facts import Aspect, Fact, settled
-from agentflow.execution.cache.observing.file_log import FileLog, file_names, is_within, leaves, may_hold_path
+from agentflow.execution.cache.observing.file_log import (
+    FileLog,
+    is_file_name,
+    is_within,
+    leaves,
+    may_hold_path,
+)
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 from agentflow.execution.cache.observing.held_readers import hook_readers
 from agentflow.execution.cache.observing.hints import Hints, is_opaque, places_in
@@ -66,12 +72,15 @@ class Observed(NamedTuple):
 
 def clock_doubt(fn: Any, args: Sequence[Any], kwargs: Mapping[str, Any], hints: Sequence[Hints]) -> str:
     """Return the reason not to use a call's result again if its code asks for the date or time, or ""."""
-    for use in (use for each in hints for use in each.clocks):
-        given = dict(zip(positional_names(fn), args, strict=False)) | dict(kwargs) if use.unless else {}
-        value = given.get(use.unless)
-        if value is None or (isinstance(value, str | int | float) and not value):
-            return _about_clock(fn, use.clock)
-    if any(each.parses_dates for each in hints) and (word := word_for_now(leaves((*args, *kwargs.values())))):
+    parses_dates = False
+    for each in hints:
+        parses_dates |= each.parses_dates
+        for use in each.clocks:
+            given = dict(zip(positional_names(fn), args, strict=False)) | dict(kwargs) if use.unless else {}
+            value = given.get(use.unless)
+            if value is None or (isinstance(value, str | int | float) and not value):
+                return _about_clock(fn, use.clock)
+    if parses_dates and (word := word_for_now(leaves((*args, *kwargs.values())))):
         return _about_clock(fn, word, "pass the date or time itself")
     return ""
 
@@ -199,29 +208,28 @@ class Observation:
             PATCHES.release(self, lingers=True)
 
     def _arguments(self) -> list[Any]:
-        return list(leaves((*self._call.args, *self._call.keywords.values())))
+        return leaves((*self._call.args, *self._call.keywords.values()))
 
     def _name(self) -> None:
         """Note the files that the call's arguments and code name, and watch folders if native code may open others."""
-        arguments, hints = self._arguments(), self._hints
-        self._declared = {os.path.abspath(each) for each in arguments if type(each) is File}
-        self._given = [path for name in file_names(arguments) if (path := self.files.path_of(name))]
-        for path in self._given:
-            self.files.name(path)
-        for name in (name for each in hints for name in each.names):
-            if path := self.files.path_of(name):
-                self.files.name(path)
-        if self._may_open_natively(arguments):
+        arguments = self._arguments()
+        files = self._files = FileLog(hashes=self._is_cached)  # the call has no other thread yet
+        for each in arguments:
+            if type(each) is File:
+                self._declared.add(os.path.abspath(each))
+            if is_file_name(each) and (path := files.path_of(str(each))):
+                self._given.append(path)
+                files.name(path)
+        has_paths, is_native = bool(self._given), False
+        for hints in self._hints:
+            has_paths |= hints.mentions_files
+            is_native |= hints.is_opaque
+            for name in hints.names:
+                if path := files.path_of(name):
+                    files.name(path)
+        has_paths = has_paths or any(places_in(arguments))
+        if has_paths and (is_native or any(map(is_opaque, (function_in(self._call.func), *arguments)))):
             self._open_window()
-
-    def _may_open_natively(self, arguments: list[Any]) -> bool:
-        has_paths = (
-            self._given or any(each.mentions_files for each in self._hints) or any(places_in(arguments))
-        )
-        return bool(has_paths) and (
-            any(each.is_opaque for each in self._hints)
-            or any(map(is_opaque, (function_in(self._call.func), *arguments)))
-        )
 
     def _open_window(self) -> Window:
         if self._window is None:
