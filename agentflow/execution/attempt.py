@@ -23,7 +23,7 @@ from agentflow.core.scheduling.call_limits import awaits, is_async
 from agentflow.core.scheduling.tasks import YIELDING_OPTIONS
 from agentflow.execution.async_objects import uses_async_objects
 from agentflow.execution.cache.ambient import doubt_here
-from agentflow.execution.cache.observing.observation import Observation, Observed
+from agentflow.execution.cache.observing.observation import BatchObserver, Observation, Observed
 from agentflow.execution.cache.serving import Checks
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.current_task import CurrentTask, enter, follow_libraries, stamp_records
@@ -85,6 +85,8 @@ class BatchContext(msgspec.Struct, frozen=True):
         For the attempts whose results may be cached or reused, what is checked in the process that runs them.
     is_wanted : callable or None
         Asks a worker in this process whether it still waits for the batch.
+    observer : BatchObserver or None
+        What their observations share. It is added in the process that runs them.
     """
 
     worker: NodeId = ""
@@ -96,6 +98,7 @@ class BatchContext(msgspec.Struct, frozen=True):
     spans: Mapping[AttemptId, str] = {}
     checks: Mapping[AttemptId, Checks] = {}
     is_wanted: Callable[[], bool] | None = None
+    observer: BatchObserver | None = None
 
 
 class Attempt(msgspec.Struct, frozen=True):
@@ -155,7 +158,9 @@ class Attempt(msgspec.Struct, frozen=True):
             if self.settings.rc_params and not self.settings.is_local:
                 give_rc_params(running, self.settings.rc_params)
             if checks:
-                seen = Observation(self.call, checks.hints, is_cached=checks.is_cached)
+                seen = Observation(
+                    self.call, checks.hints, is_cached=checks.is_cached, batch=context.observer
+                )
             value = self.call()
         except BaseException as error:
             self._end(running, span, seen, error=error)

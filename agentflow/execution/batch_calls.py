@@ -5,11 +5,15 @@ What the calls share is looked up once. Each call still has its own context, arg
 
 from __future__ import annotations
 
+import contextlib
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+
+import msgspec
 
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.attempt import BatchContext
+from agentflow.execution.cache.observing.observation import BatchObserver
 from agentflow.execution.call_runner import CallRunner, HeldInputs, Perform
 from agentflow.execution.current_task import enter
 from agentflow.executors import captured_output
@@ -18,6 +22,7 @@ from agentflow.executors.base import CallOutcome, Clock, perform, sampled
 __all__ = ["batch_calls"]
 
 
+@contextlib.contextmanager
 def batch_calls(
     runner: CallRunner,
     orders: Sequence[Order],
@@ -25,8 +30,8 @@ def batch_calls(
     *,
     cpu_clock: Clock,
     set_variables: Callable[[Order], None] | None = None,
-) -> Callable[[Order, HeldInputs | None], CallOutcome]:
-    """Return the `perform` of a `BatchRun` on this thread. `set_variables` is called first in each call's context."""
+) -> Iterator[Callable[[Order, HeldInputs | None], CallOutcome]]:
+    """Yield the `perform` of a `BatchRun` on this thread. `set_variables` is called first in each call's context."""
     capture, clock, cpu_clock = captured_output.current(), runner.clock, sampled(cpu_clock)
     worker, pool, locked = context.worker, context.pool, context.locked
     prepared: Perform | None = None
@@ -37,7 +42,8 @@ def batch_calls(
             set_variables(order)
         enter(order, worker, pool, locked)
         if prepared is None:  # within an attempt, which reports it if the calls cannot be read
-            prepared = runner.prepare(orders, context)
+            prepared = runner.prepare(orders, msgspec.structs.replace(context, observer=observer))
         return prepared(order, given)
 
-    return functools.partial(perform, call, clock, capture, "", cpu_clock)
+    with contextlib.closing(BatchObserver()) as observer:
+        yield functools.partial(perform, call, clock, capture, "", cpu_clock)

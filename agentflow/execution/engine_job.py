@@ -212,10 +212,12 @@ class _Execution:
             batch.collect_small(reports.finish_small)
         # After a timeout nothing more is reported, so the results of earlier calls must be sent well before that.
         shortest = min([each.timeout or math.inf for each in orders]) / job.speed
-        with _watched(context, self._channel, lambda: batch.running) as context:
-            perform = batch_calls(
+        with (
+            _watched(context, self._channel, lambda: batch.running) as context,
+            batch_calls(
                 calls, orders, context, cpu_clock=THREAD_TIME, set_variables=lambda _: self._set_variables()
-            )
+            ) as perform,
+        ):
             return self._progress(batch.run(perform_one, _alarms, shortest / 2))
 
     def _set_variables(self) -> None:

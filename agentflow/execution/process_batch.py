@@ -213,8 +213,8 @@ class ShippedBatch(msgspec.Struct, frozen=True):
         table.settings, table.snapshot_secs = self.settings, self.snapshot_secs
         # A timeout kills this process, so the results of earlier calls must be sent well before that.
         shortest = min([each.timeout or math.inf for each in orders]) / (self.clock[2] or 1.0)
-        with contextlib.ExitStack() as in_main:
-            tasks = _Tasks(self, orders, table, in_main)
+        with contextlib.ExitStack() as stack:
+            tasks = _Tasks(self, orders, table, stack)
             reports = ReportWriter(orders, tasks.ship)
             batch = BatchRun(orders, reports.finish, send_to_program, self.max_bytes, self._is_recalled)
             if len(orders) > 1:
@@ -232,18 +232,20 @@ class _Tasks:
     """
 
     def __init__(
-        self, batch: ShippedBatch, orders: Sequence[Order], table: CallTable, in_main: contextlib.ExitStack
+        self, batch: ShippedBatch, orders: Sequence[Order], table: CallTable, stack: contextlib.ExitStack
     ) -> None:
         self._batch = batch
         self._table = table
-        self._in_main = in_main
+        self._in_main = stack.enter_context(contextlib.ExitStack())
         self._function: object = None
         self._meter = peak_meter()
         self._meter.leave(0.0)  # each task is measured, instead of the whole call
         now, monotonic, speed = batch.clock
         values = cast("ObjectStore", _ShippedValues(table, batch.values))
         runner = CallRunner(values, clock=lambda: now + (time.monotonic() - monotonic) * speed)
-        self._perform = batch_calls(runner, orders, batch.context, cpu_clock=time.process_time)
+        self._perform = stack.enter_context(
+            batch_calls(runner, orders, batch.context, cpu_clock=time.process_time)
+        )
 
     def perform(self, order: Order, given: HeldInputs | None) -> CallOutcome:
         call = self._table.calls[order.call]

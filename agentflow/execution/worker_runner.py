@@ -293,14 +293,13 @@ class WorkerRunner:
             work.began_at = calls.clock()
             if len(work.orders) > 1 and calls.groups_small():
                 batch.collect_small(work.complete_small)
-            perform = batch_calls(
-                calls, work.orders, context, cpu_clock=THREAD_TIME, set_variables=self._take_slot
-            )
             table = calls.table_in_memory(work.orders[0])
-            may_have_cache = table is None or table.cache is not None
-            return batch.run(
-                functools.partial(perform_and_check, perform) if may_have_cache else perform, self._alarms
-            )
+            with batch_calls(
+                calls, work.orders, context, cpu_clock=THREAD_TIME, set_variables=self._take_slot
+            ) as perform:
+                if table is None or table.cache is not None:
+                    perform = functools.partial(perform_and_check, perform)
+                return batch.run(perform, self._alarms)
 
         return run
 

@@ -21,6 +21,7 @@ from typing import Final
 import msgspec
 
 from agentflow.execution.cache.observing.folder_watch import WATCH
+from agentflow.execution.cache.observing.patches import original_of
 
 __all__ = [
     "ABSENT",
@@ -87,6 +88,8 @@ _WITHOUT_STAMP: Final[dict[Aspect, Callable[[str], bytes]]] = {
     Aspect.MATCHES: lambda path: _of_names(_matches(path)),
 }
 _OF_CONTENTS: Final = (Aspect.CONTENTS, Aspect.OUTPUT)
+_OF_DATA: Final = (*_OF_CONTENTS, Aspect.DATABASE)
+_NO_FILE: Final = (ABSENT, FOLDER, OTHER)
 
 
 def state_of(aspect: Aspect, path: str) -> bytes:
@@ -94,7 +97,7 @@ def state_of(aspect: Aspect, path: str) -> bytes:
     try:
         if aspect in _WITHOUT_STAMP:
             return _WITHOUT_STAMP[aspect](path)
-        seen = os.stat(path)
+        seen = original_of(os.stat)(path)  # passing its hook would take as long again
     except OSError:
         return ABSENT
     if not stat.S_ISREG(seen.st_mode):
@@ -110,7 +113,7 @@ def state_of(aspect: Aspect, path: str) -> bytes:
 def look(aspect: Aspect, path: str, *, hashes: bool = True) -> Fact:
     """Return a fact that is true now. Without `hashes`, a file is read only if an edit need not change its stamp yet."""
     fact = Fact(aspect, os.fsencode(path), state_of(aspect, path))
-    if not _has_contents(fact) and (aspect is not Aspect.DATABASE or fact.state in (ABSENT, FOLDER, OTHER)):
+    if aspect not in _OF_DATA or fact.state in _NO_FILE:
         return fact
     size, wait_secs = _size_and_wait(fact.state)
     if aspect is not Aspect.DATABASE and size <= HASHED_BYTES * hashes + wait_secs * HASH_BYTES_PER_SEC:
@@ -186,7 +189,7 @@ def _of_names(names: Iterable[str]) -> bytes:
 
 
 def _has_contents(fact: Fact) -> bool:
-    return fact.aspect in _OF_CONTENTS and fact.state not in (ABSENT, FOLDER, OTHER)
+    return fact.aspect in _OF_CONTENTS and fact.state not in _NO_FILE
 
 
 def _size_and_wait(stamp: bytes | None) -> tuple[int, float]:

@@ -32,6 +32,7 @@ from agentflow.execution.cache.observing.facts import (
 )
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 from agentflow.execution.cache.observing.memo_files import LOADS, files_of_memo
+from agentflow.execution.cache.observing.patches import original_of
 
 __all__ = ["FileLog", "file_names", "is_file_name", "is_within", "leaves", "local_path", "may_hold_path"]
 
@@ -132,13 +133,13 @@ class FileLog:
     def path_of(self, source: Any) -> str:
         """Return the absolute path in an argument, or "" if it names none of the user's files."""
         latest, folder, path = self._latest
-        if source is latest and (not folder or folder == os.getcwd()):
+        if source is latest and (not folder or folder == original_of(os.getcwd)()):
             return path
         if not (path := local_path(source)):
             return ""
         folder = ""
         if not os.path.isabs(path):
-            self.is_relative, folder = True, os.getcwd()
+            self.is_relative, folder = True, original_of(os.getcwd)()
             path = os.path.join(folder, path)
         if ".." in path:  # after a symbolic link, it does not lead back
             return _data_path(os.path.realpath(path))
@@ -216,7 +217,7 @@ class FileLog:
         for name in memos:
             inputs.update({key: fact or self._look(*key) for key, fact in files_of_memo(name).copy().items()})
         made = self._outputs | self._folders
-        temporary = {each for each in self._folders.copy() if not os.path.exists(each)}
+        temporary = set(itertools.filterfalse(os.path.exists, self._folders.copy()))
         facts = []
         for (aspect, path), fact in inputs.items():
             if temporary and is_within(path, temporary):

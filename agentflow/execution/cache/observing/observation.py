@@ -1,4 +1,4 @@
-"""The observation of one call, and its findings.
+"""The observation of one call, what it shares with the others of its batch, and its findings.
 
 Invariant: observing never fails a call. If it goes wrong, the result is not stored.
 """
@@ -37,7 +37,7 @@ from agentflow.execution.cache.observing.patches import Hook, Hooks, bypasses_ho
 from agentflow.execution.cache.observing.randomness import NUMPY, Draws, observe_numpy
 from agentflow.execution.cache.observing.torch_draws import TORCH_HOOKS
 
-__all__ = ["PATCHES", "Findings", "Observation", "Observed", "clock_doubt"]
+__all__ = ["PATCHES", "BatchObserver", "Findings", "Observation", "Observed", "clock_doubt"]
 
 
 def _stop_watching_later(patches: Patches) -> None:
@@ -72,15 +72,12 @@ class Observed(NamedTuple):
 
 def clock_doubt(fn: Any, args: Sequence[Any], kwargs: Mapping[str, Any], hints: Sequence[Hints]) -> str:
     """Return the reason not to use a call's result again if its code asks for the date or time, or ""."""
-    parses_dates = False
-    for each in hints:
-        parses_dates |= each.parses_dates
-        for use in each.clocks:
-            given = dict(zip(positional_names(fn), args, strict=False)) | dict(kwargs) if use.unless else {}
-            value = given.get(use.unless)
-            if value is None or (isinstance(value, str | int | float) and not value):
-                return _about_clock(fn, use.clock)
-    if parses_dates and (word := word_for_now(leaves((*args, *kwargs.values())))):
+    for use in (use for each in hints for use in each.clocks):
+        given = dict(zip(positional_names(fn), args, strict=False)) | dict(kwargs) if use.unless else {}
+        value = given.get(use.unless)
+        if value is None or (isinstance(value, str | int | float) and not value):
+            return _about_clock(fn, use.clock)
+    if any(each.parses_dates for each in hints) and (word := word_for_now(leaves((*args, *kwargs.values())))):
         return _about_clock(fn, word, "pass the date or time itself")
     return ""
 
@@ -92,6 +89,56 @@ def _about_clock(fn: Any, clock: str, remedy: str = "pass that as an argument") 
         f"it asks for the current date or time with {clock}; {remedy}, or keep the first "
         'result with @af.cache_key(ignore="clock")'
     )
+
+
+class _Summary(NamedTuple):
+    """All hints of a call, combined."""
+
+    hints: Sequence[Hints]
+    doubt: str
+    unhooked: str
+    may_read_clock: bool
+    uses_random: bool
+    mentions_files: bool
+    is_opaque: bool
+    names: list[str]
+    memos: list[str]
+    reading_memos: list[Memo]
+
+    @classmethod
+    def of(cls, hints: Sequence[Hints]) -> _Summary:
+        return cls(
+            hints,
+            doubt=next((each.doubt for each in hints if each.doubt), ""),
+            unhooked=next((each.unhooked for each in hints if each.unhooked), ""),
+            may_read_clock=any(each.clocks or each.parses_dates for each in hints),
+            uses_random=any(each.uses_random for each in hints),
+            mentions_files=any(each.mentions_files for each in hints),
+            is_opaque=any(each.is_opaque for each in hints),
+            names=[name for each in hints for name in each.names],
+            memos=[name for each in hints for name in each.memos],
+            reading_memos=[memo for each in hints for memo in each.reading_memos],
+        )
+
+
+class BatchObserver:
+    """Holds the hooks from the first observed call of a batch until `close`. The batch's thread owns it."""
+
+    def __init__(self) -> None:
+        self._summaries: dict[int, _Summary] = {}
+        """By the `id` of their hints."""
+
+    def prepare(self, hints: Sequence[Hints]) -> _Summary:
+        """Have the hooks in place for a call, and combine its hints."""
+        summary = self._summaries.get(id(hints))
+        if summary is None or PATCHES.may_vanish:
+            PATCHES.hold(self)
+        return summary or self._summaries.setdefault(id(hints), _Summary.of(hints))
+
+    def close(self) -> None:
+        """Release the hooks."""
+        if self._summaries:
+            PATCHES.release(self, lingers=True)
 
 
 class Observation:
@@ -108,15 +155,25 @@ class Observation:
     is_cached : bool
         False if only `reuse=` may need the findings. Most runs are never reused, so their files are
         hashed only where a stamp cannot be trusted.
+    batch : BatchObserver, optional
+        That of its batch, unless it runs alone.
     """
 
     def __init__(
-        self, call: functools.partial[Any], hints: Sequence[Hints], *, is_cached: bool = True
+        self,
+        call: functools.partial[Any],
+        hints: Sequence[Hints],
+        *,
+        is_cached: bool = True,
+        batch: BatchObserver | None = None,
     ) -> None:
         listener.set(None)  # a worker's thread may have been started by a task
-        PATCHES.hold(self)
+        self._batch, self._is_alone = batch or BatchObserver(), batch is None
+        code = self._code = self._batch.prepare(hints)
         self.has_chart = self.declares_files = False
-        self.doubt = clock_doubt(call.func, call.args, call.keywords, hints)
+        self.doubt = (
+            code.may_read_clock and clock_doubt(call.func, call.args, call.keywords, hints)
+        ) or code.doubt
         self._call, self._hints, self._is_cached = call, hints, is_cached
         self._files: FileLog | None = None
         self._window: Window | None = None
@@ -124,26 +181,19 @@ class Observation:
         self._declared: set[str] = set()
         self._program = ""
         self._is_open = True
-        uses_random = mentions_files = False
-        memos: list[Memo] = []
-        for each in hints:
-            uses_random |= each.uses_random
-            mentions_files |= each.mentions_files or bool(each.names)
-            memos += each.reading_memos
-            self.doubt = self.doubt or each.doubt
-        if is_cached or not hints:
-            unhooked = next((each.unhooked for each in hints if each.unhooked), "")
-        else:
+        unhooked = code.unhooked
+        if hints and not is_cached and (unhooked or any(map(bypasses_hook, call.args))):
             unhooked = self.notice(lambda _: hook_readers(call, hints), (), {})
         if unhooked or bypasses_hook(call.func):
             self.doubt = _UNHOOKED.format(unhooked or call.func.__name__)
-        self.draws = Draws(uses_random and is_cached, checks_torch=is_cached)
-        self._memo_use = MemoUse(memos) if memos else None
+        self._draws = Draws(code.uses_random) if is_cached else None
+        self._memo_use = MemoUse(code.reading_memos) if code.reading_memos else None
         if self._memo_use and not self.doubt:
             self.doubt = self._memo_use.doubt
         self._began = time.monotonic()
         if (
-            mentions_files
+            code.mentions_files
+            or code.names
             or may_hold_path(call.args)
             or (call.keywords and may_hold_path(call.keywords.values()))
         ):
@@ -156,6 +206,14 @@ class Observation:
         if self._files is None:
             self._files = vars(self).setdefault("_first_files", FileLog(hashes=self._is_cached))
         return self._files
+
+    @property
+    def draws(self) -> Draws:
+        """The randomness of the call. It does not matter to `reuse=`, so without a cache it is made only for a hook."""
+        if self._draws is None:
+            self._draws = Draws(False, checks_torch=False)
+            self._draws.close(None)
+        return self._draws
 
     @functools.cached_property
     def catalogs(self) -> Catalogs:
@@ -181,7 +239,7 @@ class Observation:
 
     def watch(self, places: Sequence[str] = (), program: str = "") -> None:
         """Watch folders for the rest of the call, because native code or another process works for it. The user may have named its `program`."""
-        if program or any(each.mentions_files for each in self._hints):
+        if program or self._code.mentions_files:
             window = self._open_window()
             WATCH.widen(window, places)
             window.has_program |= bool(program)
@@ -205,7 +263,8 @@ class Observation:
                 LOADS.remove(self._window)
             if self._memo_use is not None:
                 self._memo_use.close()
-            PATCHES.release(self, lingers=True)
+            if self._is_alone:
+                self._batch.close()
 
     def _arguments(self) -> list[Any]:
         return leaves((*self._call.args, *self._call.keywords.values()))
@@ -220,15 +279,13 @@ class Observation:
             if is_file_name(each) and (path := files.path_of(str(each))):
                 self._given.append(path)
                 files.name(path)
-        has_paths, is_native = bool(self._given), False
-        for hints in self._hints:
-            has_paths |= hints.mentions_files
-            is_native |= hints.is_opaque
-            for name in hints.names:
-                if path := files.path_of(name):
-                    files.name(path)
-        has_paths = has_paths or any(places_in(arguments))
-        if has_paths and (is_native or any(map(is_opaque, (function_in(self._call.func), *arguments)))):
+        for name in self._code.names:
+            if path := files.path_of(name):
+                files.name(path)
+        has_paths = self._given or self._code.mentions_files or any(places_in(arguments))
+        if has_paths and (
+            self._code.is_opaque or any(map(is_opaque, (function_in(self._call.func), *arguments)))
+        ):
             self._open_window()
 
     def _open_window(self) -> Window:
@@ -246,9 +303,9 @@ class Observation:
         return self._window
 
     def _conclude(self, value: Any) -> Findings:
-        randomness = self.draws.close(value if self._is_cached else None)
+        randomness = self.draws.close(value) if self._is_cached else ""
         doubt = self.doubt or PATCHES.doubt
-        memos = [name for each in self._hints for name in each.memos]
+        memos = self._code.memos
         if self._files is None and self._window is None and not memos:
             return Findings((), doubt, randomness, self.has_chart)
         spare_secs = (time.monotonic() - self._began) * HASHING_SHARE * self._is_cached

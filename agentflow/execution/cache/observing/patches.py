@@ -88,6 +88,11 @@ class Hooks:
         self._foreign: dict[tuple[str, str], Any] = {}
         """The hooked functions that may be another library's patches, by module and dotted name."""
 
+    @property
+    def may_vanish(self) -> bool:
+        """Whether another library may remove a hook with its own patch. The next `hold` repairs that."""
+        return bool(self._foreign)
+
     def hold(self, holder: Hashable) -> None:
         """Put the hooks in place, and keep them until `release`."""
         self._patches.hold(holder)

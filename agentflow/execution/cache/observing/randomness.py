@@ -80,8 +80,8 @@ class Draws:
     def close(self, value: Any) -> str:
         """Return the reason if the call's result is random, or ""."""
         _undecided.discard(self)
-        advanced = self._before and next(filter(self._has_advanced, (PYTHON, NUMPY)), "")
-        if source := self.unseeded or (advanced and f"the global generator of {advanced}"):
+        sources = [f"the global generator of {each}" for each in (PYTHON, NUMPY) if self._has_advanced(each)]
+        if source := self.unseeded or next(iter(sources), ""):
             return f"it drew unseeded random numbers from {source}; pass a seed or `random_state`, or {_KEEP}"
         if self.torch.has_drawn():
             return (
