@@ -333,11 +333,16 @@ class _ShowWarning(NamedTuple):
 
 
 _applying: Final = free_in_children(threading.Lock())
+_configured: Final[set[str]] = set()
+"""The names of the loggers that the previous task's program had configured. `_applying` guards it."""
 
 
 def _apply(program: Settings) -> None:
     """Apply the program's levels and warning filters."""
-    for name, (level, propagates) in program.levels.items():
+    levels = dict.fromkeys(_configured, (logging.NOTSET, True)) | program.levels
+    _configured.clear()
+    _configured.update(program.levels)
+    for name, (level, propagates) in levels.items():
         logger = logging.getLogger(name or None)
         BORROWED.undo_later(logger, _set_level, logger, logger.level)
         _set_level(logger, level)
