@@ -17,7 +17,7 @@ Submitting:
 
 - `compile` splits a workflow into the graph for the masters and a table of calls for the object store.
   `arguments` snapshots the arguments, and `caller_settings` the settings of libraries such as NumPy and
-  pandas, with `chart_settings` for Matplotlib.
+  pandas, with `chart_settings` for Matplotlib and `log_levels` for the workers of a home or of several machines.
 - `batches` implements `chunksize=`, and `task_seeds` `task_seed=`.
 - `copied_generators` warns if tasks would draw the same random numbers.
 - `joblib_calls` turns the calls of joblib and scikit-learn into tasks, and `dask_tasks` the nodes of a Dask graph.

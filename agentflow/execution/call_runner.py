@@ -163,6 +163,8 @@ class CallRunner:
     is_store_shared : bool
         Whether several processes share the store. If so, a task is postponed while the store is unavailable,
         instead of failing.
+    on_read : callable
+        Called with a run's calls whenever they have been read from the store.
     """
 
     def __init__(
@@ -174,6 +176,7 @@ class CallRunner:
         speed: Callable[[], float] = lambda: 1.0,
         *,
         is_store_shared: bool = False,
+        on_read: Callable[[CallTable], None] = lambda _: None,
     ) -> None:
         self._latest_failure = LatestFailure()
         self._is_store_shared = is_store_shared
@@ -182,6 +185,7 @@ class CallRunner:
         self.speed = speed
         self.max_result_bytes = max_result_bytes
         self._prepare = prepare
+        self._on_read = on_read
         self._loader = Loader()
         self._has_seen_cache = False
         self._last_single: Callable[[], Workflow | None] = lambda: None
@@ -407,6 +411,7 @@ class CallRunner:
                     self._loader.clear()
             with reading_calls():
                 table = self.objects.get(("payload", order.payload))
+            self._on_read(table)
             if table.cache is not None:
                 self._has_seen_cache = True
             self._latest = _ReadTable(

@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple
 from agentflow._util.forks import free_in_children
 from agentflow.execution.chart_settings import changed_rc_params
 from agentflow.execution.initializer import Initializer
+from agentflow.execution.log_levels import LogLevels
 from agentflow.execution.pandas_options import pandas_options
 from agentflow.execution.tqdm_bars import add_pandas_methods, has_pandas_methods
 from agentflow.executors.log_records import process_id
@@ -47,6 +48,8 @@ class CallerSettings(NamedTuple):
         The `changed_rc_params` of Matplotlib. They count only for calls that draw, so `Attempt` applies them.
     initializer : Initializer or None
         That of the caller's cluster, which `Attempt` runs.
+    log_levels : LogLevels
+        Those of the caller, if it submits to workers in other processes. They apply to a whole process, so its worker sets them.
     annotations : dict
         Those of `dask.annotate`, for an executor that is Dask.
 
@@ -64,6 +67,7 @@ class CallerSettings(NamedTuple):
     has_bars: bool = False
     rc_params: Mapping[str, bytes] = {}
     initializer: Initializer | None = None
+    log_levels: LogLevels = LogLevels()
     annotations: Mapping[str, Any] = {}
 
     @classmethod
@@ -112,7 +116,9 @@ class CallerSettings(NamedTuple):
     def __reduce__(self) -> tuple[Any, ...]:
         values = {name: _picklable(name, values) for name, values in self.values.items()}
         fields = values, self.process, self.has_bars
-        # Earlier releases do not accept the last two fields.
+        # Earlier releases do not accept the last three fields.
+        if self.log_levels != LogLevels():
+            return CallerSettings, (*fields, self.rc_params, self.initializer, self.log_levels)
         if self.initializer:
             return CallerSettings, (*fields, self.rc_params, self.initializer)
         return CallerSettings, (*fields, self.rc_params) if self.rc_params else fields

@@ -245,7 +245,14 @@ class CallTable:
         rest = (self.traceparent, self.settings, *lookups)
         if self.code:
             return _read_table_with_code, (self.code, *parts, *rest)
-        if self.settings.values or self.settings.rc_params or self.settings.initializer or lookups:
+        has_levels = self.settings.log_levels != CallerSettings().log_levels
+        if (
+            self.settings.values
+            or self.settings.rc_params
+            or self.settings.initializer
+            or has_levels
+            or lookups
+        ):
             return _read_table, (*parts, *rest)
         # Omit trailing arguments that have their defaults, since earlier releases do not accept them.
         return _read_table, (*parts, self.traceparent) if self.traceparent else parts
