@@ -22,6 +22,7 @@ from agentflow.errors import Closed, InvalidConfig, Refused
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.compile import CallTable
 from agentflow.execution.locks import ClusterLocks
+from agentflow.execution.log_levels import LogLevels
 from agentflow.executors.pickling import has_bytecode, is_picklable
 from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.objects import ObjectStore
@@ -462,6 +463,7 @@ class RemoteBackend(RealtimeBackend):
             wait_until(None, lambda: self.driver.call(knows_all_versions), HELLO_SECS)
         self._has_submitted = True
         self._versions.check(self.links.versions(), lambda: is_picklable(table) and has_bytecode(table))
+        table.settings = table.settings._replace(log_levels=LogLevels.capture())
         self.site.prepare_calls(table)
 
     # --- Changing the nodes ---------------------------------------------------------------------------------

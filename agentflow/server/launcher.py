@@ -21,6 +21,7 @@ from agentflow.execution.importer import IMPORTER
 from agentflow.execution.launcher import RunnerLauncher
 from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks, UnsharedLocks
+from agentflow.execution.log_levels import LevelFollower
 from agentflow.executors import ExecutorSpec, ProcessRunner, Runner, runner_for
 from agentflow.executors.nested_processes import pickle_main_by_value
 from agentflow.ids import AttemptId, NodeId
@@ -108,7 +109,15 @@ def worker_launcher(
             objects.forget_values()
             _log.info("%s reloads its program's modules: %s was edited", name, ", ".join(names))
 
-    call_runner = CallRunner(objects, max_result_bytes, clock=clock, is_store_shared=True, prepare=renew)
+    levels = LevelFollower()
+    call_runner = CallRunner(
+        objects,
+        max_result_bytes,
+        clock=clock,
+        is_store_shared=True,
+        prepare=renew,
+        on_read=lambda table: levels.follow(table.settings.log_levels),
+    )
     projects = None
     if home is not None:
         assert isinstance(objects, SharedFiles), "a home has its values in a folder"

@@ -37,8 +37,8 @@ ORPHAN_SECS: Final = 60.0
 def log_to_stderr(node: NodeId, *, json: bool = False) -> None:
     """Send agentflow's log to standard error, and leave other loggers to the tasks.
 
-    The process has no user program to install handlers, so the tasks' records from INFO up are printed, and
-    are captured with their attempts' output.
+    The process has no user program to install handlers, so the tasks' records are printed, and are captured with
+    their attempts' output. The loggers get their levels from each run; see `execution.log_levels`.
 
     Parameters
     ----------
@@ -53,8 +53,7 @@ def log_to_stderr(node: NodeId, *, json: bool = False) -> None:
     write_with(handler)
     printed = logging.lastResort
     assert printed is not None, "no task has run yet"
-    for each in (logging.root, printed):
-        each.setLevel(logging.INFO)
+    printed.setLevel(logging.INFO)
     if json:
         logging.lastResort = TaskRecords(printed, handler)
     mark_worker_process()

@@ -178,7 +178,9 @@ from agentflow.server.lifecycle import log_to_stderr
 
 log_to_stderr("w1", json=True)
 logging.getLogger("agentflow").info("of the node")
-logging.getLogger("urllib3").info("of a library")
+logging.getLogger("urllib3").info("of every request")
+logging.getLogger("urllib3").warning("of a library")
+logging.getLogger("etl").setLevel("INFO")
 attempt = io.StringIO()
 with contextlib.redirect_stderr(attempt):
     enter(Order(7, "run-1", 0, "load", 2, ""), "w1")

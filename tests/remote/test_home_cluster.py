@@ -182,7 +182,27 @@ def test_what_a_process_made_once_is_there_for_the_next_run(cluster, group):
 
 
 @pytest.mark.parametrize("group", ["default", "processes"])
-def test_what_a_task_logs_stays_with_its_attempt(cluster, group):
+def test_a_task_logs_what_its_program_would(cluster, group, caplog):
+    def work():
+        logging.getLogger("mine").info("mine")
+        logging.getLogger("client").info("a URL")
+
+    def output():
+        return cluster.submit(work, group=group).wait(SOON).frames.attempts().stdout.fillna("").item()
+
+    assert output() == ""
+    with caplog.at_level("INFO"), caplog.at_level("WARNING", "client"):
+        assert output() == "mine\n"
+    assert output() == ""
+    with caplog.at_level("INFO", "client"):
+        assert output() == "a URL\n"
+    assert output() == ""
+
+
+@pytest.mark.parametrize("group", ["default", "processes"])
+def test_what_a_task_logs_stays_with_its_attempt(cluster, group, caplog):
+    caplog.set_level("INFO", "etl")
+
     def work():
         log = logging.getLogger("etl")
         log.debug("too much")
