@@ -1,6 +1,6 @@
 """Removes from a value's file the objects that its errors hold, such as a request with an API key in its headers.
 
-The error of an attempt is such a value. So are arguments and results that contain a `TaskFailed`, as after
+The error of an attempt is such a value. So are arguments and results that contain an exception, as after
 `return_exceptions=True`. Each error in them is a string of bytes from `pack_exception`, and all else stays as it is.
 """
 

@@ -12,8 +12,14 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
+from agentflow.executors.exceptions import reduce_stored
 from agentflow.executors.packing import CREATE_IN_TASK, pack
-from agentflow.executors.pickling import BufferCallback, is_picklable, with_class_versions
+from agentflow.executors.pickling import (
+    BufferCallback,
+    is_picklable,
+    with_class_versions,
+    with_exception_reducer,
+)
 from agentflow.objects.files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 
@@ -37,14 +43,15 @@ def remote_values(url: str, *, waits: bool = False) -> RemoteFiles:
 def _dumps(value: Any, /, *, buffer_callback: BufferCallback) -> bytes:
     """Pickle a value, or raise `Unpicklable` with the path to the part that fails."""
     pickled = functools.partial(pack, value, "the result", advice=_ADVICE, buffer_callback=buffer_callback)
-    if not isinstance(value, CallTable):
-        return pickled()
-    try:
-        with with_class_versions():
+    with with_exception_reducer(reduce_stored):
+        if not isinstance(value, CallTable):
             return pickled()
-    except Exception:
-        _check_tasks(value)
-        raise
+        try:
+            with with_class_versions():
+                return pickled()
+        except Exception:
+            _check_tasks(value)
+            raise
 
 
 def _check_tasks(table: CallTable) -> None:

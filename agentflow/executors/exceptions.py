@@ -6,7 +6,7 @@ accept.
 
 An exception that may be stored also gets an outline, which lacks the objects that it holds. A backup keeps only that.
 
-Stored errors refer to `_Sent`, `_Anatomy`, `_Outline` and `Left` by name, so these must not be renamed.
+Stored errors refer to `unpack_exception`, `_Sent`, `_Anatomy`, `_Outline` and `Left` by name, so these must not be renamed.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from contextlib import suppress
 from types import BuiltinFunctionType, GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final, NamedTuple
 
-from agentflow.errors import RemoteError, TaskFailed
+from agentflow.errors import AgentflowError, RemoteError, TaskFailed
 from agentflow.errors.tracebacks import Place, places_of, traceback_of
-from agentflow.executors.pickling import dumps, is_picklable, unpack
+from agentflow.executors.pickling import dumps, is_picklable, unpack, with_exception_reducer
 
 MAX_CHAINED = 50
 """The maximum number of chained exceptions that are sent. The earliest causes are dropped."""
@@ -58,20 +58,21 @@ def pack_exception(error: BaseException, *, with_outline: bool = False) -> bytes
     """Serialize an exception with its chain and the locations in its traceback."""
     chain = list(_chain(error))
     at = {id(each): i for i, each in enumerate(chain)}
-    sent = [
-        _Sent(
-            _packed(each),
-            type(each).__qualname__,
-            message_of(each),
-            places_of(each.__traceback__),
-            at.get(id(each.__cause__)),
-            at.get(id(each.__context__)),
-            each.__suppress_context__,
-            tuple(at[id(part)] for part in _parts(each) if id(part) in at),
-            _outline_of(each) if with_outline else b"",
-        )
-        for each in chain
-    ]
+    with with_exception_reducer(None):  # `reduce_stored` would call this function again
+        sent = [
+            _Sent(
+                _packed(each),
+                type(each).__qualname__,
+                message_of(each),
+                places_of(each.__traceback__),
+                at.get(id(each.__cause__)),
+                at.get(id(each.__context__)),
+                each.__suppress_context__,
+                tuple(at[id(part)] for part in _parts(each) if id(part) in at),
+                _outline_of(each) if with_outline else b"",
+            )
+            for each in chain
+        ]
     return pickle.dumps(sent)
 
 
@@ -95,6 +96,13 @@ def unpack_exception(data: bytes) -> BaseException:
         for link, value in links.items():
             object.__setattr__(make(at), link, value)  # the class may be a frozen dataclass
     return made[0]
+
+
+def reduce_stored(error: BaseException) -> Any:
+    """Reduce an exception among a run's arguments or results, so that a backup finds it and its outline."""
+    if isinstance(error, AgentflowError):  # a `TaskFailed` packs the function's exception itself
+        return NotImplemented
+    return unpack_exception, (pack_exception(error, with_outline=True),)
 
 
 def strip_exception(data: bytes, on_kept: Callable[[], None]) -> bytes:

@@ -161,6 +161,8 @@ def _pickler() -> Any:
                 return global_generator, (module,)
             if weights := reduce_weights(obj):
                 return weights
+            if issubclass(type(obj), BaseException) and (reduce_exception := _exception_reducer.get()):
+                return reduce_exception(obj)
             if isinstance(obj, type):
                 _load_lazy_module(str(obj.__module__))
             reduced = super().reducer_override(obj)
@@ -203,6 +205,14 @@ def _other_globals(function: types.FunctionType, sent: dict[str, Any]) -> dict[s
 
 _is_probed: ContextVar[bool] = ContextVar("agentflow_is_probed", default=False)
 _has_versions: ContextVar[bool] = ContextVar("agentflow_has_versions", default=False)
+_exception_reducer: ContextVar[Callable[[Any], Any] | None] = ContextVar(
+    "agentflow_exception_reducer", default=None
+)
+
+
+def with_exception_reducer(reduce: Callable[[Any], Any] | None) -> AbstractContextManager[None]:
+    """Pickle exceptions with this reducer, or as usual if it is None."""
+    return _setting(_exception_reducer, reduce)
 
 
 def with_class_versions() -> AbstractContextManager[None]:
@@ -218,7 +228,7 @@ def _version_of(cls: type) -> bytes:
 
 
 @contextmanager
-def _setting(flag: ContextVar[bool], value: bool) -> Iterator[None]:
+def _setting(flag: ContextVar[_T], value: _T) -> Iterator[None]:
     token = flag.set(value)
     try:
         yield

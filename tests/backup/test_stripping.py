@@ -15,8 +15,10 @@ from agentflow.backup import stripping
 from agentflow.errors import TaskFailed
 from agentflow.execution.batches import EveryItem, failed_item, outcomes_in
 from agentflow.execution.failures import Raised
+from agentflow.execution.shared_values import shared_values
 from agentflow.executors.own_type import with_own_type
 from agentflow.executors.pickling import dumps
+from agentflow.objects.lending import StoredValue
 from agentflow.objects.value_files import Damaged, pack_value, pickle_value, unpack_value
 
 KEY = "made-up-key"
@@ -120,6 +122,17 @@ def test_errors_among_other_values_are_stripped_and_the_rest_is_unchanged(monkey
         found = restored(file_of(["x" * padding, error, array, error]))
         assert (found[0], found[1].status, found[3]) == ("x" * padding, 429, found[1])
         assert np.array_equal(found[2], array)
+
+
+def test_a_returned_exception_is_whole_in_the_store_and_stripped_in_a_backup(tmp_path):
+    store, error, key = shared_values(tmp_path), Rejected(), ("value", 1)
+    error.batch = [error, with_own_type(TaskFailed("failed", task="ask"), Rejected())]
+    assert store.put_small([1], [OSError(KEY)], [100]) is None
+    store.put(key, StoredValue(error.batch))
+    assert store.kept(key).value[0].key == KEY
+    with store.open_packed(key) as file:
+        plain, failed = restored(file.read())
+    assert (plain.status, failed.status, failed.task) == (429, 429, "ask")
 
 
 def test_a_failed_chunk_keeps_the_results_of_its_other_items():
