@@ -29,10 +29,11 @@ from agentflow._util.reach import (
     wrapped_by,
 )
 from agentflow.core.scheduling.signatures import PassesKeywords
+from agentflow.errors.tracebacks import places_of
 from agentflow.errors.user_code import is_library, is_library_module, is_ours
 from agentflow.execution.once_per_process import OncePerProcess
 
-__all__ = ["uses_async_objects"]
+__all__ = ["explain_other_loop", "uses_async_objects"]
 
 MAX_OBJECTS: Final = 500
 MAX_ITEMS: Final = 10_000
@@ -40,6 +41,14 @@ MAX_ITEMS: Final = 10_000
 use an asynchronous object. That costs time only if it blocks the loop."""
 
 _LASTING_STORES: Final = frozenset({"STORE_GLOBAL", "STORE_ATTR", "STORE_SUBSCR"})
+
+_OTHER_LOOP = (
+    "different event loop",
+    "different loop",
+    "Event loop is closed",
+    "should be used inside a task",
+)
+"""What asyncio and aiohttp say about an object of another event loop."""
 
 Names = frozenset[str]
 
@@ -71,6 +80,24 @@ def uses_async_objects(call: Any) -> bool:
         if is_too_large or _is_async_class(value if is_kept and issubclass(kind, type) else kind):
             return True
     return False
+
+
+def explain_other_loop(error: RuntimeError) -> None:
+    """Say what to write, if a call has failed because it used an object of another event loop."""
+    if not any(each in str(error) for each in _OTHER_LOOP):
+        return
+    if any(place.module.startswith("aiohttp.") for place in places_of(error.__traceback__)):
+        # In the message, since tables show no notes, and aiohttp's own words do not mention the session.
+        error.args = (
+            "an aiohttp session works only on the event loop that created it, and this task runs on another. Write "
+            "`async with aiohttp.ClientSession() as session:` inside the function; or, to share one, "
+            f"`session = af.once_per_process(lambda: aiohttp.ClientSession())` and `session().get(url)` ({error})",
+        )
+    else:
+        error.add_note(
+            "an async client works only on the event loop that first used it. Pass max_running= to run all calls on one "
+            "loop, and if a cell has used the client, create another in a function with @af.once_per_process"
+        )
 
 
 def _identity(reached: _Reached) -> tuple[Any, ...]:

@@ -21,7 +21,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Called
 from agentflow.core.scheduling.call_limits import awaits, is_async
 from agentflow.core.scheduling.tasks import YIELDING_OPTIONS
-from agentflow.execution.async_objects import uses_async_objects
+from agentflow.execution.async_objects import explain_other_loop, uses_async_objects
 from agentflow.execution.cache.ambient import doubt_here
 from agentflow.execution.cache.observing.observation import BatchObserver, Observation, Observed
 from agentflow.execution.cache.serving import Checks
@@ -43,14 +43,6 @@ from agentflow.executors.worker_process import on_question
 from agentflow.ids import AttemptId, NodeId
 
 __all__ = ["Attempt", "BatchContext", "LostTime"]
-
-_OTHER_LOOP = (
-    "different event loop",
-    "different loop",
-    "Event loop is closed",
-    "should be used inside a task",
-)
-"""What asyncio and aiohttp say about an object of another event loop."""
 
 on_question(stack_here)  # a worker process imports this module before its first call
 
@@ -239,11 +231,8 @@ class Attempt(msgspec.Struct, frozen=True):
 
 def _add_hints(error: BaseException, keywords: dict[str, Any]) -> None:
     """Explain the errors that a function raises only because it runs as a task."""
-    if isinstance(error, RuntimeError) and any(each in str(error) for each in _OTHER_LOOP):
-        error.add_note(
-            "an async client works only on the event loop that first used it. Pass max_running= to run all calls on one "
-            "loop, and if a cell has used the client, create another in a function with @af.once_per_process"
-        )
+    if isinstance(error, RuntimeError):
+        explain_other_loop(error)
     elif isinstance(error, TypeError) and "keyword" in str(error):
         for word in sorted(YIELDING_OPTIONS & keywords.keys()):
             error.add_note(

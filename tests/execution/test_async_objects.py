@@ -1,9 +1,12 @@
 """Which calls are found to use an object that belongs to an event loop."""
 
+import asyncio
 import functools
 
 import pytest
+from polling import SOON
 
+import agentflow as af
 from agentflow.execution.async_objects import uses_async_objects
 
 CELL = """
@@ -72,3 +75,28 @@ def test_only_objects_that_the_call_reaches_and_that_outlive_it_are_found(body):
     cell = {"__name__": "__main__"}
     exec(f"{CELL}\nasync def task(given): {body}", cell)
     assert uses_async_objects(functools.partial(cell["task"], cell["api"])) == (body in FOUND)
+
+
+def test_the_callers_aiohttp_session_gets_advice_that_works():
+    aiohttp = pytest.importorskip("aiohttp")
+    from aiohttp import test_utils, web
+
+    shared = af.once_per_process(lambda: aiohttp.ClientSession())
+
+    async def get(url, session=None):
+        async with (session or shared()).get(url) as response:
+            return response.status
+
+    async def close():
+        await shared().close()
+
+    async def cell(cluster):
+        async with test_utils.TestServer(web.Application()) as server, aiohttp.ClientSession() as session:
+            urls = [str(server.make_url("/"))] * 2
+            with pytest.raises(RuntimeError, match=r"af\.once_per_process\(lambda: aiohttp"):
+                await asyncio.to_thread(lambda: cluster.submit(get, urls[0], session).result(timeout=SOON))
+            assert await asyncio.to_thread(cluster.map(get, urls).result, timeout=SOON) == [404, 404]
+            await cluster.submit(close)
+
+    with af.Cluster(masters=1, workers=1) as cluster:
+        asyncio.run(cell(cluster))
