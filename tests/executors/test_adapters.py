@@ -863,3 +863,9 @@ def test_a_task_gets_a_gpu_from_ray_whose_process_then_ends(engine, cluster):
 
     (ids, one), (_, other) = cluster.map(work, range(2), resources={"GPU": 1}).result(timeout=SOON)
     assert (len(ids), one == other) == (1, False)
+
+
+def test_the_scheduler_of_dask_retains_no_result_in_its_events(two_threads):
+    with af.Cluster(masters=1, executor=two_threads) as cluster:
+        assert cluster.map(str.upper, ["private"] * 20).result(timeout=SOON) == ["PRIVATE"] * 20
+    assert not [topic for topic, events in two_threads.get_events().items() if "PRIVATE" in str(events)]

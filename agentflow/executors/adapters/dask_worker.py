@@ -19,7 +19,7 @@ from agentflow.executors.adapters.base import Channel
 __all__ = ["run_job", "topic_of"]
 
 EVENT_BYTES: Final = 1 << 12
-"""A shorter report is also sent as an event, which saves a round trip. The scheduler retains the latest events."""
+"""A shorter report is also sent as an event, which saves a round trip. Events pass through the scheduler."""
 
 
 def topic_of(client_id: str) -> str:

@@ -8,10 +8,12 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import functools
+import logging
 import pickle
 import threading
 import uuid
 import weakref
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import CancelledError
 from operator import methodcaller
@@ -32,6 +34,8 @@ from agentflow.executors.adapters.base import (
 from agentflow.executors.adapters.dask_worker import run_job, topic_of
 
 __all__ = ["DaskAdapter"]
+
+_log = logging.getLogger("agentflow.executors")
 
 SCATTER_BYTES: Final = 1 << 20
 """A smaller value is sent as a task, which needs no worker yet and which Dask can compute again."""
@@ -75,6 +79,8 @@ class DaskAdapter:
         self._closed = threading.Event()
         self._cancelled = _CancelledJobs(client, self._closed)
         self._has_agentflow = False
+        self._connection: object = None
+        """The client's connection to the scheduler when the last job was submitted."""
 
     def capacity(self) -> Capacity | None:  # noqa: D102
         client = self._client
@@ -99,6 +105,9 @@ class DaskAdapter:
         client, key = self._client, f"{job.name}-{uuid.uuid4().hex}"
         # Every time, since the scheduler may be a new one.
         client.subscribe_topic(topic_of(client.id), functools.partial(_on_event, weakref.ref(client)))
+        if client.status == "running" and client.scheduler_comm is not self._connection:
+            self._connection = client.scheduler_comm
+            self._retain_no_events()
         run = pickle.dumps(functools.partial(run_job, job.run, client.id, key), 5)
         _running[key] = running = _Running(job.receive)
         try:
@@ -108,6 +117,25 @@ class DaskAdapter:
             raise
         client.loop.add_callback(self._follow, future, running, ended)
         return functools.partial(self._cancel, future)
+
+    def _retain_no_events(self) -> None:
+        """Have the scheduler only forward our events, which hold results. It would keep them for any client to read.
+
+        Clearing them in `close` would miss a killed program, and a job that ends later.
+        """
+        client, topic = self._client, topic_of(self._client.id)
+        try:
+            client.sync(
+                client.run_on_scheduler, _SetEvents(), topic, deque(maxlen=0), callback_timeout=ANSWER_SECS
+            )
+        except (
+            Exception
+        ) as error:  # Dask has no public way, and a scheduler may refuse functions; jobs work without it
+            _log.warning(
+                "Dask's scheduler may keep small results in its events under %r (%r); restart it to remove them",
+                topic,
+                error,
+            )
 
     def _options_of(self, job: Job, key: str) -> dict[str, Any]:
         annotated = {
@@ -193,6 +221,14 @@ class DaskAdapter:
 
     def close(self) -> None:  # noqa: D102
         self._closed.set()
+
+
+class _SetEvents:
+    """Unpickles as a function for the scheduler, which may lack agentflow, or be unable to run this Python's bytecode."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        source = "lambda topic, events, dask_scheduler: setattr(dask_scheduler._broker._topics[topic], 'events', events)"
+        return eval, (source, {})
 
 
 class _CancelledJobs:
