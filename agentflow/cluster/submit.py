@@ -11,7 +11,7 @@ from agentflow._util.late_annotations import signature_of
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.handles import HasOutput
-from agentflow.core.scheduling.map_items import length_of
+from agentflow.core.scheduling.map_items import length_of, refuse_text
 from agentflow.core.scheduling.task_options import keywords_of, name_of
 from agentflow.core.scheduling.workflow import keep_index
 from agentflow.errors import InvalidConfig
@@ -72,7 +72,8 @@ def yield_to_function(
 def check_iterables(iterables: Sequence[Any]) -> None:
     """Raise unless each is an iterable other than text."""
     for each in iterables:
-        if isinstance(each, str | bytes) or not isinstance(each, Iterable):
+        refuse_text(each, "iterables")
+        if not isinstance(each, Iterable):
             raise InvalidConfig(
                 f"a map takes a list, a range or another sequence, not {each!r}", field="iterables"
             )

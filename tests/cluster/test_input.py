@@ -123,7 +123,7 @@ def test_an_option_of_submit_that_the_function_has_too_is_refused(sim, option):
         ("priority", {"priority": "utmost"}),
         ("priority", {"priority": 9}),
         ("when", {"when": "whenever"}),
-        ("backoff", {"backoff": 5}),
+        ("backoff", {"backoff": -5}),
         ("estimated_duration_secs", {"duration": -1}),
         ("resources['gpu']", {"resources": {"gpu": -1}}),
         ("resources", {"resources": ["gpu"]}),
@@ -361,3 +361,12 @@ def test_time_runs_forwards(sim):
     for seconds in (-1, "1", float("nan")):
         with pytest.raises(af.InvalidConfig):
             sim.run_for(seconds)
+
+
+def test_a_map_over_a_string_suggests_a_list_of_its_characters(sim):
+    for call in (
+        lambda: sim.map(ord, "abc"),
+        lambda: sim.map(max, [1], "a"),
+        lambda: af.Workflow("w").map(ord, "abc"),
+    ):
+        refused(sim, af.InvalidConfig, r"list\(text\)", call)

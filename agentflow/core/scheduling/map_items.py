@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Sized
 from itertools import islice
 from typing import Any, Final
 
+from agentflow._util.text import short_repr
 from agentflow.core.references import SHORT, is_private
 from agentflow.core.scheduling.handles import MapHandle, TaskHandle
 from agentflow.core.scheduling.signatures import name_of
@@ -30,6 +31,7 @@ __all__ = [
     "items_of",
     "length_of",
     "read_all",
+    "refuse_text",
     "warn_if_meant_to_zip",
     "with_group_read",
 ]
@@ -81,11 +83,11 @@ def items_of(value: Any, per_task: int = 1) -> list[Any]:
     ...
     agentflow.errors.InvalidConfig: a map has at most 10,000,000 tasks, and this one has 1,000,000,000,000 items; ...
     """
-    is_text = isinstance(value, str | bytes)
-    if is_text or not isinstance(value, Iterable):
-        why = "" if is_text else ", which is not iterable"
+    refuse_text(value, "items")
+    if not isinstance(value, Iterable):
         raise InvalidConfig(
-            f"a map needs a list, another iterable, or a handle, not {value!r}{why}", field="items"
+            f"a map needs a list, another iterable, or a handle, not {value!r}, which is not iterable",
+            field="items",
         )
     count = length_of(value)
     if count is not None and count > MAX_ITEMS * per_task:
@@ -100,6 +102,16 @@ def items_of(value: Any, per_task: int = 1) -> list[Any]:
         return read_all(iter(value))
     reader = _Reader()
     return reader.restore(_read(reader.read(iter(value)), _sizer_for(value), lambda: reader.copied_bytes))
+
+
+def refuse_text(value: Any, field: str) -> None:
+    """Raise if the items of a map are a string, which is usually meant as one item."""
+    if isinstance(value, str | bytes):
+        raise InvalidConfig(
+            f"a map needs a list of items, not {short_repr(value)}; write [text] for one call, or list(text) for a call "
+            "per character",
+            field=field,
+        )
 
 
 def warn_if_meant_to_zip(fn: Callable[..., Any], items: Any, args: tuple[Any, ...]) -> None:

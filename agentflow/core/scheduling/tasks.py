@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgspec
 
-from agentflow._util.numeric import to_builtin, whole
+from agentflow._util.numeric import seconds, to_builtin, whole
 from agentflow.core.control.triggers import RULES
 from agentflow.core.policy import BASE_SCORE
 from agentflow.core.scheduling.call_limits import checked_count, parse_rate
@@ -32,6 +32,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
 
 if TYPE_CHECKING:
+    from datetime import timedelta
     from random import Random
 
 __all__ = [
@@ -325,8 +326,8 @@ class TaskNode(msgspec.Struct):
         The maximum number of retries.
     timeout_secs : float, optional
         The timeout of each attempt.
-    backoff : Backoff, optional
-        The delay between attempts; none by default.
+    backoff : Backoff, float or timedelta, optional
+        The delay between attempts, which only a `Backoff` increases; none by default.
     when : TriggerRule or str
         Its trigger rule: when it runs, given the outcomes of its dependencies.
     locks : iterable of str
@@ -401,7 +402,7 @@ class TaskNode(msgspec.Struct):
             requires: Mapping[str, Attribute] = ...,
             retries: int = 0,
             timeout_secs: float | None = None,
-            backoff: Backoff | None = None,
+            backoff: Backoff | float | timedelta | None = None,
             when: TriggerRule | str = TriggerRule.ALL_SUCCESS,
             locks: Iterable[str] = (),
             retry_on: RetryOn | None = None,
@@ -496,7 +497,7 @@ class TaskNode(msgspec.Struct):
         self.retries = count("retries", self.retries)
         self.retry_count = count("retry_count", self.retry_count)
         if self.backoff is not None and not isinstance(self.backoff, Backoff):
-            refuse("backoff", self.backoff, "must be a Backoff, as in Backoff(base_secs=1, factor=2)")
+            self.backoff = _constant_backoff(self.backoff)
         if isinstance(self.retry_on, list):
             self.retry_on = tuple(self.retry_on)
         wanted = self.retry_on
@@ -506,6 +507,17 @@ class TaskNode(msgspec.Struct):
             or (callable(wanted) and not isinstance(wanted, type))
         ):
             refuse("retry_on", wanted, "must be exception types, or a function of the exception")
+
+
+def _constant_backoff(wait: Any) -> Backoff:
+    if seconds(wait) is None:
+        refuse(
+            "backoff",
+            wait,
+            "must be seconds, a timedelta, or a Backoff, as in Backoff(base_secs=1, factor=2)",
+        )
+    secs = duration("backoff", wait, "a wait is never negative")
+    return Backoff(base_secs=secs, factor=1.0, max_secs=secs)
 
 
 def _attribute(name: str, value: Any) -> Attribute:

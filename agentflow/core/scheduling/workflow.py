@@ -16,6 +16,7 @@ import importlib
 import inspect
 import sys
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Mapping
+from datetime import timedelta
 from itertools import chain
 from types import FunctionType, MappingProxyType
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
@@ -240,7 +241,7 @@ class Workflow(Viewable, SuggestsNames):
         group: str | None = None,
         retries: int = 0,
         timeout: float | None = None,
-        backoff: Backoff | None = None,
+        backoff: Backoff | float | timedelta | None = None,
         when: TriggerRule | str = "all_success",
         after: After | None = None,
         resources: Mapping[str, float] | None = None,
@@ -279,8 +280,8 @@ class Workflow(Viewable, SuggestsNames):
             The maximum number of retries; 0 by default.
         timeout : float, optional
             The timeout of each attempt, in seconds.
-        backoff : Backoff, optional
-            The delay between attempts.
+        backoff : Backoff, float or timedelta, optional
+            The delay between attempts, which only a `Backoff` increases.
         when : TriggerRule or str
             Its trigger rule: when it runs, given the outcomes of its dependencies: `"all_success"` by default.
         after : handle, id, or iterable of these
@@ -387,7 +388,7 @@ class Workflow(Viewable, SuggestsNames):
         group: str | None = None,
         retries: int = 0,
         timeout: float | None = None,
-        backoff: Backoff | None = None,
+        backoff: Backoff | float | timedelta | None = None,
         when: TriggerRule | str = "all_success",
         after: After | None = None,
         resources: Mapping[str, float] | None = None,

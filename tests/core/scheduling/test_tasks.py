@@ -2,6 +2,7 @@
 
 import math
 import random
+from datetime import timedelta
 
 import pytest
 from hypothesis import given
@@ -71,7 +72,9 @@ def test_base_scores_are_those_of_the_specification():
         ("retry_count", -1),
         ("timeout_secs", 0),
         ("timeout_secs", -3),
-        ("backoff", 5),
+        ("backoff", -5),
+        ("backoff", True),
+        ("backoff", "long"),
         ("when", "sometimes"),
         ("locks", "key"),
         ("retry_on", 7),
@@ -85,6 +88,11 @@ def test_a_setting_that_cannot_work_is_refused_by_name(field, value):
         TaskNode(**settings)
     assert refused.value.field.startswith(field)
     assert "a" in str(refused.value)
+
+
+@pytest.mark.parametrize("wait", [120, timedelta(minutes=2)])
+def test_a_duration_as_backoff_is_the_wait_before_every_retry(wait):
+    assert [TaskNode("a", backoff=wait).backoff.delay(retry) for retry in (1, 5)] == [120, 120]
 
 
 def test_a_dependency_named_twice_counts_once():
