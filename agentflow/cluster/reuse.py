@@ -201,9 +201,10 @@ def _repeated(flow: Workflow, completed: set[TaskId], gone: set[TaskId], keep: K
 
 
 def _inputs_of(flow: Workflow, task: TaskId) -> list[TaskId]:
-    """Return a task's dependencies, except the source of a dynamic map that takes only its items."""
+    """Return a task's dependencies, except the source of a dynamic map that takes only its items, in any order."""
     call, source = flow.calls[task], flow.expansions.get(task)
-    if source is None or source.id in ids_of(find_handles((call.args[1:], call.kwargs))):
+    is_seeded = flow.tasks[task].task_seed is not None
+    if source is None or is_seeded or source.id in ids_of(find_handles((call.args[1:], call.kwargs))):
         return list(flow.tasks[task].dependencies)
     return [each for each in flow.tasks[task].dependencies if each != source.id]
 

@@ -2,7 +2,7 @@
 
 Invariant: two results have the same key only if their calls have the same fingerprint and library settings, the values
 that they take have the same digests, and the tasks that they only wait for have not run in between. The ids and
-options of tasks do not count.
+options of tasks do not count, except for the stream that `task_seed=` gives a call.
 
 Equal calls of one job that depend on equal calls are numbered, so that a hundred repetitions of a simulation stay a
 hundred results.
@@ -39,6 +39,7 @@ from agentflow.execution.cache.observing.hints import Hints, names_in
 from agentflow.execution.cache.survey import Reach, Survey, Watch, file_digest
 from agentflow.execution.cache.values import CachedValue, Receipt
 from agentflow.execution.caller_settings import CallerSettings
+from agentflow.execution.task_seeds import seeds_of
 from agentflow.ids import AttemptId, TaskId
 
 __all__ = [
@@ -66,6 +67,8 @@ _VERSIONS: Final = {
     "the version of agentflow": KEY_VERSION,
 }
 _RC_PARAMS: Final = "matplotlib.rcParams"
+_SEED: Final = "task_seed="
+"""Stands for that option among the `arguments` of a `CallKey`."""
 _SALT: Final = f"keys {KEY_VERSION}".encode()
 _INPUTS: Final = Workflow("inputs")
 """The workflow of the numbered handles that replace those of a call."""
@@ -187,10 +190,12 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
             *(each.token if each else b"" for each in map(receipt, self.after)),
         ]
 
-    def key(self, inputs: Sequence[bytes], item: bytes | None = None) -> bytes:
-        """Return the key of the result, for a map that of one item; empty if it has none."""
+    def key(self, inputs: Sequence[bytes], item: bytes | None = None, at: int = 0) -> bytes:
+        """Return the key of the result, for a map that of the item at a position; empty if it has none."""
         if not self.digest or not all(inputs) or item == b"":
             return b""
+        if item and _SEED in self.arguments:
+            item = digest_of(item, at)
         return digest_of(self.digest, inputs, item) if inputs or item else self.digest
 
     def makeup(self, inputs: Sequence[bytes]) -> Makeup:
@@ -305,9 +310,11 @@ class RunKeys(msgspec.Struct, dict=True):
             self.folder.refresh()
             vars(self)["_listed_for"] = batch
 
-    def key_to_find(self, call: CallKey, inputs: Sequence[bytes], item: bytes | None = None) -> bytes:
+    def key_to_find(
+        self, call: CallKey, inputs: Sequence[bytes], item: bytes | None = None, at: int = 0
+    ) -> bytes:
         """Return `call.key`, and prepare `find` and `find_all` to look under the former key too."""
-        key = call.key(inputs, item)
+        key = call.key(inputs, item, at)
         if key and call.former_digest:
             former = CallKey(call.former_digest).key(inputs, item)
             if self.folder.may_hold(former):
@@ -465,16 +472,18 @@ class CallDigests:
         takes: tuple[TaskId, ...],
         before: tuple[TaskId, ...],
         source: TaskId | None,
+        seed: bytes,
     ) -> tuple[bytes, tuple[TaskId, ...]]:
-        """Add a task, given the fingerprint of its `anonymous` call, all its dependencies, and the source of a map."""
+        """Add a task, given the fingerprint of its `anonymous` call, its dependencies, a map's source, and its seed's label."""
         after = tuple(itertools.filterfalse({*takes, source}.__contains__, before)) if before else ()
-        lineage = call.data + call.code
+        data = call.data + seed
+        lineage = data + call.code
         if before:
             lineage = digest_of(
                 lineage, [self._lineages.get(each, each) for each in (*takes, *after, source)]
             )
         self._lineages[task] = lineage
-        return digest_of(self._salt, call.data, call.code, self._repeats.number(lineage)), after
+        return digest_of(self._salt, data, call.code, self._repeats.number(lineage)), after
 
     def former_digest(self, task: TaskId, call: Fingerprint) -> bytes:
         """Return the `former_digest` of the task that was added last, given its fingerprint with whole clients."""
@@ -495,7 +504,7 @@ class KeyMaker:
         ids, dependencies, nodes = flow.parts()
         doubts = {node.id: "it has cache=False" for _, node in nodes if not node.cache}
         calls: dict[TaskId, CallKey] = {}
-        numbering = CallDigests(salt, repeats)
+        numbering, seeds = CallDigests(salt, repeats), seeds_of(flow)
         # The calls of a map share these, in memory and in the run's pickle.
         shared: dict[tuple[int, ...], tuple[str, tuple[Reach, ...]]] = {}
         find_call = flow.calls.get
@@ -521,11 +530,13 @@ class KeyMaker:
                 and any("cookies" in names_in(surveyor.hash_of(each)) for each in code)
             ):
                 fingerprint, whole = whole, None  # code that reads cookies depends on them
-            digest, after = numbering.add(task, fingerprint, takes, before, source)
+            seed, checksums = b"", _checksums(call, digests)
+            if task in seeds:
+                seed, whole = seeds[task].label, None  # no former key has a seed
+                checksums[_SEED] = zlib.crc32(seed)
+            digest, after = numbering.add(task, fingerprint, takes, before, source, seed)
             former = numbering.former_digest(task, whole) if whole else b""
-            calls[task] = CallKey(
-                digest, "", takes, after, known[0], _checksums(call, digests), known[1], former
-            )
+            calls[task] = CallKey(digest, "", takes, after, known[0], checksums, known[1], former)
         rc_params = digest_of(settings.rc_params).hex() if settings.rc_params else ""
         return RunKeys(
             self._path,

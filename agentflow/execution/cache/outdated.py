@@ -81,8 +81,8 @@ class _Forecast:
                 yield Outdated(task, self._changes(task, f"{task}[0]", call, inputs) or _ABSENT)
             return
         found = []
-        for name, item in items:
-            key = self._keys.key_to_find(call, inputs, item)
+        for at, (name, item) in enumerate(items):
+            key = self._keys.key_to_find(call, inputs, item, at)
             if (hit := self._keys.find(key, is_used=False)) is not None:
                 found.append(hit.receipt)
             else:

@@ -21,6 +21,7 @@ from agentflow._util.sent_classes import reading_inputs
 from agentflow._util.text import a_kind, shorten
 from agentflow.core.control.commands import CALLS, TaskKind
 from agentflow.core.nodes.messages import Order, sendable
+from agentflow.core.scheduling.handles import item_position
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.execution.batches import InBatches
 from agentflow.execution.cache.ambient import doubt_here
@@ -138,7 +139,9 @@ class Serving:
     def key(self) -> bytes:
         """The key of a call's result; empty if it has none."""
         call = self._keys.calls.get(self._task)
-        return b"" if call is None else self._keys.key_to_find(call, call.inputs(self._receipt), self._item())
+        if call is None:
+            return b""
+        return self._keys.key_to_find(call, call.inputs(self._receipt), self._item(), self._item_position())
 
     def find(self) -> CachedValue | None:
         """Return the result if the cache has it. Only the first attempt at a task looks: a retry is meant to run."""
@@ -179,7 +182,9 @@ class Serving:
         if found is None:
             return None
         inputs = call.inputs(self._receipt)
-        wanted = {keys.key_to_find(call, inputs, item) for item in found.receipt.items or ()}
+        wanted = {
+            keys.key_to_find(call, inputs, item, at) for at, item in enumerate(found.receipt.items or ())
+        }
         return found if len(keys.find_all(wanted)) == len(wanted) else None
 
     def _reference(self, attempt: AttemptId) -> CachedValue | None:
@@ -251,7 +256,7 @@ class Serving:
         if call is None:
             return Receipt(digest, note="it returned a workflow, whose tasks are cached instead")
         inputs = call.inputs(self._receipt)
-        key = self._key = call.key(inputs, self._item())
+        key = self._key = call.key(inputs, self._item(), self._item_position())
         if why := self._why_not(call, inputs, key, secs, ended) or self._why_not_value(value, findings):
             return Receipt(digest, note=why)
         makeup = msgspec.msgpack.encode(call.makeup(inputs))
@@ -396,6 +401,9 @@ class Serving:
         assert call is not None, "an expander has the call of its map"
         attempt = self._made_by.get(self._table.position[call.args[0].id], -1)
         return attempt, self._receipt_of(attempt)
+
+    def _item_position(self) -> int:
+        return 0 if self._order.kind is TaskKind.CALL else item_position(self._order.id)
 
     def _item(self) -> bytes | None:
         """Return the digest of a map's item; None for a task of its own."""

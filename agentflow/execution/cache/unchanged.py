@@ -24,6 +24,7 @@ from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, Mark
 from agentflow.execution.cache.keys import CallDigests, CallKey, anonymous, combined, digest_of
 from agentflow.execution.cache.plan import in_order
+from agentflow.execution.task_seeds import seeds_of
 from agentflow.ids import TaskId
 
 __all__ = [
@@ -56,6 +57,8 @@ class CodeMarks(TypedDict):
     others: dict[TaskId, Mark]
     retries: NotRequired[list[CodeMarks]]
     """The marks at retries, where they differed."""
+    seeds: NotRequired[dict[TaskId, bytes]]
+    """The label of each `task_seed=`."""
 
 
 def marks_of(flow: Workflow, fingerprinter: Fingerprinter | None = None) -> CodeMarks:
@@ -80,11 +83,14 @@ def marks_of(flow: Workflow, fingerprinter: Fingerprinter | None = None) -> Code
         marks[task] = mark
         if is_uniform and fingerprinter.is_shared(mark):
             break  # the other calls have the same code, and their data is hashed only if it is compared
-    return {
+    found: CodeMarks = {
         "format": FORMAT,
         "usual": mark,
         "others": {task: each for task, each in marks.items() if each is not mark},
     }
+    if seeds := seeds_of(flow):
+        found["seeds"] = {task: seed.label for task, seed in seeds.items()}
+    return found
 
 
 def note_retry(marks: CodeMarks | None, flow: Workflow) -> None:
@@ -202,7 +208,8 @@ class _Keys:
             # A mark includes the ids of the inputs. The call can be hashed without them if it is still as it was marked.
             if call.has_handles and fingerprinter.data_digest(call) == found.data:
                 found = found._replace(data=fingerprinter.data_digest(unnamed) or found.data)
-            digest, after = digests.add(task, found, takes, before, sources.get(task))
+            seed = marks.get("seeds", {}).get(task, b"")
+            digest, after = digests.add(task, found, takes, before, sources.get(task), seed)
             calls[task] = CallKey(digest, takes=takes, after=after)
         for task, _, rule in in_order(flow):
             if (known := calls.get(task)) is not None:

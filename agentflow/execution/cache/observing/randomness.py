@@ -82,7 +82,8 @@ class Draws:
         _undecided.discard(self)
         sources = [f"the global generator of {each}" for each in (PYTHON, NUMPY) if self._has_advanced(each)]
         if source := self.unseeded or next(iter(sources), ""):
-            return f"it drew unseeded random numbers from {source}; pass a seed or `random_state`, or {_KEEP}"
+            option = "" if self.unseeded else " submit it with task_seed=1,"
+            return f"it drew unseeded random numbers from {source}; pass a seed or `random_state`,{option} or {_KEEP}"
         if self.torch.has_drawn():
             return (
                 "the global generator of PyTorch was used without a seed while it ran; begin it with "
