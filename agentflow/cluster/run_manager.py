@@ -204,9 +204,12 @@ class RunManager:
         options: dict[str, Any],
         key: str | None,
         repeats: Repeats,
+        first_item: int,
     ) -> Run:
         """Submit a batch of a stream: one task for each row of `columns`."""
-        return self.submit(map_flow(fn, columns, None, options), key, repeats=repeats)
+        flow = map_flow(fn, columns, None, options)
+        flow.first_item = first_item
+        return self.submit(flow, key, repeats=repeats)
 
     def use_cache(self, cache: Cache) -> None:
         """Make all further runs use a cache."""

@@ -362,7 +362,7 @@ class _Buffer:
 
     def _send(self, items: list[_Item], key: str | None) -> Batch[_Item]:
         columns = list(zip(*items, strict=True))
-        run = self._runs.submit_map(self._fn, columns, self._options, key, self._repeats)
+        run = self._runs.submit_map(self._fn, columns, self._options, key, self._repeats, self._submitted)
         # The run has its own copy of the items, so these need not stay in memory.
         return Batch(self._runs, run, dict.fromkeys(range(len(items)), ()), self._submitted)
 

@@ -122,11 +122,13 @@ class Attempt(msgspec.Struct, frozen=True):
 
     def call_directly(self) -> Any:
         """Make the call for a reader, outside any worker."""
+        seeds = self.settings.seeds
+        call = functools.partial(seeds.call, self.call, self.order) if seeds else self.call
         if not self.settings.initializer:
-            return self.settings.call(self.call)
+            return self.settings.call(call)
         context = contextvars.copy_context()  # the reader keeps its own settings
         context.run(self.settings.initializer.prepare, self.call)
-        return context.run(self.settings.call, self.call)
+        return context.run(self.settings.call, call)
 
     def run(self) -> Any:
         """Make the call, within `settings.call`. Its result may be `Observed`, or a coroutine that completes it."""
@@ -153,7 +155,7 @@ class Attempt(msgspec.Struct, frozen=True):
                 seen = Observation(
                     self.call, checks.hints, is_cached=checks.is_cached, batch=context.observer
                 )
-            value = self.call()
+            value = seeds.call(self.call, self.order) if (seeds := self.settings.seeds) else self.call()
         except BaseException as error:
             self._end(running, span, seen, error=error)
             raise

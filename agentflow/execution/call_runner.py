@@ -693,9 +693,9 @@ class CallRunner:
         if kind is Unstored:
             size = value.size
         elif kind not in _STORED_AS_IT_IS and isinstance(value, Workflow) and order.kind in CALLS:
-            grown, table = compile_growth(value)
             parent = self.table(order)
-            table.traceparent, table.settings, table.code = parent.traceparent, parent.settings, parent.code
+            grown, table = compile_growth(value, parent.settings)
+            table.traceparent, table.code = parent.traceparent, parent.code
             if parent.with_futures is not None:
                 mark_futures(table)
             # The code of the task that has made the workflow reaches that of its tasks.

@@ -26,6 +26,7 @@ from agentflow.execution.chart_settings import changed_rc_params
 from agentflow.execution.initializer import Initializer
 from agentflow.execution.log_levels import LogLevels
 from agentflow.execution.pandas_options import pandas_options
+from agentflow.execution.task_seeds import TaskSeeds
 from agentflow.execution.tqdm_bars import add_pandas_methods, has_pandas_methods
 from agentflow.executors.log_records import process_id
 from agentflow.executors.pickling import is_picklable
@@ -52,6 +53,8 @@ class CallerSettings(NamedTuple):
         Those of the caller, if it submits to workers in other processes. They apply to a whole process, so its worker sets them.
     annotations : dict
         Those of `dask.annotate`, for an executor that is Dask.
+    seeds : TaskSeeds or None
+        Makes the calls, if any task has `task_seed=`.
 
     Examples
     --------
@@ -69,6 +72,7 @@ class CallerSettings(NamedTuple):
     initializer: Initializer | None = None
     log_levels: LogLevels = LogLevels()
     annotations: Mapping[str, Any] = {}
+    seeds: TaskSeeds | None = None
 
     @classmethod
     def capture(cls) -> CallerSettings:
@@ -116,7 +120,16 @@ class CallerSettings(NamedTuple):
     def __reduce__(self) -> tuple[Any, ...]:
         values = {name: _picklable(name, values) for name, values in self.values.items()}
         fields = values, self.process, self.has_bars
-        # Earlier releases do not accept the last three fields.
+        # Earlier releases do not accept the later fields.
+        if self.seeds:
+            return CallerSettings, (
+                *fields,
+                self.rc_params,
+                self.initializer,
+                self.log_levels,
+                {},
+                self.seeds,
+            )
         if self.log_levels != LogLevels():
             return CallerSettings, (*fields, self.rc_params, self.initializer, self.log_levels)
         if self.initializer:

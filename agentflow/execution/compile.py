@@ -44,6 +44,7 @@ from agentflow.execution.cache.unchanged import CodeMarks
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.locks import checked_locks
 from agentflow.execution.stored_flow import Columns, SentHandles, pack_flow
+from agentflow.execution.task_seeds import TaskSeeds, seeds_of
 from agentflow.executors.base import THREAD_TIME
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.copying import CopyHints
@@ -250,6 +251,7 @@ class CallTable:
             self.settings.values
             or self.settings.rc_params
             or self.settings.initializer
+            or self.settings.seeds
             or has_levels
             or lookups
         ):
@@ -536,7 +538,7 @@ def compile_flow(
         The memory of the machine, which limits the allowance.
     """
     parts, table = split_workflow(flow)
-    table.settings = CallerSettings.capture() if settings is None else settings
+    table.settings = _with_seeds(CallerSettings.capture() if settings is None else settings, flow, table)
     kept, budget = _kept(table.position, parts, keep, memory_bytes)
     passes_values = any(parts.dependencies) and any(
         call is not None and call.has_handles for call in table.calls
@@ -565,13 +567,14 @@ def compile_flow(
     return submission, table
 
 
-def compile_growth(flow: Workflow) -> tuple[Grown, CallTable]:
-    """Compile a workflow that a task returned, to be added to the task's run."""
+def compile_growth(flow: Workflow, settings: CallerSettings) -> tuple[Grown, CallTable]:
+    """Compile a workflow that a task returned, to be added to the task's run, which has these settings."""
     if flow.sources:
         raise InvalidConfig(
             f"{flow.name!r} takes values of another run, which only a submitted workflow can", field="flow"
         )
     parts, table = split_workflow(flow)
+    table.settings = _with_seeds(settings, flow, table)
     grown = Grown(
         parts.ids,
         parts.dependencies,
@@ -586,6 +589,16 @@ def compile_growth(flow: Workflow) -> tuple[Grown, CallTable]:
         parts.uncached,
     )
     return grown, table
+
+
+def _with_seeds(settings: CallerSettings, flow: Workflow, table: CallTable) -> CallerSettings:
+    seeds = {
+        table.position[task + ITEMS_SUFFIX if task in flow.expansions else task]: seed
+        for task, seed in seeds_of(flow).items()
+    }
+    if seeds:
+        return settings._replace(seeds=TaskSeeds(seeds))
+    return settings._replace(seeds=None) if settings.seeds else settings
 
 
 def _kept(

@@ -264,10 +264,11 @@ class VirtualRunManager(RunManager):
         options: dict[str, Any],
         key: str | None,
         repeats: Repeats,
+        first_item: int,
     ) -> Run:
         given = options if key is None else {**options, "idempotency_key": key}
         with self.backend.recording(lambda: call_of("map", fn, *columns, **given)):
-            return super().submit_map(fn, columns, options, key, repeats)
+            return super().submit_map(fn, columns, options, key, repeats, first_item)
 
     def cancel(self, run: RunId) -> Cancelled:  # noqa: D102
         with self.backend.recording(lambda: call_of("cancel", run)):
