@@ -37,6 +37,14 @@ def nothing_left_behind(watched):
         yield
 
 
+@pytest.fixture(autouse=True)
+def unseeded_program():
+    """Keep the seed of an earlier test, or of Hypothesis, from causing a warning about tasks that draw."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("agentflow.execution.program_seeds.is_seeded", lambda generator: False)
+        yield
+
+
 @pytest.fixture(scope="session")
 def watched():
     """The leak check as a context manager, for tests that share something that is slow to start."""

@@ -24,7 +24,7 @@ from agentflow.cluster.reuse import Reusable, reusable, some_of, tables_of
 from agentflow.cluster.revision import revise
 from agentflow.cluster.run import Cancelled, Run, progress_of
 from agentflow.cluster.run_progress import RunProgress
-from agentflow.cluster.slot_shortage import SlotShortage
+from agentflow.cluster.slot_shortage import SlotShortage, count_slots
 from agentflow.cluster.spare_results import SpareResults
 from agentflow.cluster.start_over import report_start_over
 from agentflow.cluster.submit import map_flow
@@ -74,6 +74,7 @@ from agentflow.execution.failures import Raised
 from agentflow.execution.future_arguments import future_types, mark_futures
 from agentflow.execution.initializer import Initializer
 from agentflow.execution.lost_writes import LostWrites
+from agentflow.execution.shared_globals import SharedGlobals
 from agentflow.execution.slot_lending import level_here
 from agentflow.execution.tracing import spans_here
 from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
@@ -132,6 +133,7 @@ class RunManager:
         self._shortage = SlotShortage(backend)
         self._spare = SpareResults()
         self.lost_writes = LostWrites()
+        self._shared_globals = SharedGlobals(backend.sends_functions, functools.partial(count_slots, backend))
         self._commands = commands
         self._undeleted: dict[RunId, tuple[RunState, set[AttemptId]]] = {}
         """The released runs that still have objects in the store, with the attempts of their values."""
@@ -301,6 +303,8 @@ class RunManager:
         run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id
         progress = progress_of(run)
         progress.marks, progress.definitions = marks, definitions
+        if not self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order
+            progress.watch = self._shared_globals.watch(command, table)
         if plan is not None:
             progress.cache_hits = {at: hits[task].receipt.created for task, at in cached.items()}
 

@@ -23,6 +23,7 @@ from agentflow.deploy.backend import Backend
 from agentflow.errors import AgentflowError, Closed, NoSuchTask
 from agentflow.execution.cache.unchanged import CodeMarks
 from agentflow.execution.definitions import Definitions
+from agentflow.execution.shared_globals import GlobalsWatch
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.runtime.wait import InterruptSafeCondition, interrupt_safe_future
 
@@ -92,6 +93,8 @@ class RunProgress:
         The fingerprints of the code at submission, for `reuse=`.
     definitions : set or None
         The user's functions at submission; None if another program submitted the run.
+    watch : GlobalsWatch or None
+        Watches the globals that its calls share with the program, until the run first ends.
     retry_note : str
         Which redefined functions the latest retry used, in words.
     cache_hits : dict or None
@@ -163,6 +166,7 @@ class RunProgress:
         self.submitted = ids
         self.marks: CodeMarks | None = None
         self.definitions: Definitions | None = None
+        self.watch: GlobalsWatch | None = None
         self.retry_note = ""
         self.cache_hits: dict[AttemptId, float | None] | None = None
         self.ids: list[TaskId] = list(ids)
@@ -213,7 +217,9 @@ class RunProgress:
                 self.changed.notify_all()
             futures, self._on_change = self._on_change, []
             if self.done:
-                self.handle = None
+                if self.watch is not None:
+                    self.watch.close()
+                self.handle = self.watch = None
                 futures, self._on_end = futures + self._on_end, []
                 while self.waiters:
                     self.waiters.popitem()[1]()

@@ -22,6 +22,7 @@ Submitting:
 - `copied_generators` warns if tasks would draw the same random numbers.
 - `joblib_calls` turns the calls of joblib and scikit-learn into tasks, and `dask_tasks` the nodes of a Dask graph.
 - `lost_writes` warns of a call that only writes to its copy of an argument.
+- `shared_globals` warns of calls whose results depend on their timing, with `program_seeds` for random draws.
 - `stored_flow`, `shared_values` and `run_code` store a run for other processes, with the source of the user's
   modules.
 

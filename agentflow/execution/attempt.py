@@ -134,6 +134,8 @@ class Attempt(msgspec.Struct, frozen=True):
         """Make the call, within `settings.call`. Its result may be `Observed`, or a coroutine that completes it."""
         if self.settings.initializer:
             self.settings.initializer.prepare(self.call)
+        if self.settings.watch:
+            self.settings.watch.before(self.order)
         context, span, seen = self.context, None, None
         if checks := context.checks.get(self.order.attempt) if context.checks else None:
             doubt_here(checks.ambient)  # before the call changes any variable
@@ -219,6 +221,8 @@ class Attempt(msgspec.Struct, frozen=True):
                 doubt = doubt or doubt_about_rc_params(self.settings.rc_params)
         finally:
             running.close()
+        if self.settings.watch:
+            self.settings.watch.after(self.order)
         if time.monotonic() - running.began > FRESH_SECS:
             CPU_OF_CHILDREN.set(CHILD_TIME.claim(running.began))
         if span:

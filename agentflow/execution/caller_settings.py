@@ -19,7 +19,7 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from types import CoroutineType
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from agentflow._util.forks import free_in_children
 from agentflow.execution.chart_settings import changed_rc_params
@@ -30,6 +30,9 @@ from agentflow.execution.task_seeds import TaskSeeds
 from agentflow.execution.tqdm_bars import add_pandas_methods, has_pandas_methods
 from agentflow.executors.log_records import process_id
 from agentflow.executors.pickling import is_picklable
+
+if TYPE_CHECKING:
+    from agentflow.execution.shared_globals import GlobalsWatch
 
 Values = dict[str, Any]
 
@@ -55,6 +58,8 @@ class CallerSettings(NamedTuple):
         Those of `dask.annotate`, for an executor that is Dask.
     seeds : TaskSeeds or None
         Makes the calls, if any task has `task_seed=`.
+    watch : GlobalsWatch or None
+        Is told of each call that shares the program's variables. It is not pickled.
 
     Examples
     --------
@@ -73,6 +78,7 @@ class CallerSettings(NamedTuple):
     log_levels: LogLevels = LogLevels()
     annotations: Mapping[str, Any] = {}
     seeds: TaskSeeds | None = None
+    watch: GlobalsWatch | None = None
 
     @classmethod
     def capture(cls) -> CallerSettings:

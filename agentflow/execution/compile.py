@@ -13,7 +13,7 @@ from __future__ import annotations
 import functools
 import math
 import operator
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -490,6 +490,15 @@ def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
     return tuple(map(by_id.__getitem__, map(id, functions))) if len(numbers) > 1 else ()
 
 
+def two_of_each(run: SubmitRun) -> Iterable[list[int]]:
+    """Return the positions of the first two calls of each function."""
+    found: defaultdict[int, list[int]] = defaultdict(list)
+    for at, number in enumerate(run.functions or (0,) * min(2, len(run.ids))):
+        if len(found[number]) < 2:
+            found[number].append(at)
+    return found.values()
+
+
 def _function_names(calls: Sequence[Call | None], numbers: Sequence[int]) -> tuple[str, ...]:
     """Return the name of each function, by its number."""
     one_of_each = dict(zip(numbers, calls, strict=True)).values() if numbers else calls[:1]
@@ -574,7 +583,8 @@ def compile_growth(flow: Workflow, settings: CallerSettings) -> tuple[Grown, Cal
             f"{flow.name!r} takes values of another run, which only a submitted workflow can", field="flow"
         )
     parts, table = split_workflow(flow)
-    table.settings = _with_seeds(settings, flow, table)
+    # These two know tasks by their positions in the other workflow.
+    table.settings = _with_seeds(settings._replace(seeds=None, watch=None), flow, table)
     grown = Grown(
         parts.ids,
         parts.dependencies,
@@ -596,9 +606,7 @@ def _with_seeds(settings: CallerSettings, flow: Workflow, table: CallTable) -> C
         table.position[task + ITEMS_SUFFIX if task in flow.expansions else task]: seed
         for task, seed in seeds_of(flow).items()
     }
-    if seeds:
-        return settings._replace(seeds=TaskSeeds(seeds))
-    return settings._replace(seeds=None) if settings.seeds else settings
+    return settings._replace(seeds=TaskSeeds(seeds)) if seeds else settings
 
 
 def _kept(

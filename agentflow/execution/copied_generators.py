@@ -7,12 +7,12 @@ usually has a generator for each task.
 from __future__ import annotations
 
 import functools
+import itertools
 import random
 import sys
 import types
 import warnings
-from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from agentflow._util.global_generators import module_of_generator
@@ -23,7 +23,7 @@ from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_library
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.batches import InBatches
-from agentflow.execution.compile import CallTable
+from agentflow.execution.compile import CallTable, two_of_each
 
 __all__ = ["CopiedGenerator", "warn_of_copied_generators"]
 
@@ -42,7 +42,7 @@ def warn_of_copied_generators(
     """
     late = {at for at, _ in run.expands}
     seen: set[int] = set()
-    for at in _two_of_each(run.functions or (0,) * min(2, len(table.calls))):
+    for at in itertools.chain.from_iterable(two_of_each(run)):
         call = table.calls[at]
         if call is None:
             continue
@@ -60,15 +60,6 @@ def warn_of_copied_generators(
             )
             return
         seen |= reached
-
-
-def _two_of_each(functions: Sequence[int]) -> Iterator[int]:
-    """Yield the positions of the first two calls of each function."""
-    counts: Counter[int] = Counter()
-    for at, number in enumerate(functions):
-        if counts[number] < 2:
-            counts[number] += 1
-            yield at
 
 
 def _generators_among(fn: Any, args: Sequence[Any], kwargs: dict[str, Any], with_function: bool) -> set[int]:

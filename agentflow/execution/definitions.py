@@ -8,13 +8,14 @@ from __future__ import annotations
 import builtins
 import sys
 import traceback
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from types import CodeType, FunctionType, MethodType, SimpleNamespace
 from typing import Any, TypeAlias
 
 from agentflow._util.code_reading import reading_of
 from agentflow._util.reach import CALLED, VARIABLES, Links, cells_of, reach, wrapped_by
 from agentflow.core.scheduling.argument_search import ATOMS
+from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 
@@ -22,6 +23,7 @@ __all__ = [
     "Definitions",
     "definitions_in",
     "edited_names",
+    "functions_called",
     "functions_in",
     "is_users_function",
     "latest",
@@ -37,6 +39,23 @@ Definitions: TypeAlias = set[tuple[str, bytes]]
 def functions_in(code: Iterable[Any]) -> list[FunctionType]:
     """List the user's functions that callables reach through variables, decorators, classes and modules."""
     return [each for each in reach(code, _links_to_code) if is_users_function(each)]
+
+
+def functions_called(code: Sequence[Any]) -> list[FunctionType]:
+    """List the `functions_in` callables, without the methods that none of them names and what only those reach."""
+    names = {"__call__", *map(name_of, code)}
+    while True:
+        reached = reach(code, lambda each: _links_to_code(each) if _is_named(each, names) else Links())
+        functions = list(filter(is_users_function, reached))
+        called = [fn for fn in functions if _is_named(fn, names)]
+        names.update(*(reading_of(fn.__code__).names for fn in called))
+        if len(called) == sum(_is_named(fn, names) for fn in functions):
+            return called
+
+
+def _is_named(value: Any, names: set[str]) -> bool:
+    """Return False for the function of a method that has none of these names."""
+    return type(value) is not FunctionType or "." not in _name(value) or value.__name__ in names
 
 
 def is_users_function(value: Any) -> bool:

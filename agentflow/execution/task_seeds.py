@@ -90,8 +90,10 @@ class TaskSeeds:
 
     def call(self, call: functools.partial[Any], order: Order) -> Any:
         """Make an order's call. If it returns a coroutine, its streams last until that ends."""
-        if (seed := self._find(order)) is None:
+        if (seed := self.find(order.call)) is None:
             return call()
+        if seed.place is None:
+            seed = TaskSeed(seed.value, item_position(order.id))
         import numpy.random  # the task may import it later
 
         running = call_here()
@@ -106,6 +108,12 @@ class TaskSeeds:
             value = _call_seeded(call, seed)
             return _await(value, stack.pop_all()) if type(value) is CoroutineType else value
 
+    def find(self, at: int) -> TaskSeed | None:
+        """Return the seed of the call at a position, if it has one."""
+        index = bisect.bisect(self._starts, at) - 1
+        (value, places), offset = self._ranges[index], at - self._starts[index]
+        return TaskSeed(value, places[offset]) if 0 <= offset < len(places) else None
+
     def _extend(self, at: int, seed: TaskSeed) -> bool:
         """Add a call to the last range, if it continues that."""
         if not self._ranges:
@@ -119,13 +127,6 @@ class TaskSeeds:
             return False
         self._ranges[-1] = value, longer
         return True
-
-    def _find(self, order: Order) -> TaskSeed | None:
-        at = bisect.bisect(self._starts, order.call) - 1
-        (value, places), offset = self._ranges[at], order.call - self._starts[at]
-        if not 0 <= offset < len(places):
-            return None
-        return TaskSeed(value, item_position(order.id) if places[offset] is None else places[offset])
 
     def _draws_natively(self, call: functools.partial[Any]) -> bool:
         """Return whether a call reaches a function of `random` that has no hook."""

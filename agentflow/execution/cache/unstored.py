@@ -48,6 +48,9 @@ def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> t
         return ()
     warned.add((name, file, line))
     if changed := re.match(r"`(\w+)` ", reason):
+        if reason.endswith("changed after the task was submitted"):
+            # Ignoring a prompt or a model would store the wrong results.
+            reason += ", so the results may be mixed. Pass it as an argument, which each call gets as it was at submission"
         reason += f". {how_to_ignore(changed[1])}"
     text = (
         f"{name}() is not stored in the cache: {reason}. If it is meant to run every time, pass cache=False"

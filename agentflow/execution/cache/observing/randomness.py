@@ -16,7 +16,7 @@ import itertools
 import linecache
 import random
 import types
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Any, Final
 
 from agentflow._util.bytecode import Span, span_of
@@ -184,8 +184,8 @@ def overwrites_entropy(frame: types.FrameType) -> bool:
 # --- Reading code -----------------------------------------------------------------------------------------------
 
 
-def only_pauses(functions: Iterable[types.FunctionType]) -> bool:
-    """Return whether some functions draw from `random`, and do so only for the length of a pause.
+def only_pauses(functions: Iterable[types.FunctionType], variables: Container[str] = ()) -> bool:
+    """Return whether some functions draw from `random` or through other `variables`, and do so only for the length of a pause.
 
     Examples
     --------
@@ -195,9 +195,8 @@ def only_pauses(functions: Iterable[types.FunctionType]) -> bool:
     """
     uses = [(fn, *use) for fn in functions for use in _uses(fn.__code__)]
     helpers = {name for _, name, _ in uses} - {name for _, name, is_pause in uses if not is_pause}
-    return {is_pause or fn.__name__ in helpers for fn, name, is_pause in uses if _is_random(name, fn)} == {
-        True
-    }
+    draws = [(fn, is_pause) for fn, name, is_pause in uses if name in variables or _is_random(name, fn)]
+    return {is_pause or fn.__name__ in helpers for fn, is_pause in draws} == {True}
 
 
 def _is_random(name: str, fn: types.FunctionType) -> bool:
