@@ -86,6 +86,8 @@ class Resources:
             thread
             for thread in threading.enumerate()
             if thread.is_alive() and not isinstance(thread, threading._DummyThread)
+            # It ends a second after the last task, for which each test of a shared cluster would wait.
+            if thread.name != "agentflow-unpatch"
         }
         self.files = set(os.listdir())
         self.children = children()

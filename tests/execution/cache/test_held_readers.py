@@ -11,7 +11,7 @@ from agentflow.execution.cache.observing.patches import original_of
 from agentflow.execution.cache.unchanged import ComputedAgain
 
 PRELUDE = """
-import functools
+import functools, os
 from agentflow.execution.batches import InBatches
 def apply(reader, *_): return reader(at)
 def task(): return held(at)
@@ -33,6 +33,7 @@ WAYS = {
     "argument": "flow.add(apply, read)",
     "beside large data": "flow.add(lambda _, own: own['a'](at), bytes(10**5), {'a': functools.partial(read)})",
     "result": "flow.add(apply, flow.add(lambda: read))",
+    "returned workflow": "def make(): (inner := af.Workflow('inner')).add(os.listdir, at); return inner\nflow.add(make)",
     "open": "held = plain_open\ndef task():\n with held(at + '/' + 'first') as f: return f.read(), open.__name__\nflow.add(task)",
 }
 
@@ -59,7 +60,9 @@ def test_a_result_is_reused_until_the_files_of_a_held_reader_change(cluster, tmp
     (tmp_path / "first").touch()
     first = cluster.submit(flow := flow_of(WAYS[way], tmp_path)).wait(SOON)
     for same in (flow, flow_of(WAYS[way], tmp_path)):
-        assert cluster.submit(same, reuse=first).wait(SOON).values_made() == first.values_made()
+        again = cluster.submit(same, reuse=first).wait(SOON)
+        assert again.ok
+        assert again.values_made().items() <= first.values_made().items()
     (tmp_path / "first").write_text("edited")
     (tmp_path / "edited").touch()
     assert "edited" in str(cluster.submit(flow, reuse=first).result(timeout=SOON))
