@@ -9,6 +9,7 @@ from polling import SOON
 
 import agentflow as af
 from agentflow.cluster.start_over import TRAIL_ITEMS
+from agentflow.execution.cache import survey
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.pack_set import PackSet
 from agentflow.execution.worker_runner import WorkerRunner
@@ -117,3 +118,19 @@ def test_a_result_that_fails_its_task_is_taken_back_from_its_batch(book):
         assert isinstance(run.exception(), af.ResultTooLarge)
         assert len(cluster.cache.entries()) == 110
     assert not list(book.cache.glob("entries/*"))
+
+
+def test_a_function_of_rows_is_hashed_again_only_after_its_global_has_changed(book, monkeypatch):
+    surveys, survey_again = [], survey.Watch._survey_again
+    monkeypatch.setattr(survey, "UNWRAPPED_SECS", 3600)
+    monkeypatch.setattr(survey.Watch, "_survey_again", lambda self: surveys.append(survey_again(self)))
+    names = book.restart(
+        "RATE = 2\n@af.cache_key(ignore='edit')\ndef f(row):\n if row.a < 0: edit(RATE=3)\n return row.a * RATE"
+    )
+    names["edit"] = names.update
+    with book.cluster() as cluster:
+        cluster.apply(names["f"], {"a": range(20)}).wait()
+        assert not surveys
+        with pytest.warns(UserWarning, match="`RATE`"):
+            cluster.apply(names["f"], {"a": [-1]}).wait()
+        assert len(cluster.cache.entries()) == 20

@@ -26,6 +26,7 @@ import msgspec
 from agentflow._util.forks import free_in_children
 from agentflow._util.memoized import MEMOIZED
 from agentflow.errors import InvalidConfig
+from agentflow.execution.arguments import Wrapper
 from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash, bindings_of
 from agentflow.execution.cache.fingerprints.code_origin import is_local
@@ -48,6 +49,9 @@ REMEMBERED_BYTES: Final = 1 << 18
 
 CHEAP_SECS: Final = 0.002
 """Code that is hashed within this time is checked after every task."""
+
+UNWRAPPED_SECS: Final = 0.1
+"""Code that is hashed within this time is hashed once more, to be watched without its wrappers."""
 
 UNNAMED: Final = "something that it uses"
 
@@ -166,7 +170,7 @@ class Survey(CodeHash):
     def reach(self, code: Any, digest: bytes) -> Reach:
         """Return the findings that a run keeps, given the code that was surveyed and its digest."""
         rest = {UNNAMED: self._checksum} if self._checksum else {}
-        watch = Watch(code, self, digest) if digest and type(code) is not File else None
+        watch = self._watch(code, digest) if digest and type(code) is not File else None
         ambient = ambient_of(self._reads) if digest else ()
         effect = next((name for name, each in self.written if each is None), "")
         return Reach(
@@ -177,6 +181,23 @@ class Survey(CodeHash):
             hints=hints_of(self, self.memos),
             effect=effect,
         )
+
+    def _watch(self, code: Any, digest: bytes) -> Watch:
+        """Return a watch of the code. Our wrappers never change, and take longer to hash than most functions."""
+        inner = code
+        while isinstance(inner, Wrapper):
+            inner = inner.fn
+        # A query may name a variable by a string that only the wrapper holds.
+        is_separable = inner is not code and type(inner) is types.FunctionType and not self.scopes
+        if is_separable and time.thread_time() - self.began_cpu_secs < UNWRAPPED_SECS:
+            survey = Survey(Budget(math.inf), self.folder)
+            # If another thread has just changed it, only the first digest shows that.
+            with suppress(Incomparable):
+                inner_digest = survey.digest_of(inner)
+                if survey.parts.items() <= self.parts.items():
+                    survey.memos = self.memos
+                    return Watch(inner, survey, inner_digest)
+        return Watch(code, self, digest)
 
     @functools.cached_property
     def memos(self) -> tuple[Memo, ...]:
