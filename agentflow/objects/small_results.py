@@ -24,7 +24,9 @@ from agentflow.objects.sizes import size_bytes
 
 __all__ = ["MAX_BYTES", "SmallResults", "classes_in", "copy_each", "small_copy"]
 
-MAX_BYTES: Final = 4000
+MAX_BYTES: Final = 16_000
+"""Just below the size from which a result may be spilled. That is a list of about 250 words."""
+
 PAGE: Final = 128
 
 _NOT_SMALL: Final = (None, 0)
