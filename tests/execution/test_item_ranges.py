@@ -114,3 +114,22 @@ def test_each_item_completes_once_if_a_fault_interrupts_the_ranges(fault):
         attempts = run.frames.attempts()
         assert sorted(attempts.task[attempts.state == "COMPLETED"]) == sorted(run.flow)
         assert cluster.plane().runs[run.id].ranges
+
+
+@pytest.mark.parametrize("executor", ["threads", "processes"])
+def test_items_that_read_files_are_reported_as_ranges_and_keep_their_own_facts(executor, tmp_path):
+    def words(path):
+        with open(path) as file:
+            return file.read().split()
+
+    paths = [tmp_path / f"{number}.txt" for number in range(COUNT)]
+    for path in paths:
+        path.write_text("word " * 100)
+    with af.Cluster(workers=1, max_tasks=1, executor=executor) as cluster:
+        first = cluster.map(words, paths).wait(60)
+        # In a process, a call that is interrupted for 2 ms reports its memory, which ends a range.
+        assert executor == "processes" or cluster.read(lambda: cluster.plane().runs[first.id].ranges)
+        paths[200].write_text("edited")
+        again = cluster.map(words, paths, reuse=first)
+        assert again.result(timeout=60) == list(map(words, paths))
+        assert cluster.read(lambda: [row.task for row in cluster.plane().runs[again.id].history]) == [200]
