@@ -11,6 +11,7 @@ A task that sleeps or waits for a socket has no part in their work: idle BLAS th
 from __future__ import annotations
 
 import functools
+import math
 import os
 import sys
 import threading
@@ -36,6 +37,9 @@ RESOLUTION_SECS: Final = 0.05 if sys.platform == "win32" else 0.003
 
 HELPER_CORES: Final = 0.05
 """Helpers that seem to use less are an error of measurement, since the clocks are read one after another."""
+
+HELPER_PAUSE_SECS: Final = 0.2
+"""Helpers that have used no CPU time for less than this may only be waiting for a core."""
 
 SEARCH_SECS: Final = 0.02
 """How long to search for runnable helpers. There may be hundreds, and each look may have to wait for the GIL."""
@@ -70,7 +74,7 @@ class Meter:
         self._read_at = self._process_secs = 0.0
         self._switches = 0
         self._helpers = _Helpers(set(), None)
-        self._do_helpers_work = False
+        self._helped_at = -math.inf
         self._scheduled: dict[int, tuple[int, int]] = {}
 
     def begin(self, key: AttemptId, profile: Profile, count: int) -> None:
@@ -93,8 +97,9 @@ class Meter:
 
     def find_sleepers(self) -> None:
         """Prepare a reading. This reads files if helpers are at work, so the caller should not hold the lock."""
+        do_helpers_work = self._read_at - self._helped_at < HELPER_PAUSE_SECS
         for batch in self._batches.copy().values():
-            batch.is_asleep = self._do_helpers_work and _is_asleep(batch.thread)
+            batch.is_asleep = do_helpers_work and _is_asleep(batch.thread)
 
     def read(self, cores: int) -> Load:
         """Return the load since the previous reading."""
@@ -112,10 +117,16 @@ class Meter:
         helpers = self._helpers = _Helpers.among(threads)
         used = {each: cpu - self._threads.get(each, 0.0) for each, cpu in threads.items()}
         helper_secs = helpers.cpu_secs(used, total)
-        self._do_helpers_work = helper_secs > HELPER_CORES * secs
-        if self._do_helpers_work:
+        if helper_secs > HELPER_CORES * secs:
+            self._helped_at = now
             self._divide(helper_secs, uses, secs)
-        ids = [each.thread for each in self._batches.values()]
+        profiles = {each.thread: each.profile for each in self._batches.values()}
+        ids = list(profiles)
+
+        def wants_cores(profile: Profile) -> bool:
+            own = [each for each in ids if profiles[each] is profile]
+            return helpers.count_runnable(own) >= min(max(len(own) / 2, 1), cores)
+
         load = Load(
             secs,
             uses,
@@ -123,6 +134,8 @@ class Meter:
             switches - self._switches,
             lambda: helpers.count_runnable(ids),
             lambda: self._granted_share(ids),
+            wants_cores,
+            helper_secs / secs,
         )
         self._read_at, self._process_secs, self._switches = now, process_secs, switches
         self._threads = threads

@@ -71,6 +71,9 @@ SPARE_SHARE: Final = 0.7
 USEFUL_SHARE: Final = 0.9
 """Threads whose useful work is less than this share of their CPU time keep passing the GIL."""
 
+HELPED_SHARE: Final = 0.2
+"""Tasks whose helper threads do more than this share of their work sleep because of those, and not of the GIL."""
+
 AWAKE_SHARE: Final = 0.8
 """Threads that have a core, or wait for one, for this share of their time do not wait for the GIL: they would sleep."""
 
@@ -97,6 +100,10 @@ class Load(NamedTuple):
         Counts the tasks that have a core or wait for one. It is slow, so it is called only when needed.
     granted_share : callable
         Returns the share of the CPU time that they asked for which the tasks got, since the previous call. It is slow too.
+    wants_cores : callable
+        Returns whether at least half of a function's tasks are runnable, or one for each core. It is slow too.
+    helper_cores : float
+        The average number of cores that the tasks' helper threads used; see `meter`.
     """
 
     secs: float
@@ -105,6 +112,8 @@ class Load(NamedTuple):
     switches: int
     count_runnable: Callable[[], int]
     granted_share: Callable[[], float]
+    wants_cores: Callable[[Profile], bool]
+    helper_cores: float = 0.0
 
     @property
     def threads(self) -> float:
@@ -128,6 +137,8 @@ def _is_serial(trial: list[Load]) -> bool:
     threads = fmean([each.threads for each in trial], secs)
     used, useful = fmean([each.used for each in trial], secs), fmean([each.useful for each in trial], secs)
     if useful >= SERIAL_CORES:
+        return False
+    if fmean([each.helper_cores for each in trial], secs) > HELPED_SHARE * used:
         return False
     # Other programs may have had the cores.
     return useful < USEFUL_SHARE * used or used < AWAKE_SHARE * threads * trial[-1].granted_share()
@@ -192,7 +203,8 @@ class Profile:
 
     def widen(self, idle_secs: float) -> None:
         """Double the width, unless the pause is too short to tell from a hiccup."""
-        self._credit_secs = max(self._credit_secs - idle_secs, 0.0)
+        # One reading may miss a computing task while it passes its work from one thread to another.
+        self._credit_secs = max(self._credit_secs - min(idle_secs, CREDIT_SECS / 2), 0.0)
         if not self._credit_secs:
             self.width = min(2 * self.width, MAX_WIDTH)
             self.serial_secs = 0.0
@@ -232,7 +244,7 @@ class Profile:
             self._alone_secs = self._retrial_secs
             self._retrial_secs = min(RETRIAL_GROWTH * self._retrial_secs, RETRIAL_SECS[1])
 
-    def compare(self, use: Use, mean_share: float) -> None:
+    def compare(self, use: Use, mean_share: float, wants_cores: Callable[[Profile], bool]) -> None:
         """Compare its threads with the average one, so that downloads do not queue behind a computation."""
         secs, used, expected = self._comparison
         secs, used = secs + use.thread_secs, used + use.cpu_secs
@@ -240,7 +252,9 @@ class Profile:
         self._comparison = secs, used, expected
         if secs >= TRIAL_SECS:
             self._comparison = 0.0, 0.0, 0.0
-            self.is_light = used < min(expected / LIGHT_RATIO, LIGHT_SHARE * secs)
+            has_used_little = used < min(expected / LIGHT_RATIO, LIGHT_SHARE * secs)
+            # On a busy machine, tasks that compute may get no core during a whole comparison.
+            self.is_light = has_used_little and (self.is_light or not wants_cores(self))
 
 
 def adapt(load: Load, cores: int, *, has_backlog: bool) -> str | None:
@@ -252,7 +266,7 @@ def adapt(load: Load, cores: int, *, has_backlog: bool) -> str | None:
     if threads < ANY:  # there was too little work to learn from
         return None
     for profile, use in load.uses.items():
-        profile.compare(use, used / threads)
+        profile.compare(use, used / threads, load.wants_cores)
     heavy = [each for each in load.uses if not each.is_light]
     # If other programs have the cores, computing tasks get little CPU time, but they are runnable.
     are_waiting = (load.process_cores < BUSY_CORES or used < COMPUTING_CORES) and not load.count_runnable()

@@ -76,7 +76,31 @@ def load_of(counts, kinds, cores, ours, cell_cores):
         round(switches),
         lambda: int(runnable + 0.01),
         lambda: scale,
+        lambda profile: wanted[profile] >= counts[profile] / 2,
     )
+
+
+@pytest.mark.parametrize("is_runnable", [True, False])
+def test_a_function_that_gets_no_core_is_not_taken_for_a_light_one(is_runnable):
+    starved, other = Profile("load", 2), Profile("group", 2)
+    uses = {starved: Use(0.0, 0.1), other: Use(0.03, 0.1)}
+    adapt(Load(0.1, uses, 0.3, 0, lambda: 1, lambda: 0.2, lambda _: is_runnable), 2, has_backlog=True)
+    assert starved.is_light != is_runnable
+
+
+@pytest.mark.parametrize(("helper_cores", "limit"), [(0.0, "gil"), (0.15, "cores")])
+def test_waiting_for_helper_threads_is_not_taken_for_waiting_for_the_gil(helper_cores, limit):
+    uses = {Profile("load", 2): Use(0.03, 0.2)}
+    load = Load(0.1, uses, 0.4, 0, lambda: 2, lambda: 0.3, lambda _: True, helper_cores)
+    assert [adapt(load, 2, has_backlog=True) for _ in range(4)][-1] == limit
+
+
+def test_one_reading_without_a_runnable_task_does_not_widen_a_function_that_computes():
+    profile = Profile("load", 2)
+    load = Load(0.025, {profile: Use(0.008, 0.05)}, 0.4, 0, lambda: 2, lambda: 0.2, lambda _: True)
+    for each in [load] * 4 + [load._replace(count_runnable=lambda: 0)]:
+        adapt(each, 2, has_backlog=True)
+    assert profile.width == 2
 
 
 @pytest.mark.parametrize("cores", [1, 2, 8])
