@@ -159,3 +159,24 @@ def test_a_full_or_nearly_full_disk_fails_no_task_and_is_reported_once(cluster, 
     assert all(run.ok and not spilled(run) for run in runs)
     assert np.array_equal(runs[0].result("load[2]"), load(2))
     assert caplog.text.count("could not be spilled") == 1
+
+
+def test_spilled_results_are_reused_and_cached_like_others(monkeypatch, tmp_path):
+    monkeypatch.setattr(memory, "CHECK_EVERY", 1)
+    for cache in (None, tmp_path):
+        with af.Cluster(masters=1, cache=cache) as cluster:
+            first, other = (cluster.submit(job(count)).wait(SOON) for count in (4, 12))
+            settle(cluster)
+            assert spilled(first)
+            again = cluster.submit(job(reader=np.max), reuse=None if cache else first).wait(SOON)
+            assert again.result() == [0, 1, 2, 3]
+            assert len(cluster.plane().runs[again.id].history) == 4
+            assert np.array_equal(other.result("read[1]"), -load(1))
+
+
+def test_a_task_that_stores_a_result_spills_as_much_if_the_spiller_is_behind(cluster, monkeypatch):
+    monkeypatch.setattr(memory, "CHECK_EVERY", 1)
+    cluster._backend.calls.objects._spiller.close()
+    runs = [cluster.submit(job(reader=len)).wait(SOON) for _ in range(2)]
+    assert cluster.map(load, range(4)).wait(SOON).ok
+    assert [len(spilled(run)) for run in runs] == [4, 0]
