@@ -13,7 +13,6 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
-from operator import countOf
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.garbage import gc_paused
@@ -87,26 +86,23 @@ class _Rule(NamedTuple):
 
 
 def _size_if_small(value: Any) -> int:
-    size, waiting, size_of = 0, [value], sys.getsizeof
-    for each in waiting:
-        kind = type(each)
-        if kind in ATOMS:
-            size += size_of(each)
-            continue
-        own_size, parts = _BUILT_IN_RULES.get(kind) or _rule_for(kind)
-        size += own_size(each)
-        if size > MAX_BYTES:  # this also ends the walk through a value that contains itself
-            return 0
-        inner = [*parts(each)]
-        # Many atoms of one type, such as words, are measured in C, in a fifth of the time.
-        if (
-            len(inner) > 8
-            and (atom := type(inner[0])) in ATOMS
-            and countOf(map(type, inner), atom) == len(inner)
-        ):
-            size += sum(map(atom.__sizeof__, inner))
-        else:
-            waiting += inner
+    """Measure one level of nesting and one type at a time, so that the loops over words or records run in C."""
+    size, level = 0, [value]
+    while level:
+        kinds: set[Any] = set(map(type, level))
+        below: list[Any] = []
+        for kind in kinds:
+            alike = level if len(kinds) == 1 else [each for each in level if type(each) is kind]
+            if kind in ATOMS:
+                size += sum(map(kind.__sizeof__, alike))
+                continue
+            own_size, parts = _BUILT_IN_RULES.get(kind) or _rule_for(kind)
+            size += sum(map(own_size, alike))
+            if size > MAX_BYTES:  # this also ends the walk through a value that contains itself
+                return 0
+            for each in alike:
+                below += parts(each)
+        level = below
     return size if size <= MAX_BYTES else 0
 
 
