@@ -104,6 +104,8 @@ class _Echo(BaseHTTPRequestHandler):
         self.send_header("Content-Language", self.path)
         self.send_header("Content-Length", str(len(body)))
         self.send_header("Set-Cookie", f"visit={self.client_address[1]}; HttpOnly")
+        if self.path.endswith("/login") and "sessionid" not in self.headers.get("Cookie", ""):
+            self.send_header("Set-Cookie", f"sessionid={self.client_address[1]}; HttpOnly")
         self.end_headers()
         self.wfile.write(body)
 

@@ -153,6 +153,22 @@ def test_timeouts_retries_and_a_servers_cookies_count_neither_in_a_global_nor_in
     assert [hits(30, 0), hits(60, 0), hits(60, 1)] == [[False, False], [True, True], [False, False]]
 
 
+@pytest.mark.parametrize("make", ["requests.Session", "httpx.Client"])
+def test_a_session_that_is_passed_does_not_get_the_results_of_another_login(book, cluster, url, make):
+    names = book.restart(
+        f"import httpx, requests\nmake = {make}\ndef ask(s): return s.get('{url}/login').text"
+    )
+
+    def hits(session):
+        return [bool(cached_tasks(cluster.submit(names["ask"], session))) for _ in range(2)]
+
+    with names["make"]() as anonymous, names["make"]() as one, names["make"]() as other:
+        assert hits(anonymous) == [False, True], "a cookie that a task received does not count"
+        for session in (one, other):
+            names["ask"](session)
+            assert hits(session) == [False, True]
+
+
 def test_the_cookies_of_a_server_count_in_a_result_and_for_code_that_reads_them(book, cluster, url):
     names = book.restart(
         "import requests\ndef login(url):\n with requests.Session() as s: s.get(url); return s\n"

@@ -14,19 +14,27 @@ import fnmatch
 import functools
 import inspect
 import json
+import re
+import weakref
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
 from agentflow._util.slots import slots_of
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 
-__all__ = ["client_parts", "configuration_of", "cookies_given", "named_class", "part_used"]
+__all__ = ["client_parts", "configuration_of", "cookies_given", "login_cookies", "named_class", "part_used"]
 
 _Rule: TypeAlias = tuple[str, ...] | Callable[[Any], tuple[Any, ...] | None]
 """The attributes that do not count, or a function that returns the parts that do."""
 
 _Filters: TypeAlias = dict[str, Callable[[Any], Any] | None]
 """By the name of an attribute, a function that returns what counts of it; None if nothing does."""
+
+_LOGIN: Final = re.compile(
+    "sess|sid|auth|token|jwt|log_?in|logged|user|account|identity|remember", re.IGNORECASE
+)
+_first_logins: Final[weakref.WeakKeyDictionary[Any, list[Any]]] = weakref.WeakKeyDictionary()
+"""The places of each client's `login_cookies`. Any thread adds to it, in single operations."""
 
 
 def configuration_of(value: Any) -> tuple[Any, ...] | None:
@@ -78,6 +86,16 @@ def cookies_given(jar: Any) -> tuple[Any, ...]:
             # These are the defaults of `cookies.set` in requests and httpx.
             or (each.domain_initial_dot and each.discard and each._rest == {"HttpOnly": None})
         )
+
+
+def login_cookies(client: Any) -> tuple[Any, ...]:
+    """Return the cookies that may say who is logged in, among those that a client had before any task used it."""
+    cookies = vars(client).get("cookies", vars(client).get("_cookies"))
+    if (jar := getattr(cookies, "jar", cookies)) is None:
+        return ()
+    with jar._cookies_lock:
+        found = {(each.domain, each.path, each.name): each.value for each in jar if _LOGIN.search(each.name)}
+    return tuple((place, found.get(place)) for place in _first_logins.setdefault(client, sorted(found)))
 
 
 def part_used(value: Any, attribute: str) -> Any:

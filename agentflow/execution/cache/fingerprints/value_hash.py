@@ -24,7 +24,7 @@ from typing import Any, Final
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.execution.cache.fingerprints.code_origin import installed_name, is_local
-from agentflow.execution.cache.fingerprints.configuration import client_parts, named_class
+from agentflow.execution.cache.fingerprints.configuration import client_parts, login_cookies, named_class
 from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.fingerprints.value_parts import (
     METHODS,
@@ -274,7 +274,9 @@ class ValueHash:
                 self.add(named_class(type(value)))
             parts = parts_of(value)
             if not self.has_whole_clients and (filtered := client_parts(type(value), parts)):
-                parts, self.has_filtered_client = filtered, True
+                # Passing a session is how a program names an account, which must not get the results of another.
+                logins = login_cookies(value) if isinstance(self, ArgumentHash) else ()
+                parts, self.has_filtered_client = (*filtered, *logins), True
             self.add(parts)
 
 
