@@ -300,6 +300,7 @@ def test_a_function_that_seeds_the_global_generator_is_cached(book, cluster):
 
 
 @pytest.mark.parametrize("change", ["RATES = [3]", "RATES[0] = 3", "def rate(): return 3", "SCALE = 3"])
+@pytest.mark.filterwarnings("ignore:.* was assigned while calls")
 def test_a_result_is_not_stored_if_its_code_changed_before_it_ran(book, cluster, change):
     source = "RATES = [1]\ndef rate(): return RATES[0]\ndef task(_): return rate()"
     source = "SCALE = 1\ndef task(_): return SCALE" if "SCALE" in change else source

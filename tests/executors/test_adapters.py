@@ -9,6 +9,7 @@ import itertools
 import logging
 import os
 import pickle
+import random
 import runpy
 import signal
 import subprocess
@@ -869,3 +870,12 @@ def test_the_scheduler_of_dask_retains_no_result_in_its_events(two_threads):
     with af.Cluster(masters=1, executor=two_threads) as cluster:
         assert cluster.map(str.upper, ["private"] * 20).result(timeout=SOON) == ["PRIVATE"] * 20
     assert not [topic for topic, events in two_threads.get_events().items() if "PRIVATE" in str(events)]
+
+
+def test_task_seed_gives_the_numbers_of_any_other_executor(cluster):
+    def draws(on, **options):
+        return on.map(lambda _: (random.random(), np.random.rand()), range(4), task_seed=1, **options).result(
+            timeout=SOON
+        )
+
+    assert draws(cluster) == draws(cluster, chunksize=3) == draws(af.Simulation(masters=1, workers=1))

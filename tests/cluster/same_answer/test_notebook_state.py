@@ -202,6 +202,14 @@ def test_a_generator_that_several_tasks_take_is_warned_of(way, rng):
         way.map(lambda _, rng: rng.random(), ITEMS, rng=rng)
 
 
+def test_task_seed_gives_the_same_numbers_everywhere(way):
+    def draw(_):
+        return random.random(), np.random.rand()
+
+    expected = af.Simulation(masters=1, workers=1).map(draw, ITEMS, task_seed=1).result()
+    assert way.map(draw, ITEMS, task_seed=1) == expected
+
+
 def test_a_generator_for_each_task_gives_the_numbers_of_a_loop(way):
     def draw(rng):
         return rng.random()
