@@ -459,8 +459,8 @@ def test_numpy_numbers_have_the_digest_of_their_parts_without_being_taken_apart(
         )
         return survey.digest_of(lambda: value), survey.parts, argument.digest_of(value), argument.installed
 
+    monkeypatch.setattr(value_hash, "_templates", {})
     with monkeypatch.context() as slow:
-        slow.setattr(value_hash, "_templates", {})
         slow.setattr(value_hash, "_is_numpy_number", lambda _: False)
         expected = hashed(numbers), hashed(others)
     assert (hashed(numbers), hashed(others)) == expected
