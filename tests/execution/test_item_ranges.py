@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import decimal
+import io
 import pickle
 import sys
 import threading
@@ -11,6 +12,7 @@ import time
 import pytest
 
 import agentflow as af
+from agentflow.execution.cache.observing import facts
 from agentflow.execution.slot_lending import is_in_task
 
 SEEN = contextvars.ContextVar("seen", default=None)
@@ -133,3 +135,27 @@ def test_items_that_read_files_are_reported_as_ranges_and_keep_their_own_facts(e
         again = cluster.map(words, paths, reuse=first)
         assert again.result(timeout=60) == list(map(words, paths))
         assert cluster.read(lambda: [row.task for row in cluster.plane().runs[again.id].history]) == [200]
+
+
+@pytest.mark.parametrize("how", ["edited during the call", "read without a hook"])
+def test_reuse_sees_the_change_of_a_file_that_an_item_names(how, tmp_path, monkeypatch):
+    def read_then_edit(path):
+        with open(path, "rb") as file:
+            data = file.read()
+        with io.FileIO(path, "w") as file:  # as another program would
+            file.write(b"edited")
+        return data
+
+    def read_unseen(path):
+        with io.FileIO(path) as file:
+            return file.read()
+
+    monkeypatch.setattr(facts, "SETTLED_SECS", 0.0)  # the stamp of a new file would not be trusted
+    (path := tmp_path / "a.txt").write_bytes(b"old")
+    read = read_unseen if how == "read without a hook" else read_then_edit
+    with af.Cluster(workers=1) as cluster:
+        first = cluster.map(read, [path])
+        assert first.result(timeout=60) == [b"old"]
+        if read is read_unseen:
+            path.write_bytes(b"edited")
+        assert cluster.map(read, [path], reuse=first).result(timeout=60) == [b"edited"]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import os
 import sys
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -40,7 +39,6 @@ _BOOKKEEPERS: Final = (
 """The modules whose files are neither a call's input nor its output."""
 
 _HOOKS: Final = ("agentflow.execution.cache.observing", "agentflow.execution.global_state")
-_HERE: Final = os.path.join(os.path.dirname(__file__), "")
 _BOUNDARY: Final = "agentflow.execution.attempt"
 
 Definition: TypeAlias = tuple[str, str, int]
@@ -75,13 +73,11 @@ class Caller(NamedTuple):
         return {module_of(each).partition(".")[0] for each in self.between}
 
 
-def caller() -> Caller:
-    """Examine the stack, up to the start of the task or thread."""
+def caller(skipped: int = 0) -> Caller:
+    """Examine the stack, up to the start of the task or thread. The `skipped` frames are known to be of this package."""
     between: list[FrameType] = []
     user, memos = None, []
-    frame: FrameType | None = sys._getframe(1)
-    while frame is not None and frame.f_code.co_filename.startswith(_HERE):  # the hook itself
-        frame = frame.f_back
+    frame: FrameType | None = sys._getframe(1 + skipped)
     while frame is not None and (module := module_of(frame)) != _BOUNDARY:
         code = frame.f_code
         if is_users(code.co_filename):

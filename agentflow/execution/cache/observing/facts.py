@@ -32,6 +32,7 @@ __all__ = [
     "Fact",
     "broken",
     "files_of",
+    "is_stamp",
     "look",
     "secs_to_settle",
     "settled",
@@ -132,12 +133,7 @@ def settled(facts: Iterable[Fact], spare_secs: float) -> tuple[Fact, ...]:
                 not _size_and_wait(fact.state)[1] and _remembered(fact.path, fact.state) == fact.digest
             )
             fact = fact if is_trusted else msgspec.structs.replace(fact, state=None)
-        elif (
-            spare_secs
-            and not fact.digest
-            and _has_contents(fact)
-            and (size := _size_and_wait(fact.state)[0]) <= spare_bytes
-        ):
+        elif spare_secs and is_stamp(fact) and (size := _size_and_wait(fact.state)[0]) <= spare_bytes:
             spare_bytes -= size
             fact = msgspec.structs.replace(fact, digest=_digest(fact.path, fact.state))
         found.append(fact)
@@ -188,8 +184,9 @@ def _of_names(names: Iterable[str]) -> bytes:
     return hashlib.sha256(os.fsencode("\0".join(kept))).digest()
 
 
-def _has_contents(fact: Fact) -> bool:
-    return fact.aspect in _OF_CONTENTS and fact.state not in _NO_FILE
+def is_stamp(fact: Fact) -> bool:
+    """Return whether a fact describes the contents of a file by its stamp alone."""
+    return not fact.digest and fact.aspect in _OF_CONTENTS and fact.state not in _NO_FILE
 
 
 def _size_and_wait(stamp: bytes | None) -> tuple[int, float]:

@@ -25,6 +25,7 @@ from agentflow.execution.cache.observing.facts import (
     Aspect,
     Fact,
     files_of,
+    is_stamp,
     look,
     settled,
     shown,
@@ -127,26 +128,25 @@ class FileLog:
         self._made_by_memos: set[str] = set()
         self._deferred: set[tuple[str, Aspect, str]] = set()
         """The facts in `files_of_memo` that it has set to None."""
-        self._latest: tuple[str, str, str] = "", "", ""
-        """The latest argument of `path_of`, the working directory if it matters, and the result. Most are asked for twice."""
+        self._paths: dict[str, str] = {}
+        """What each local path has first stood for."""
 
     def path_of(self, source: Any) -> str:
         """Return the absolute path in an argument, or "" if it names none of the user's files."""
-        latest, folder, path = self._latest
-        if source is latest and (not folder or folder == original_of(os.getcwd)()):
-            return path
-        if not (path := local_path(source)):
+        path = given = local_path(source)
+        if not path:
             return ""
-        folder = ""
         if not os.path.isabs(path):
-            self.is_relative, folder = True, original_of(os.getcwd)()
-            path = os.path.join(folder, path)
-        if ".." in path:  # after a symbolic link, it does not lead back
-            return _data_path(os.path.realpath(path))
-        path = _data_path(path)
-        if type(source) is str:
-            self._latest = source, folder, path
+            self.is_relative = True
+            path = os.path.join(original_of(os.getcwd)(), path)
+        # After a symbolic link, ".." does not lead back.
+        path = _data_path(os.path.realpath(path) if ".." in path else path)
+        self._paths.setdefault(given, path)
         return path
+
+    def has_read(self, name: str) -> bool:
+        """Return whether the contents of a file were read by this name."""
+        return (Aspect.CONTENTS, self._paths.get(name)) in self._inputs
 
     def read(self, aspect: Aspect, path: str, memos: Sequence[str] = ()) -> None:
         """Note an input, also for the memoized functions that are running."""
@@ -205,6 +205,10 @@ class FileLog:
 
     def close(self, memos: Sequence[str], window: Window | None) -> tuple[list[Fact], str]:
         """Return the facts, and the reason if the result must not be stored. The call can reach the functions `memos`."""
+        has_only_read = not (memos or window or self._outputs or self._folders or self._named)
+        if has_only_read and not self._hashes and all(map(is_stamp, read := [*self._inputs.copy().values()])):
+            # No edit restores a stamp, so `reuse=` finds one that was made during the call.
+            return self._with_folder(read), ""
         for name, aspect, path in self._deferred.copy():
             files_of_memo(name)[aspect, path] = self._look(aspect, path)
         if memos:
@@ -233,9 +237,12 @@ class FileLog:
             facts.append(fact)
         if made:
             facts += self._left_behind(temporary)
+        return self._with_folder(facts), ""
+
+    def _with_folder(self, facts: list[Fact]) -> list[Fact]:
         if facts and self.is_relative:
             facts.insert(0, Fact(Aspect.WORKING_DIRECTORY, b"", state_of(Aspect.WORKING_DIRECTORY, "")))
-        return facts, ""
+        return facts
 
     def _look(self, aspect: Aspect, path: str) -> Fact:
         return look(aspect, path, hashes=self._hashes)

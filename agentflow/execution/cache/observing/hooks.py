@@ -107,7 +107,8 @@ def _paths(seen: Observer, sources: Any) -> Iterator[tuple[str, Caller]]:
     """Yield the absolute paths in an argument that count, each with the caller."""
     for source in sources if isinstance(sources, list | tuple) else (sources,):
         if path := seen.files.path_of(source):
-            if (by := caller()).is_bookkeeping:
+            # Every hook runs within `notice`, which this package calls.
+            if (by := caller(skipped=4)).is_bookkeeping:
                 seen.files.logs.add(path)
             else:
                 yield path, by

@@ -178,6 +178,7 @@ class Observation:
         self._files: FileLog | None = None
         self._window: Window | None = None
         self._given: list[str] = []
+        self._named: list[str] | None = None
         self._declared: set[str] = set()
         self._program = ""
         self._is_open = True
@@ -197,7 +198,7 @@ class Observation:
             or may_hold_path(call.args)
             or (call.keywords and may_hold_path(call.keywords.values()))
         ):
-            self.notice(Observation._name, (), {})
+            self.notice(Observation._begin, (), {})
         self.resume()
 
     @property
@@ -239,6 +240,7 @@ class Observation:
 
     def watch(self, places: Sequence[str] = (), program: str = "") -> None:
         """Watch folders for the rest of the call, because native code or another process works for it. The user may have named its `program`."""
+        self._name()
         if program or self._code.mentions_files:
             window = self._open_window()
             WATCH.widen(window, places)
@@ -269,24 +271,31 @@ class Observation:
     def _arguments(self) -> list[Any]:
         return leaves((*self._call.args, *self._call.keywords.values()))
 
-    def _name(self) -> None:
-        """Note the files that the call's arguments and code name, and watch folders if native code may open others."""
-        arguments = self._arguments()
-        files = self._files = FileLog(hashes=self._is_cached)  # the call has no other thread yet
+    def _begin(self) -> None:
+        """Find the names of files among the arguments, and watch folders if native code may open others."""
+        arguments, code = self._arguments(), self._code
+        self._files = FileLog(hashes=self._is_cached)  # the call has no other thread yet
+        is_native = code.is_opaque or is_opaque(function_in(self._call.func))
         for each in arguments:
+            if is_file_name(each):
+                self._given.append(str(each))
             if type(each) is File:
                 self._declared.add(os.path.abspath(each))
-            if is_file_name(each) and (path := files.path_of(str(each))):
-                self._given.append(path)
-                files.name(path)
-        for name in self._code.names:
-            if path := files.path_of(name):
-                files.name(path)
-        has_paths = self._given or self._code.mentions_files or any(places_in(arguments))
-        if has_paths and (
-            self._code.is_opaque or any(map(is_opaque, (function_in(self._call.func), *arguments)))
-        ):
+            is_native = is_native or (type(each) is not str and is_opaque(each))
+        # Most calls open their files through a hook. For `reuse=`, the rest can wait until native code runs or the call ends.
+        if self._is_cached:
+            self._name()
+        if is_native and (code.mentions_files or self._name() or any(places_in(arguments))):
             self._open_window()
+
+    def _name(self) -> list[str]:
+        """Note the files that the call's arguments and code name, once. Return the paths of the former."""
+        if self._named is None:
+            files = self.files
+            self._named = list(filter(None, map(files.path_of, self._given)))
+            for path in (*self._named, *filter(None, map(files.path_of, self._code.names))):
+                files.name(path)
+        return self._named
 
     def _open_window(self) -> Window:
         if self._window is None:
@@ -294,7 +303,7 @@ class Observation:
                 *places_in(self._arguments()),
                 *(place for each in self._hints for place in each.places),
             ]
-            window = WATCH.open(name_of(self._call.func), [*self._given, *map(os.path.abspath, places)])
+            window = WATCH.open(name_of(self._call.func), [*self._name(), *map(os.path.abspath, places)])
             self._window = vars(self).setdefault("_first_window", window)
             if window is not self._window:  # another thread of the call was faster
                 WATCH.close(window)
@@ -309,7 +318,10 @@ class Observation:
         if self._files is None and self._window is None and not memos:
             return Findings((), doubt, randomness, self.has_chart)
         spare_secs = (time.monotonic() - self._began) * HASHING_SHARE * self._is_cached
-        facts, change = self.files.close(memos, self._window)
+        files = self.files
+        if not all(map(files.has_read, self._given + self._code.names)):
+            self._name()
+        facts, change = files.close(memos, self._window)
         if change and self._memo_use is not None:
             change = self._memo_use.outdated_file() or change
         doubt = doubt or change or self._gap(facts)
