@@ -74,6 +74,8 @@ def test_live_values_of_three_times_the_memory_are_spilled(tmp_path, settings, p
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators are left alone")
 @pytest.mark.parametrize("make", ["np.ones(10_000)", "pa.repeat(1.0, 10_000)"])
 def test_the_memory_of_a_released_run_goes_back_to_the_system(tmp_path, make):
+    if pytest.importorskip("pyarrow").default_memory_pool().backend_name == "jemalloc" and "pa." in make:
+        pytest.skip("the allocator of older Arrow returns memory by itself, after some seconds")
     program = f"""
         import psutil, pyarrow as pa
 
