@@ -54,7 +54,7 @@ def warn_of_copied_generators(
         if reached and (is_repeated or not seen.isdisjoint(reached)):
             warnings.warn(
                 f"the tasks of {name_of(call.fn)}() get copies of one random generator, so they draw the same numbers; "
-                "give each its own, as in cluster.map(f, rng.spawn(n)), or pass seeds",
+                "pass each a seed, or with NumPy its own generator, as in cluster.map(f, rng.spawn(n))",
                 CopiedGenerator,
                 stacklevel=level_of_caller(),
             )

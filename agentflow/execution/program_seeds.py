@@ -23,7 +23,7 @@ from agentflow.execution.cache.observing.randomness import NUMPY, PYTHON, only_p
 from agentflow.execution.definitions import functions_in
 from agentflow.execution.global_state.numpy_generator import numpy_state
 
-__all__ = ["STATES", "seeded_generators_in"]
+__all__ = ["STATES", "seeded_generators_in", "seeded_objects_in"]
 
 STATES: Final[dict[str, Callable[[], object]]] = {PYTHON: random.getstate, NUMPY: numpy_state}
 """For each generator, the function that returns its state."""
@@ -53,6 +53,20 @@ def seeded_generators_in(functions: Sequence[FunctionType], roots: Sequence[Any]
     found |= {name: True for name, names in variables.items() if not only_pauses(functions, names)}
     found = {name: is_direct for name, is_direct in found.items() if is_seeded(name)}
     return {} if found and any(map(_sets_seed, functions_in(roots))) else found
+
+
+def seeded_objects_in(functions: Sequence[FunctionType]) -> dict[str, Any]:
+    """Return the generators from `default_rng(seed)` that functions use, by their variables."""
+    kind = getattr(sys.modules.get(NUMPY), "Generator", None)
+    found = {}
+    for fn in functions:
+        for use in reading_of(fn.__code__).uses:
+            if type(rng := value_of(use, fn, cells_of(fn))) is kind:
+                entropy = getattr(rng.bit_generator.seed_seq, "entropy", None)
+                # Without a seed, NumPy takes 128 bits from the system.
+                if type(entropy) is int and entropy < 2**64 and not only_pauses(functions, {use.name}):
+                    found[use.name] = rng
+    return found
 
 
 def is_seeded(generator: str) -> bool:

@@ -7,11 +7,12 @@ follows only when one of them has changed.
 
 from __future__ import annotations
 
-import functools
 import operator
+import pickle
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property, partial
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -26,7 +27,7 @@ from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.compile import CallTable, two_of_each
 from agentflow.execution.definitions import definitions_in, functions_called, functions_in, is_users_function
-from agentflow.execution.program_seeds import STATES, seeded_generators_in
+from agentflow.execution.program_seeds import STATES, seeded_generators_in, seeded_objects_in
 from agentflow.executors.task_warnings import show_filtered
 
 __all__ = ["GlobalsWatch", "SharedGlobals"]
@@ -51,6 +52,10 @@ _REFITTED: Final = (
 _DRAWN: Final = (
     "the program has seeded {name}, but concurrent calls of {fn}() draw other numbers from it in each run. "
     "cluster.map(fn, items, task_seed=1) gives each call a repeatable stream"
+)
+_SHARED: Final = (
+    "concurrent calls of {fn}() share the generator `{name}`, so they draw other numbers in each run. Create it in the "
+    "function, as in {name} = np.random.default_rng(np.random.randint(2**31)), and submit that with task_seed=1"
 )
 
 
@@ -105,13 +110,12 @@ class SharedGlobals:
         # An initializer may assign the variables or seed the generators.
         if table.settings.initializer or not code.functions:
             return
-        warn, seeds = functools.partial(self._warn, code), table.settings.seeds
+        warn, seeds = partial(self._warn, code), table.settings.seeds
         # The cache has its own warning of draws.
         is_covered = (seeds and seeds.find(at)) or (table.cache and at not in run.uncached)
         generators = code.generators if is_concurrent and not is_covered else {}
-        if (
-            self._sends_functions()
-        ):  # the other processes have copies of the variables, and their draws are not seen
+        # The other processes have copies of the variables, and their draws are not seen.
+        if self._sends_functions():
             for name in filter(generators.get, generators):
                 warn(_DRAWN, name)
             return
@@ -120,24 +124,26 @@ class SharedGlobals:
             watch.variables[number] = _Variables(code, warn)
         options = run.options[run.option_of[at] if run.option_of else 0]
         is_serial = not is_concurrent or options.locks or (options.cap and options.cap.count == 1)
-        if not is_serial and (generators or code.models) and self._count_slots(options.group) > 1:
-            watch.suspects[number] = [
-                *(
-                    _Suspect(STATES[name], operator.eq, 1, functools.partial(warn, _DRAWN, name))
-                    for name in generators
-                ),
-                *(
-                    _Suspect(
-                        each.attributes, _are_same, each.changes, functools.partial(warn, _REFITTED, name)
-                    )
-                    for name, each in code.models.items()
-                ),
-            ]
+        if is_serial:
+            return
+        suspects = [
+            _Suspect(STATES[name], operator.eq, 1, partial(warn, _DRAWN, name)) for name in generators
+        ]
+        for name, rng in code.own_generators.items():
+            suspects.append(
+                _Suspect(partial(pickle.dumps, rng), operator.eq, 1, partial(warn, _SHARED, name))
+            )
+        for name, model in code.models.items():
+            suspects.append(
+                _Suspect(model.attributes, _are_same, model.changes, partial(warn, _REFITTED, name))
+            )
+        if suspects and self._count_slots(options.group) > 1:
+            watch.suspects[number] = suspects
 
     def _warn(self, code: _Code, template: str, name: str) -> None:
         """Warn at the function's definition. Whatever the filters are, this fails no call."""
         text, fn, token = template.format(fn=name_of(code.fn), name=name), code.functions[0], object()
-        if self._warned.setdefault(template if template is _DRAWN else text, token) is token:
+        if self._warned.setdefault(_DRAWN + fn.__qualname__ if template is _DRAWN else text, token) is token:
             place = fn.__code__.co_filename, fn.__code__.co_firstlineno
             show_filtered(text, UserWarning, *place, str(fn.__module__), {})
 
@@ -201,15 +207,19 @@ class _Code:
         self.fn = call.fn
         self.roots = [function_in(call.fn), *filter(is_users_function, (*call.args, *call.kwargs.values()))]
 
-    @functools.cached_property
+    @cached_property
     def functions(self) -> list[FunctionType]:
         return functions_called(self.roots)
 
-    @functools.cached_property
+    @cached_property
     def generators(self) -> dict[str, bool]:
         return seeded_generators_in(self.functions, self.roots)
 
-    @functools.cached_property
+    @cached_property
+    def own_generators(self) -> dict[str, Any]:
+        return seeded_objects_in(self.functions)
+
+    @cached_property
     def variables(self) -> list[tuple[dict[str, Any], str]]:
         """The globals that it only reads, each with its namespace."""
         uses = [(fn.__globals__, use) for fn in self.functions for use in reading_of(fn.__code__).uses]
@@ -221,22 +231,22 @@ class _Code:
         }
         return list(found.values())
 
-    @functools.cached_property
+    @cached_property
     def models(self) -> dict[str, _Model]:
         """The estimators that it may fit, by their variables."""
         names = {name for fn in self.functions for name in reading_of(fn.__code__).names}
         found: dict[str, _Model] = {}
-        for fn in () if names.isdisjoint(_FITS) else self.functions:
+        for fn in self.functions:
             for use in reading_of(fn.__code__).uses:
                 kind = type(value := value_of(use, fn, cells_of(fn)))
                 if hasattr(kind, "acquire"):  # the calls take turns under a lock
                     return {}
                 if not (hasattr(kind, "set_params") and kind.__dictoffset__):
                     continue
-                is_fitted = not _FITS.isdisjoint(use.path or ())
+                is_fitted = use.is_store or not _FITS.isdisjoint(use.path or ())  # as in `svc.C = C`
                 if is_fitted and use.is_unconditional:
                     found[use.name] = _Model(value, 1)
-                elif is_fitted or names.isdisjoint(("clone", "deepcopy")):
+                elif is_fitted or (names & _FITS and names.isdisjoint(("clone", "deepcopy"))):
                     # One call or the program may fit it, which is seen once during the fit and once after it.
                     found.setdefault(use.name, _Model(value, 3))
         return found

@@ -107,6 +107,9 @@ from sklearn.linear_model import Ridge
 X, y, lock = np.eye(3), [1, 2, 3], threading.Lock()
 model, models = Ridge().fit(X, y), [Ridge() for _ in range(8)]
 def evaluate(estimator, alpha): return estimator.set_params(alpha=alpha).fit(X, y).score(X, y)
+def assigning(alpha):
+    model.alpha = alpha
+    return clone(model).alpha
 def locked(alpha):
     with lock: return model.fit(X, y).score(X, y)
 for _ in range(2):
@@ -126,6 +129,7 @@ for _ in range(2):
         ("lambda a: evaluate(models[a - 1], a)", "", 0),
         ("lambda a: Ridge().fit(X, model.predict(X))", "", 0),
         ("locked", "", 0),
+        ("assigning", "", 1),
     ],
 )
 def test_only_concurrent_fits_of_one_model_get_a_warning(run_cell, fn, options, count):
@@ -139,7 +143,7 @@ random.seed(17)
 class Net:
     def reset(self): self.weight = np.random.rand()
     def predict(self, x): return x
-net = Net()
+net, rng, unseeded = Net(), np.random.default_rng(0), np.random.default_rng()
 for _ in range(2):
     cluster.map({}, range(4), {}).result(timeout=SOON)
 """
@@ -150,6 +154,9 @@ for _ in range(2):
     [
         ("lambda x: np.random.rand()", "", 1),
         ("lambda x: random.random()", "", 1),
+        ("lambda x: rng.random()", "task_seed=1", 1),
+        ("lambda x: unseeded.random()", "", 0),
+        ("lambda x: time.sleep(0 * rng.random())", "", 0),
         ("lambda x: net.reset()", "chunksize=2", 1),
         ("lambda x: pd.Series(range(9)).sample(3)", "", 1),
         ("lambda x: np.random.rand()", "task_seed=1", 0),
@@ -163,6 +170,11 @@ for _ in range(2):
 )
 def test_only_concurrent_draws_from_the_seeded_generators_get_a_warning(run_cell, fn, options, count):
     assert ["task_seed=" in text for text in run_cell(DRAWING.format(fn, options))] == [True] * count
+
+
+def test_each_function_that_draws_gets_its_own_warning(run_cell):
+    source = DRAWING.format("lambda x: net.reset()", "") + "cluster.map(Net.reset, [net, net]).wait(SOON)"
+    assert len(run_cell(source)) == 2
 
 
 def test_a_program_that_has_not_seeded_may_draw(run_cell):
