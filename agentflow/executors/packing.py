@@ -23,7 +23,7 @@ _PICKLED = Links(
     {"function", "argument", "owner", "closure", "default", "global", "key", "item", "attribute"}
 )
 CREATE_IN_TASK = "make it inside the task (with @af.once_per_process, once for all tasks of a process)"
-ADVICE = f"{CREATE_IN_TASK}, or run the task with executor='threads'"
+ADVICE = f"{CREATE_IN_TASK}, or use af.Cluster(executor='threads')"
 _LIST = "it can be read only once; make a list of its items"
 _MANAGER = "share one from multiprocessing.Manager() instead, such as its Lock() or Queue()"
 
@@ -60,7 +60,7 @@ def pack(
     ...
     agentflow.errors.Unpicklable: the call cannot be sent to another process: argument 1 of print(), item 1
     (a lock) cannot be pickled (...); make it inside the task (with @af.once_per_process, once for all tasks
-    of a process), or run the task with executor='threads'
+    of a process), or use af.Cluster(executor='threads')
     """
     try:
         return dumps(value, buffer_callback, links)
