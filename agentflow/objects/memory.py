@@ -385,10 +385,10 @@ class MemoryStore(ObjectStore):
         with self._spilling:
             stored_bytes = self._unchecked_bytes
             self._unchecked_bytes, self._check_at = 0, time.monotonic() + CHECK_EVERY_SECS
-            if (
-                stored_bytes >= CHECK_EVERY
-            ):  # or tasks could fill the memory faster than the spiller empties it
-                self._spill_spare(stored_bytes)
+            # Tasks could otherwise fill the memory faster than the spiller empties it.
+            if stored_bytes >= CHECK_EVERY and self._spare_bytes > self._allowance_bytes:
+                with self.headroom.stall():
+                    self._spill_spare(stored_bytes)
             if (limit := self._limit) is None:
                 return
             excess = limit.excess(self._spillable_bytes)

@@ -6,11 +6,14 @@ limits. What other processes of a cgroup use, such as other kernels and worker p
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import math
 import re
 import sys
+import time
 import weakref
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -136,6 +139,20 @@ class Headroom:
     def __init__(self) -> None:
         self._spilled: weakref.WeakSet[TemporaryValue] = weakref.WeakSet()
         self._most = math.inf
+        self._stalled_until = -math.inf
+
+    @contextlib.contextmanager
+    def stall(self) -> Iterator[None]:
+        """Mark a block during which tasks cannot store their results. Only one thread may be in it."""
+        self._stalled_until = math.inf
+        try:
+            yield
+        finally:
+            self._stalled_until = time.perf_counter()
+
+    def has_stalled(self, secs: float) -> bool:
+        """Return whether tasks may have waited for the store in the last `secs`."""
+        return time.perf_counter() - secs < self._stalled_until
 
     def note_spill(self, value: TemporaryValue, room_bytes: int) -> None:
         """Record a spilled value, and lower the estimate to the number of tasks that fit in `room_bytes`."""

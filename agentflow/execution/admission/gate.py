@@ -194,9 +194,12 @@ class AdmissionGate:
                 if self._is_closed or not self._is_crowded():
                     self._watcher = None
                     return
-            # Outside the lock, because both may read files.
-            exempt = uncounted(batches, self._line.uncounted)
-            limit = adapt(load, self._cores, has_backlog=bool(self._runners))
+            exempt, limit = self._line.uncounted, None
+            # Tasks that wait for the store look like downloads, but more of them would only take more memory.
+            if not self._headroom.has_stalled(load.secs):
+                # Outside the lock, because both may read files.
+                exempt = uncounted(batches, exempt)
+                limit = adapt(load, self._cores, has_backlog=bool(self._runners))
             with self._lock:
                 self._line.uncounted = exempt
                 # Batches that sleep beside one that computes would be taken for its rivals at the GIL.

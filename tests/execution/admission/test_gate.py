@@ -158,3 +158,15 @@ def test_an_urgent_call_overtakes_tasks_that_hold_slots_at_the_gate():
         assert all(run.result(timeout=60))
         assert sorted(calls.get() for _ in range(calls.qsize())) == list(range(40))
         assert cluster.check()
+
+
+def test_no_more_tasks_start_because_the_running_ones_wait_for_the_store(monkeypatch):
+    monkeypatch.setattr(line, "SERIAL_PATIENCE_SECS", 1000)
+    readings, barrier = threading.Semaphore(0), threading.Barrier(16)
+    monkeypatch.setattr(meter.Meter, "find_sleepers", lambda _: readings.release())
+    with af.Cluster() as cluster:
+        with cluster._backend.calls.objects.headroom.stall():
+            run = cluster.map(lambda _: barrier.wait(60), range(16))
+            assert all(readings.acquire(timeout=10) for _ in range(12))
+            assert barrier.n_waiting <= 2
+        assert run.wait().ok
