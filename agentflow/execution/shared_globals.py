@@ -243,7 +243,9 @@ class _Code:
                     return {}
                 if not (hasattr(kind, "set_params") and kind.__dictoffset__):
                     continue
-                is_fitted = use.is_store or not _FITS.isdisjoint(use.path or ())  # as in `svc.C = C`
+                # The code takes it whole and names one of its attributes, as in `svc.C = C`.
+                may_set = not use.path and not reading_of(fn.__code__).names.isdisjoint(vars(value).copy())
+                is_fitted = may_set or not _FITS.isdisjoint(use.path or ())
                 if is_fitted and use.is_unconditional:
                     found[use.name] = _Model(value, 1)
                 elif is_fitted or (names & _FITS and names.isdisjoint(("clone", "deepcopy"))):
