@@ -496,13 +496,7 @@ class ReadyQueue:
             for task in tasks:
                 self.enter(run, task, at)
             return
-        if (
-            type(tasks) is range
-            and len(tasks) > 1
-            and len(run.options) == 1
-            and not (run.order or run.targets)
-        ):
-            # The items of a map have one lane and one rank.
+        if type(tasks) is range and len(tasks) > 1 and run.is_uniform():
             only = run.options[0]
             lane_of_all = self._lane_of(only, only.priority, 0, run.level)
             self._append(

@@ -323,7 +323,7 @@ class Tables:
         `later` is the rest of its report. Return how many of those completions were applied.
         """
         run, worker, size = returned.run, returned.worker, self.live.size_from(start)
-        is_uniform = is_plain(run) and not (run.lifted or run.order or run.functions)
+        is_uniform = is_plain(run) and run.is_uniform() and not run.functions
         if not size or not is_uniform or self.live[start].batch != returned.batch:
             return 0
         count, unstarted = 0, Settlement.RETURNED

@@ -4,6 +4,7 @@ import heapq
 import random
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -16,6 +17,7 @@ from agentflow.core.control.commands import (
     ErrorReport,
     RegisterWorker,
     Report,
+    Reprioritize,
     RetryRun,
     Settlement,
     SubmitRun,
@@ -207,6 +209,10 @@ def test_the_items_of_maps_leave_the_plane_as_any_other_tasks_would():
                 ops.append(
                     ClientOp("c", 3 + at, 1, rng.choice([CancelRun("run-2"), RetryRun("run-1", (), True)]))
                 )
+            elif planes[0].live and rng.random() < 0.15:
+                live = rng.choice(list(planes[0].live.values()))
+                tasks = rng.choice([None, (f"t{live.task}",), (f"t{live.task}",)])
+                ops.append(ClientOp("c", 3 + at, 1, Reprioritize(live.run.id, rng.randint(1, 4), tasks)))
             for worker in planes[0].workers.values():
                 ended = list(worker.running)[: rng.randrange(80)]
                 if rng.random() < 0.2:  # repeated, ended already, or another worker's
@@ -227,7 +233,8 @@ def test_the_items_of_maps_leave_the_plane_as_any_other_tasks_would():
     assert in_ranges > 300
 
 
-def test_a_batch_that_is_cut_short_keeps_its_ranges():
+@pytest.mark.parametrize("has_urgent_item", [False, True])
+def test_a_batch_that_is_cut_short_keeps_its_ranges_unless_its_priorities_differ(has_urgent_item):
     plane, ids = Plane(), tuple(map(str, range(3000)))
     run = SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(),))
     plane.apply(Batch(0.0, (RegisterWorker("w", 1, slots=1, takes_batches=True), ClientOp("c", 1, 1, run))))
@@ -238,10 +245,17 @@ def test_a_batch_that_is_cut_short_keeps_its_ranges():
     while len(plane.live) < 100:
         report(*[Completion(each, Settlement.COMPLETED, 0.0, 0.0) for each in plane.live])
     attempts = list(plane.live)
+    task = plane.live[attempts[50]].task
+    if has_urgent_item:
+        plane.apply(Batch(0.0, (ClientOp("c", 2, 1, Reprioritize("run-1", 4, (ids[task],))),)))
     report(
         CompletedRange.of(attempts[0], *[[0] * 20] * 4),
         *[Completion(each, Settlement.RETURNED, 0.0, 0.0) for each in attempts[21:]],
     )
     plane.check_invariants()
     assert list(plane.live) == [attempts[20]]
-    assert [len(lane.tasks) for lane in plane.queue.lanes()] == [3]
+    if has_urgent_item:
+        report(Completion(attempts[20], Settlement.COMPLETED, 0.0, 0.0))
+        assert next(iter(plane.live.values())).task == task
+    else:
+        assert [len(lane.tasks) for lane in plane.queue.lanes()] == [3]
