@@ -37,8 +37,12 @@ THREAD_VARIABLES: Final = (
 
 def core_count() -> int:
     """Return the number of cores that this process may use, given its affinity and its CPU quotas."""
+    try:
+        loky = import_loky()
+    except ModuleNotFoundError:  # it is not installed in a browser, where Python has one core
+        return 1
     # loky reads only the quota of the root group, which is a container's but not a systemd unit's.
-    return min([int(import_loky().cpu_count()), *cgroups.core_limits()])
+    return min([int(loky.cpu_count()), *cgroups.core_limits()])
 
 
 def import_loky() -> ModuleType:
