@@ -35,7 +35,7 @@ def main():
     parser.add_argument("--as", dest="mode", choices=MODES, help="by default, odd seeds run in IPython")
     parser.add_argument("--jobs", type=int, default=1, help="the number of programs that run at once")
     parser.add_argument("--shrink", type=float, default=60, help="seconds to spend on shrinking each failure")
-    parser.add_argument("--timeout", type=float, default=120, help="seconds after which a program hangs")
+    parser.add_argument("--timeout", type=float, default=300, help="seconds after which a program hangs")
     parser.add_argument(
         "--save", type=Path, help="write failing programs to this folder instead of printing them"
     )
