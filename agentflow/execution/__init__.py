@@ -30,7 +30,7 @@ Running:
 
 - `launcher`, `worker_runner`, `batch_run`, `batch_calls`, `call_runner` and `attempt` are the steps above. `work` is the
   worker's side of a running batch, and `failures` converts exceptions to reports.
-- The package `admission` decides when a batch starts on a thread. `advice` reports losses that the user can avoid.
+- The package `admission` decides when a batch starts on a thread.
 - `inline_charts` warns of a chart that is shown in a worker process.
 - `lazy_arguments` copies only the rows that a call looks up in a long table.
 - `shipping` packs calls and values for a worker process, and `process_batch` runs a batch there. It shares
