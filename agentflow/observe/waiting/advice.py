@@ -20,6 +20,9 @@ ROWS_PER_SEC: Final = 1500
 
 SAMPLE: Final = 2000
 
+SHORT_SECS: Final = 2 * ITEM_SECS
+"""The recorded time of a call that is as long as its scheduling. It includes the worker's wrapper, which chunks also save."""
+
 
 def halving_option(run: RunFacts, waited_s: float) -> str:
     """Return the option as code, or an empty string. Only a sample is read of a run that is too large to explain."""
@@ -42,7 +45,7 @@ def _chunks(run: RunState, slots: int) -> str:
         return ""
     took = list(map(_secs, rows))
     # A few long calls among them may be what takes the time.
-    if (typical := median_low(took)) > ITEM_SECS or sum(took) > ITEM_SECS * len(took) + CHUNK_SECS:
+    if (typical := median_low(took)) > SHORT_SECS or sum(took) > SHORT_SECS * len(took) + CHUNK_SECS:
         return ""
     return chunksize_for(typical, len(run.ids) / slots)
 
