@@ -12,8 +12,9 @@ import agentflow as af
 
 
 @pytest.fixture(autouse=True)
-def unseeded_program():
-    """Here the seeds of the program count."""
+def unseeded_program(monkeypatch):
+    """Here the seeds of the program count, but not those in the cells of earlier tests."""
+    monkeypatch.setattr(linecache, "cache", {})
 
 
 @pytest.fixture
