@@ -187,7 +187,8 @@ class _Context(Context):
 
     def set_timer(self, name: str, seconds: Any) -> None:
         drawn = seconds if type(seconds) is SymbolicDraw else None
-        if drawn is not None and drawn.low < 0:
+        # Once time passes, a timer fires at its deadline, so the search and the replay need the same duration.
+        if drawn is not None and (drawn.low < 0 or self.random.observer.model.time):
             drawn.force()
         super().set_timer(name, seconds if drawn is None else drawn.high)
         timers = state_of(self).timers
