@@ -12,7 +12,7 @@ Invariant: no callback can observe the name of a second twin, or the order in wh
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -25,7 +25,7 @@ from agentflow.core.callbacks import Build, CallbackMachine
 from agentflow.core.context import Context, plain_copy
 from agentflow.core.machine import Answer, Effect, Event, Note, Received, Send
 from agentflow.core.stable import Stable
-from agentflow.core.topology import Topology
+from agentflow.core.topology import Topology, neighbours
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
@@ -81,6 +81,20 @@ class SystemModel(msgspec.Struct, frozen=True):
     def is_correct(self, name: NodeId) -> bool:
         """Return whether a node is not a twin."""
         return self.identity(name) not in self.byzantine
+
+    def links(self, topology: Topology, names: Sequence[NodeId]) -> dict[NodeId, tuple[NodeId, ...]]:
+        """Return the nodes to which each node can send. Twins share one place in the topology.
+
+        Examples
+        --------
+        >>> SystemModel(byzantine=("a",)).links("line", ["a", "a'", "b", "c"])
+        {'a': ('b',), "a'": ('b',), 'b': ('a', "a'", 'c'), 'c': ('b',)}
+        """
+        around = neighbours(topology, [name for name in names if self.identity(name) == name])
+        return {
+            name: tuple(to for other in around[self.identity(name)] for to in self.receivers(name, other))
+            for name in names
+        }
 
     def receivers(self, source: NodeId, to: NodeId) -> tuple[NodeId, ...]:
         """Return the nodes that get a copy of a message to the identity `to`."""
@@ -195,14 +209,13 @@ def checked_system(
     rounds: Any,
     byzantine: Any,
     nodes: Mapping[NodeId, Callable[[], Any]],
-    topology: Topology,
     restart: Any = True,
 ) -> tuple[SystemModel, dict[NodeId, Callable[[], Any]]]:
     """Validate `rounds=`, `byzantine=` and `restart=`. Return the model, and the nodes with each twin after the first.
 
     Examples
     --------
-    >>> system, nodes = checked_system(None, "a", {"a": dict, "b": dict}, "complete")
+    >>> system, nodes = checked_system(None, "a", {"a": dict, "b": dict})
     >>> system, list(nodes)
     (SystemModel(rounds=0, byzantine=('a',), restart=True), ['a', "a'", 'b'])
     """
@@ -214,8 +227,6 @@ def checked_system(
     system = SystemModel(count, _checked_names(byzantine, nodes), validate.flag("restart", restart))
     if system and not nodes:
         raise InvalidConfig("rounds= is for custom nodes; pass nodes=", field="rounds")
-    if system.byzantine:
-        system.refuse(topology=topology != "complete")
     for make in nodes.values():
         if isinstance(kind := getattr(make, "func", make), type):
             (_check_round_class if count else _check_asynchronous_class)(kind)

@@ -11,7 +11,7 @@ import random
 import sys
 import types
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
 from agentflow.check.shared_state import SharedState
@@ -19,8 +19,8 @@ from agentflow.core.callbacks import CallbackMachine, callbacks
 from agentflow.core.context import Context
 from agentflow.core.fixed_draws import FixedDraws
 from agentflow.core.machine import Machine
-from agentflow.core.system_model import ASYNCHRONOUS
-from agentflow.core.topology import Topology, named_nodes, neighbours, weights_of
+from agentflow.core.system_model import ASYNCHRONOUS, TWIN
+from agentflow.core.topology import Topology, named_nodes, weights_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.runtime.callback_guard import CallbackGuard
@@ -84,9 +84,8 @@ class CustomNodes:
         """
         if node_id in self._host.nodes:
             raise InvalidConfig(f"node {node_id!r} exists already; choose another name", field="node_id")
-        if self.topology != "complete" and (
-            start or (not isinstance(self.topology, str) and node_id not in self.topology)
-        ):
+        has_place = isinstance(self.topology, str) or self.system.identity(node_id) in self.topology
+        if self.topology != "complete" and (start or not has_place):
             raise InvalidConfig(
                 f"node {node_id!r} has no place in the topology; name all nodes at once, with nodes= and topology=",
                 field="node_id",
@@ -105,7 +104,7 @@ class CustomNodes:
         if self.topology == "complete":
             return tuple(self.factories)
         if len(self._links) != len(self.factories):
-            self._links = neighbours(self.topology, tuple(self.factories))
+            self._links = self.system.links(self.topology, tuple(self.factories))
             network = self._host.network
             assert isinstance(network, Network), "custom nodes run in one process"
             network.lay(self._links)
@@ -122,7 +121,7 @@ class CustomNodes:
     def _context(self, node_id: NodeId, peers: tuple[NodeId, ...], rng: random.Random, now: float) -> Context:
         queue = self._draws.get(node_id)
         draws = rng if queue is None else FixedDraws(queue, rng)
-        return Context(node_id, peers, draws, now, weights_of(self.topology, node_id))
+        return Context(node_id, peers, draws, now, weights_of(self.topology, self.system.identity(node_id)))
 
     def _make(self, node_id: NodeId, stored: Any, incarnation: int, now: float) -> Machine:
         factory = callbacks(
@@ -165,15 +164,23 @@ def check_factory(make: Any, where: str, field: str) -> None:
         )
 
 
-def checked_nodes(nodes: Any, topology: Topology = "complete") -> dict[NodeId, NodeFactory]:
+def checked_nodes(
+    nodes: Any, topology: Topology = "complete", *, has_twins: bool = False
+) -> dict[NodeId, NodeFactory]:
     """Validate the `nodes` argument and return the factories by name; `named_nodes` lists the accepted forms.
+
+    With `has_twins`, a mapping may also name second twins, which are not in the topology.
 
     Examples
     --------
     >>> checked_nodes(None), checked_nodes({"a": dict})
     ({}, {'a': <class 'dict'>})
     """
-    own = named_nodes({} if nodes is None else nodes, topology)
+    twins = {}
+    if has_twins and isinstance(nodes, Mapping):
+        twins = {name: make for name, make in nodes.items() if str(name).endswith(TWIN)}
+        nodes = {name: make for name, make in nodes.items() if name not in twins}
+    own = named_nodes({} if nodes is None else nodes, topology) | twins
     for node_id, make in own.items():
         check_factory(make, f"{node_id!r}: ", "nodes")
         if isinstance(node_id, str) and node_id.encode(errors="ignore").decode() != node_id:

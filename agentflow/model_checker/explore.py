@@ -184,12 +184,12 @@ def explore(
             before.latency,
             before.seed,
         )
-    chosen = checked_nodes(nodes, links)
+    chosen = checked_nodes(nodes, links, has_twins=bool(byzantine))
     if not chosen:
         raise InvalidConfig(
             f"nodes must be names with classes, as in {{'a': Echo}}, not {nodes!r}", field="nodes"
         )
-    system, chosen = checked_system(rounds, byzantine, chosen, links, restart)
+    system, chosen = checked_system(rounds, byzantine, chosen, restart)
     users = [_user(each, chosen) for each in do]
     tells, waiting = _numbered(users, before)
     decisions = checked_decisions(decisions)

@@ -18,7 +18,7 @@ from agentflow.core.callbacks import Build, CallbackMachine, callbacks
 from agentflow.core.context import Context, state_of
 from agentflow.core.machine import Answer, Local, Note, Persist, Persisted, Received, Send, Woken
 from agentflow.core.stable import Stable
-from agentflow.core.topology import neighbours, weights_of
+from agentflow.core.topology import weights_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.model_checker.draws import BranchingRandom, SymbolicDraw
@@ -239,9 +239,11 @@ class NodeRunner:
         self.call: Callable[..., Any] = operator.call
         self.kinds: set[type] = set()
         self.observer, self._random, self._seed = observer, BranchingRandom(observer), problem.seed
-        links = neighbours(problem.topology, self.names)
+        links = problem.system.links(problem.topology, self.names)
         self._peers = [tuple(each for each in links[name] if each != name) for name in self.names]
-        self._weights = {name: weights_of(problem.topology, name) for name in self.names}
+        self._weights = {
+            name: weights_of(problem.topology, problem.system.identity(name)) for name in self.names
+        }
         self._factories = [
             callbacks(make, links[name], problem.seed, guard, self._context, build)
             for name, make in problem.nodes.items()

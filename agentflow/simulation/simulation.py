@@ -205,7 +205,7 @@ class Simulation(ClusterAPI):
         neighbours = checked_topology(topology)
         restart = validate.flag("restart", restart) and may_restart.get()
         system, custom = checked_system(
-            rounds, byzantine, checked_nodes(nodes, neighbours), neighbours, restart
+            rounds, byzantine, checked_nodes(nodes, neighbours, has_twins=bool(byzantine)), restart
         )
         if masters is None:
             masters = 0 if custom else 5

@@ -1,9 +1,11 @@
 """The searches for rounds and twins, against the textbook's bounds, a plain enumeration and the simulator."""
 
 import itertools
+import math
 import random
 import zlib
 
+import networkx
 import pytest
 
 import agentflow as af
@@ -354,3 +356,89 @@ class Watching(Idle):
 def test_what_is_not_understood_is_refused_by_name(given, words):
     with pytest.raises(af.InvalidConfig, match=words):
         af.explore(**{"nodes": 2 * [Idle], **given})
+
+
+# --- twins on a topology --------------------------------------------------------------------------------
+
+
+class Dolev:
+    """Delivers what comes from the sender itself, or along two disjoint paths."""
+
+    needs_two = True
+
+    def on_start(self, ctx):
+        self.delivered, self.paths = None, set()
+
+    def on_local(self, value, ctx):
+        self.delivered = value
+        ctx.broadcast((value, ()))
+
+    def on_message(self, msg, source, ctx):
+        value, path = msg[0], frozenset({*msg[1], source})
+        if self.delivered or ctx.id in ("0", *path):
+            return
+        is_confirmed = any(other == value and not path & way for other, way in self.paths)
+        self.paths.add((value, path))
+        if source == "0" or is_confirmed or not self.needs_two:
+            self.paths = set()
+            self.on_local(value, ctx)
+
+
+class Gullible(Dolev):
+    needs_two = False
+
+
+def nobody_delivers_a_lie(state):
+    return all(node.delivered != "lie" for node in state.values())
+
+
+@af.eventually(within=5, stays=True)
+def all_deliver(state):
+    return all(node.delivered for node in state.values())
+
+
+def broadcast_with_a_liar(node, graph, *properties):
+    do = [("0", "truth"), ("3'", "lie")]
+    return af.explore(node, do, properties, topology=graph, byzantine=["3"], seconds=math.inf, states=20_000)
+
+
+def test_disjoint_paths_keep_out_the_lie_of_a_relay():
+    ring = networkx.cycle_graph(4)
+    assert broadcast_with_a_liar(Dolev, ring, nobody_delivers_a_lie).is_complete
+    found = broadcast_with_a_liar(Gullible, ring, nobody_delivers_a_lie)
+    assert found.sim.node("2").delivered == "lie"
+
+
+def test_one_traitor_blocks_a_broadcast_unless_the_graph_is_3_connected():
+    assert not broadcast_with_a_liar(Dolev, networkx.cycle_graph(4), all_deliver)
+    assert broadcast_with_a_liar(Dolev, networkx.complete_bipartite_graph(3, 3), all_deliver)
+
+
+class Surveyor:
+    def on_start(self, ctx):
+        self.weights, self.heard = dict(ctx.weights), {}
+        ctx.broadcast(self.weights)
+
+    def on_message(self, msg, source, ctx):
+        self.heard[source] = msg
+
+    def on_round(self, number, inbox, ctx):
+        self.heard.update(inbox)
+
+
+@pytest.mark.parametrize("rounds", [None, 1])
+@pytest.mark.parametrize(
+    "topology", ["line", "star", {"a": {"b": 7}, "b": {"c": 2, "a": 7}, "c": {"d": 3}, "d": {"b": 5}}]
+)
+def test_twins_have_the_place_of_their_identity_in_both_engines(topology, rounds):
+    nodes = dict.fromkeys("abcd", Surveyor)
+    loyal = af.Simulation(nodes=nodes, topology=topology).run_for(1).state
+
+    def hears_what_it_would_without_twins(state):
+        return all(node.heard.items() <= loyal[name].heard.items() for name, node in state.items())
+
+    model = {"nodes": nodes | {"b'": Surveyor}, "topology": topology, "byzantine": ["b"], "rounds": rounds}
+    sim = af.Simulation(**model, seed=1).run_for(2)
+    assert sim.node("b'").weights == sim.node("b").weights == loyal["b"].weights
+    assert sim.check(hears_what_it_would_without_twins)
+    assert af.explore(**model, always=hears_what_it_would_without_twins, seconds=60).is_complete

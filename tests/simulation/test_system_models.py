@@ -199,7 +199,6 @@ class Caller(Diary):
         ({"byzantine": 1}, "byzantine= takes a list of the names in nodes=, not 1; there are: n1, n2"),
         ({"byzantine": ["n3"]}, "not 'n3'"),
         ({"byzantine": ["n1", "n2"]}, "names every node"),
-        ({"byzantine": ["n1"], "topology": "ring"}, "topology= cannot be combined with byzantine="),
     ],
 )
 def test_what_is_not_understood_is_refused_by_name(given, words):
