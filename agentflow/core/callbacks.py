@@ -13,6 +13,7 @@ the same in the simulator, in the model checker and on a live cluster.
         def on_timer(self, name, ctx): ...
         def on_local(self, msg, ctx): ...            # a request of the node's user; reply with ctx.reply(...)
         def on_crash(self): ...                      # the node is crashing and cannot send any more
+        def on_peer_crash(self, peer, ctx): ...      # with failure_detector="perfect": another node has crashed
 
 All callbacks are optional, but every event that arrives needs a handler. Callbacks must not block: their
 effects are collected and performed after they return. An exception in a callback is recorded with its
@@ -62,7 +63,7 @@ from agentflow.core.stable import Stable, remembering, restored
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["ARGUMENTS", "Build", "CallbackMachine", "Context", "callbacks", "signature"]
+__all__ = ["ARGUMENTS", "SIGNATURES", "Build", "CallbackMachine", "Context", "callbacks", "signature"]
 
 ARGUMENTS = {
     "on_start": ("ctx",),
@@ -73,6 +74,9 @@ ARGUMENTS = {
     "on_crash": (),
 }
 """The callbacks, and their parameters after `self`."""
+
+SIGNATURES = ARGUMENTS | {"on_peer_crash": ("peer", "ctx")}
+"""The same with the failure detector's callback, whose name may also be that of a message handler."""
 
 Build: TypeAlias = Callable[[Any, Context, Stable, Guard], "CallbackMachine"]
 """Creates a machine from the arguments of `CallbackMachine`."""
@@ -444,7 +448,7 @@ def signature(callback: str, name: str = "") -> str:
     >>> signature("on_timer"), signature("on_message", "on_PING")
     ('on_timer(self, name, ctx)', 'on_PING(self, msg, source, ctx)')
     """
-    return f"{name or callback}({', '.join(['self', *ARGUMENTS[callback]])})"
+    return f"{name or callback}({', '.join(['self', *SIGNATURES[callback]])})"
 
 
 def _type_of(message: Any) -> str:

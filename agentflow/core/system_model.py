@@ -1,4 +1,4 @@
-"""Synchronous rounds and Byzantine nodes, as a node experiences them.
+"""Synchronous rounds, Byzantine nodes and a perfect failure detector, as a node experiences them.
 
 In rounds (Lynch, Distributed Algorithms, chapter 2), a node gets all messages of a round at once, in `on_round`.
 
@@ -6,12 +6,17 @@ A Byzantine node `a` runs twice, as the twins `a` and `a'` (Bano et al., Twins: 
 the model checker treat them as two ordinary nodes, and only `ModelMachine` translates between their names and their one
 identity. Which messages arrive is up to the simulator's seed or the model checker's search.
 
+A perfect failure detector (Cachin, Guerraoui and Rodrigues, section 2.6.2) sends a crash notice from a node that crashes to
+every other node. A notice is delayed, held and drawn like a message, but it uses no link: it is never lost or duplicated, and it
+may overtake the last messages of that node.
+
 Invariant: no callback can observe the name of a second twin, or the order in which the messages of a round arrived.
 """
 
 from __future__ import annotations
 
 import functools
+import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
@@ -21,7 +26,7 @@ from msgspec.structs import replace
 from agentflow._util import validate
 from agentflow._util.late_annotations import signature_of
 from agentflow.core.callback_guard import Guard
-from agentflow.core.callbacks import Build, CallbackMachine
+from agentflow.core.callbacks import SIGNATURES, Build, CallbackMachine, signature
 from agentflow.core.context import Context, plain_copy
 from agentflow.core.machine import Answer, Effect, Event, Note, Received, Send
 from agentflow.core.stable import Stable
@@ -29,7 +34,15 @@ from agentflow.core.topology import Topology, neighbours
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["ASYNCHRONOUS", "ModelMachine", "RoundEnd", "SystemModel", "checked_system"]
+__all__ = [
+    "ASYNCHRONOUS",
+    "CRASH_NOTICE",
+    "ModelMachine",
+    "RoundEnd",
+    "SystemModel",
+    "checked_system",
+    "listed_names",
+]
 
 TWIN: Final = "'"
 """The suffix in the name of a second twin."""
@@ -37,11 +50,14 @@ TWIN: Final = "'"
 ROUNDS_MAX: Final = 10_000
 """The highest number of rounds. A simulation in a search runs through all of them, whatever its time limit."""
 
+CRASH_NOTICE: Final = "crash notice"
+"""The type of the failure detector's messages, which have no other field. No handler can have this name."""
+
 _ON_ROUND: Final = "on_round(self, number, inbox, ctx)"
 
 
 class SystemModel(msgspec.Struct, frozen=True):
-    """The number of synchronous rounds, or 0 without rounds, the Byzantine identities, and whether nodes restart.
+    """The number of synchronous rounds, or 0 without rounds, the Byzantine identities, and what follows a crash.
 
     Examples
     --------
@@ -53,25 +69,40 @@ class SystemModel(msgspec.Struct, frozen=True):
     rounds: int = 0
     byzantine: tuple[NodeId, ...] = ()
     restart: bool = True
+    failure_detector: str | None = None
 
     def __bool__(self) -> bool:
         """Return whether there are rounds or twins, which change what the nodes experience."""
         return bool(self.rounds or self.byzantine)
 
     def __str__(self) -> str:
-        return " and ".join(f"{name}=" for name in self.arguments if name != "restart")
+        return " and ".join(f"{name}=" for name in ("rounds", "byzantine") if name in self.arguments)
 
     @property
     def arguments(self) -> dict[str, Any]:
         """The arguments of `Simulation` and `explore` that select this model."""
-        given = {"rounds": self.rounds, "byzantine": list(self.byzantine)}
+        given = {
+            "rounds": self.rounds,
+            "byzantine": list(self.byzantine),
+            "failure_detector": self.failure_detector,
+        }
         chosen = {name: value for name, value in given.items() if value}
         return chosen if self.restart else {**chosen, "restart": False}
 
     @property
     def build(self) -> Build:
         """The constructor of a node's state machine."""
-        return functools.partial(ModelMachine, self) if self else CallbackMachine
+        return functools.partial(ModelMachine, self) if self or self.failure_detector else CallbackMachine
+
+    def crash_notices(self, crashed: NodeId, names: Iterable[NodeId]) -> list[Send]:
+        """Return the messages that the failure detector sends for a node that has crashed."""
+        if not self.failure_detector:
+            return []
+        return [Send(name, {"type": CRASH_NOTICE}) for name in names if name != crashed]
+
+    def is_crash_notice(self, message: Any) -> bool:
+        """Return whether a message comes from the failure detector."""
+        return bool(self.failure_detector) and type(message) is dict and message.get("type") == CRASH_NOTICE
 
     def identity(self, name: NodeId) -> NodeId:
         """Return the name by which the other nodes know a node."""
@@ -115,15 +146,16 @@ class SystemModel(msgspec.Struct, frozen=True):
     def check_may_restart(self, what: str) -> None:
         """Raise unless a crashed node may come back; `what` describes the attempt."""
         if not self.restart:
+            cause = "failure_detector=" if self.failure_detector else "restart=False"
             raise InvalidConfig(
-                f"{what}, but with restart=False a crash is final; leave out one of the two", field="restart"
+                f"{what}, but with {cause} a crash is final; leave out one of the two", field="restart"
             )
 
     def check_may_add(self, name: NodeId) -> None:
         """Raise unless a node may join a running simulation."""
-        if self:
+        if self or self.failure_detector:
             raise InvalidConfig(
-                f"{name!r} cannot be added: with rounds= or byzantine=, nodes= must name all nodes",
+                f"{name!r} cannot be added: with {self or 'failure_detector='}, nodes= must name all nodes",
                 field="node_id",
             )
 
@@ -148,7 +180,7 @@ class RoundEnd(str):
 
 
 class ModelMachine(CallbackMachine):
-    """The state machine of a node that runs in rounds or among twins.
+    """The state machine of a node that runs in rounds, among twins or with a failure detector.
 
     The inbox of the current round is an attribute of `ctx`, which the model checker saves with the node.
     """
@@ -170,6 +202,13 @@ class ModelMachine(CallbackMachine):
             vars(self.ctx).setdefault("_inbox", []).append((event.source, event.message))
         else:
             super().handle(replace(event, source=self._system.identity(event.source)), now)
+
+    def _handler(self, message: Any) -> Callable[..., Any]:
+        if not self._system.is_crash_notice(message):
+            return super()._handler(message)
+        # The callback is optional: a client, or an algorithm that needs no detector, runs under the same assumption.
+        handler = getattr(self.node, "on_peer_crash", lambda peer, ctx: None)
+        return functools.wraps(handler)(lambda _, peer, ctx: handler(peer, ctx))
 
     def fire(self, name: str, now: float) -> None:
         """Call `on_round` for the end of a round, and `on_timer` for any other timer."""
@@ -207,29 +246,40 @@ def _is_result(effect: Effect) -> bool:
 
 def checked_system(
     rounds: Any,
-    byzantine: Any,
+    byzantine: Sequence[Any],
     nodes: Mapping[NodeId, Callable[[], Any]],
     restart: Any = True,
+    failure_detector: Any = None,
 ) -> tuple[SystemModel, dict[NodeId, Callable[[], Any]]]:
-    """Validate `rounds=`, `byzantine=` and `restart=`. Return the model, and the nodes with each twin after the first.
+    """Validate the arguments that select a model. Return the model, and the nodes with each twin after the first.
 
     Examples
     --------
-    >>> system, nodes = checked_system(None, "a", {"a": dict, "b": dict})
+    >>> system, nodes = checked_system(None, ["a"], {"a": dict, "b": dict})
     >>> system, list(nodes)
-    (SystemModel(rounds=0, byzantine=('a',), restart=True), ['a', "a'", 'b'])
+    (SystemModel(rounds=0, byzantine=('a',), restart=True, failure_detector=None), ['a', "a'", 'b'])
     """
     count = 0 if rounds is None else validate.integer("rounds", rounds, minimum=1)
     if count > ROUNDS_MAX:
         raise InvalidConfig(
             f"rounds={count:,} is above the limit of {ROUNDS_MAX:,}; use fewer", field="rounds"
         )
-    system = SystemModel(count, _checked_names(byzantine, nodes), validate.flag("restart", restart))
+    restart = validate.flag("restart", restart) and failure_detector is None
+    system = SystemModel(count, _checked_names(byzantine, nodes), restart, failure_detector)
+    if failure_detector not in (None, "perfect"):
+        raise InvalidConfig(
+            f"failure_detector takes 'perfect' or None, not {failure_detector!r}; a detector that makes mistakes can be "
+            "built from heartbeats and timers",
+            field="failure_detector",
+        )
+    system.refuse(failure_detector=failure_detector)
     if system and not nodes:
         raise InvalidConfig("rounds= is for custom nodes; pass nodes=", field="rounds")
     for make in nodes.values():
         if isinstance(kind := getattr(make, "func", make), type):
             (_check_round_class if count else _check_asynchronous_class)(kind)
+            if failure_detector:
+                _check_detector_class(kind)
     for name in nodes if system.byzantine else ():
         if name.endswith(TWIN) and system.is_correct(name):
             raise InvalidConfig(
@@ -244,14 +294,18 @@ def checked_system(
     return system, twins
 
 
-def _checked_names(given: Any, nodes: Mapping[NodeId, Any]) -> tuple[NodeId, ...]:
+def listed_names(given: Any) -> list[Any]:
+    """Return `byzantine=` as a list. It may be one name, or any iterable of names."""
     if isinstance(given, Mapping):
         raise InvalidConfig(
             "byzantine= takes a list of names, not a dict; to give a twin another class, put it in nodes=, as in "
             """{"a'": Liar}""",
             field="byzantine",
         )
-    names = list(given) if isinstance(given, Iterable) and not isinstance(given, str) else [given]
+    return list(given) if isinstance(given, Iterable) and not isinstance(given, str) else [given]
+
+
+def _checked_names(names: Sequence[Any], nodes: Mapping[NodeId, Any]) -> tuple[NodeId, ...]:
     for name in names:
         if not isinstance(name, str) or name not in nodes or name.endswith(TWIN):
             known = ", ".join(each for each in map(str, nodes) if not each.endswith(TWIN)) or "none"
@@ -282,10 +336,30 @@ def _check_asynchronous_class(kind: type) -> None:
 
 def _check_round_class(kind: type) -> None:
     """Raise unless the instances of a class can run in rounds."""
-    try:
-        signature_of(kind.on_round).bind("self", "number", "inbox", "ctx")  # type: ignore[attr-defined]
-    except (AttributeError, TypeError):
+    if not _accepts(kind, "on_round", "number", "inbox", "ctx"):
         raise InvalidConfig(
             f"with rounds=, a node gets its messages at the end of each round; give {kind.__name__} the callback {_ON_ROUND}",
             field="rounds",
-        ) from None
+        )
+
+
+def _check_detector_class(kind: type) -> None:
+    """Raise for a callback that is meant for crash notices and cannot take them."""
+    for name in ("on_peer_crash", "on_crash"):
+        if inspect.isfunction(inspect.getattr_static(kind, name, None)) and not _accepts(
+            kind, name, *SIGNATURES[name]
+        ):
+            raise InvalidConfig(
+                f"{kind.__name__}.{name} has the wrong parameters: the failure detector calls {signature('on_peer_crash')}, and "
+                "on_crash(self) is for the node's own crash",
+                field="failure_detector",
+            )
+
+
+def _accepts(kind: type, name: str, *arguments: str) -> bool:
+    """Return whether a class has a method that can be called with this many arguments."""
+    try:
+        signature_of(getattr(kind, name)).bind("self", *arguments)
+    except (AttributeError, TypeError):
+        return False
+    return True

@@ -50,7 +50,8 @@ class Step(msgspec.Struct, frozen=True):
     ----------
     kind : str
         `tell`, `deliver`, `duplicate`, `lose`, `timer` or `wait`; `crash` if a node crashes and restarts
-        immediately, `stop` if it stays down, and `restart` when it comes back; `round` at the end of a round.
+        immediately, `stop` if it stays down, and `restart` when it comes back; `round` at the end of a round;
+        `detect` when the failure detector tells `node` that `source` has crashed.
     node : str
         The node at which the event happens.
     source : str
@@ -78,6 +79,8 @@ class Step(msgspec.Struct, frozen=True):
             return f"{self.node} crashes{when} and {'starts again' if self.kind == 'crash' else 'stays down'}"
         if self.kind == "restart":
             return f"{self.node} starts again"
+        if self.kind == "detect":
+            return f"{self.node} detects that {self.source} has crashed"
         if self.kind == "round":
             return f"round {self.what} ends"
         if self.kind == "wait":
@@ -98,6 +101,8 @@ def steps_of(space: Space, events: Sequence[Event]) -> tuple[Step, ...]:
             source, what = messages[what].source, messages[what].message
             if kind == "cut" or not space.locals.is_up(path.global_state[node]):
                 kind = "lose"
+            elif event.what in space.locals.notices:
+                kind, what = "detect", None
         elif kind == "tell":
             what = space.problem.tells[what][1]
         elif kind in ("crash", "stop"):

@@ -70,6 +70,7 @@ def random_simulation(space: Space, seed: int) -> Simulation:
         deadline, count = _next_timers(sim)
         is_timer = deadline <= (pending[0][0] if pending else math.inf)
         is_stuck = is_timer and (deadline == math.inf or count > timeouts)
+        may_fail = pending and not problem.system.is_crash_notice(pending[0][1].payload)
         if world_of(sim).host.busy:
             sim.step()
         elif problem.restart and sim.node(name) is None and draw < 0.5:
@@ -79,10 +80,10 @@ def random_simulation(space: Space, seed: int) -> Simulation:
             sim.kill(name)
             if not problem.downtime:
                 sim.restart(name)
-        elif pending and copies and not problem.fifo and draw < 0.2:
+        elif may_fail and copies and not problem.fifo and draw < 0.2:
             copies -= 1
             sim.duplicate(pending[0][1].message)
-        elif pending and losses and draw < 0.3:
+        elif may_fail and losses and draw < 0.3:
             losses -= 1
             sim.drop(pending[0][1].message)
         elif tells and (is_stuck or draw < 0.6):

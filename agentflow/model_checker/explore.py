@@ -14,7 +14,7 @@ from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow.check.decisions import checked_decisions, decision_properties
 from agentflow.check.properties import Property, property_of
 from agentflow.check.state import State
-from agentflow.core.system_model import checked_system
+from agentflow.core.system_model import checked_system, listed_names
 from agentflow.core.topology import checked_topology
 from agentflow.deploy.checks import checked_seed
 from agentflow.deploy.custom_nodes import checked_nodes
@@ -64,6 +64,7 @@ def explore(
     byzantine: Collection[NodeId] = (),
     deadlock: bool = False,
     restart: bool = True,
+    failure_detector: str | None = None,
 ) -> Exploration:
     """Search for an order of messages, timers and crashes that breaks an algorithm.
 
@@ -113,7 +114,7 @@ def explore(
         A function of a state. The search stops at a state for which it is true.
     start : Exploration, optional
         Continue from the goal or the violation that an earlier search found, with its nodes, `topology`, `fifo`,
-        `latency`, `restart` and `seed`. `do` adds to its requests; all other arguments apply to this stage alone.
+        `latency`, `restart`, `failure_detector` and `seed`. `do` adds to its requests; all other arguments apply to this stage alone.
     prune : callable, optional
         A function of a state. A state for which it is true is checked, but the search does not continue from it.
     off : mapping, optional
@@ -131,6 +132,9 @@ def explore(
     restart : bool
         Whether a crashed node may come back. If not, crashes are final, as in the crash-stop model of textbooks, and
         any of a crashed node's messages in flight may be lost. In rounds, crashes are always final.
+    failure_detector : {"perfect"}, optional
+        Tell every node of each crash, eventually and never falsely, by calling `on_peer_crash(self, peer, ctx)`.
+        Crashes are then final, as with `restart=False`.
 
     Returns
     -------
@@ -174,9 +178,16 @@ def explore(
     before, model = Problem({}), Model()
     if start is not None:
         before, model = _continued(
-            start, nodes=nodes, topology=links, fifo=fifo, latency=latency, seed=seed, restart=restart
+            start,
+            nodes=nodes,
+            topology=links,
+            fifo=fifo,
+            latency=latency,
+            seed=seed,
+            restart=restart,
+            failure_detector=failure_detector,
         )
-        restart = before.restart
+        restart, failure_detector = before.restart, before.failure_detector
         nodes, links, fifo, latency, seed = (
             before.nodes,
             before.topology,
@@ -184,12 +195,13 @@ def explore(
             before.latency,
             before.seed,
         )
+    byzantine = listed_names(byzantine)
     chosen = checked_nodes(nodes, links, has_twins=bool(byzantine))
     if not chosen:
         raise InvalidConfig(
             f"nodes must be names with classes, as in {{'a': Echo}}, not {nodes!r}", field="nodes"
         )
-    system, chosen = checked_system(rounds, byzantine, chosen, restart)
+    system, chosen = checked_system(rounds, byzantine, chosen, restart, failure_detector)
     users = [_user(each, chosen) for each in do]
     tells, waiting = _numbered(users, before)
     decisions = checked_decisions(decisions)

@@ -59,11 +59,15 @@ class LocalStates:
         duration of 0.
     has_timers, has_due : bool
         Whether any state has such timers.
+    link : list of int
+        For each message, the link on which it keeps its order if links are FIFO.
+    notices : set of int
+        The messages that are crash notices, which cannot be lost or duplicated.
     """
 
     def __init__(self, problem: Problem, runner: NodeRunner) -> None:
         self.runner, self.names = runner, runner.names
-        self.tells = problem.tells
+        self.tells, self._system = problem.tells, problem.system
         self.states: list[NodeState] = []
         self.known: list[dict[Any, tuple[Move, ...]]] = []
         self.enabled_timers: list[tuple[Action, ...]] = []
@@ -75,6 +79,8 @@ class LocalStates:
         self.message_keys: list[tuple[NodeId, NodeId, Frozen]] = []
         self.goes_to: list[int] = []
         self.comes_from: list[int] = []
+        self.link: list[int] = []
+        self.notices: set[int] = set()
         self._message_numbers: dict[tuple[NodeId, NodeId, Frozen], int] = {}
         self._depth = 0
         for node in range(len(self.names)):
@@ -106,11 +112,12 @@ class LocalStates:
             return runner.handle(node_state, Local(detail + 1, self.tells[detail][1]), now)
         if kind in ("stop", "crash"):
             node_state = runner.stop(node_state, now)
-        return (
-            [Outcome(node_state)]
-            if kind == "stop"
-            else runner.start(node_state, now, is_first=kind == "start")
-        )
+        if kind != "stop":
+            return runner.start(node_state, now, is_first=kind == "start")
+        notices = self._system.crash_notices(self.names[node_state.node], self.names)
+        return [
+            Outcome(node_state, tuple((each.to, runner.freezer.freeze(each.message)) for each in notices))
+        ]
 
     def is_up(self, state: int) -> bool:
         """Return whether the node is running in a state."""
@@ -137,6 +144,13 @@ class LocalStates:
             self.messages.append(InFlight(source, to, self.runner.freezer.thaw(_unwrapped(frozen)[0])))
             self.goes_to.append(self.names.index(to))
             self.comes_from.append(self.names.index(source))
+            link = self.comes_from[number] * len(self.names) + self.goes_to[number]
+            if self._system.is_crash_notice(self.messages[number].message):
+                self.notices.add(number)
+                link += (
+                    len(self.names) ** 2
+                )  # a link of its own, so that it can overtake the sender's last messages
+            self.link.append(link)
         return number
 
     def _move(self, outcome: Outcome, branch: int) -> Move:

@@ -102,9 +102,9 @@ class Path:
         waiting = self.space.deliverable(self.in_flight) if self.space.has_off else self.in_flight
         if not self.space.problem.fifo:
             return waiting
-        local, first = self.space.locals, dict[tuple[int, int], int]()
+        local, first = self.space.locals, dict[int, int]()
         for message in waiting:
-            first.setdefault((local.comes_from[message], local.goes_to[message]), message)
+            first.setdefault(local.link[message], message)
         return list(first.values())
 
     def cuttable_tail(self, node: int) -> tuple[int, ...]:

@@ -95,6 +95,11 @@ class Problem(msgspec.Struct, frozen=True):
         return self.system.restart and not self.system.rounds
 
     @property
+    def failure_detector(self) -> str | None:
+        """The kind of detector that tells the nodes of each crash, if there is one."""
+        return self.system.failure_detector
+
+    @property
     def unreached(self) -> list[Property]:
         """The `sometimes` properties that have been true in no state so far."""
         return [each for at, each in enumerate(self.sometimes) if at not in self.observed.reached]

@@ -157,7 +157,7 @@ class _Walk:
         if space.locals.has_due and not space.model.time and self._fire_timer(space.locals.due, 0.8):
             return True
         message = self._choose()
-        again = global_state[COPIES_LEFT] and draw() < self.fault_rate
+        again = global_state[COPIES_LEFT] and draw() < self.fault_rate and message not in space.locals.notices
         return self._apply(space.locals.goes_to[message], "duplicate" if again else "deliver", message)
 
     def _crash_or_restart(self) -> bool:
@@ -309,12 +309,13 @@ class _Walk:
             side = [node for node in range(space.size) if draw() < 0.5]
             self.cut = frozenset(side or [self.rng.randrange(space.size)])
             self.heals_at = len(path.events) + self.rng.randrange(1, MAX_PARTITION_EVENTS)
-        for message in path.in_flight:
+        losable = space.unreliable(path.in_flight)
+        for message in losable:
             if self.cut and (goes_to[message] in self.cut) != (comes_from[message] in self.cut):
                 return self._apply(goes_to[message], "lose", message)
-        if self.lose and draw() < self.fault_rate:
+        if self.lose and losable and draw() < self.fault_rate:
             self.lose -= 1
-            message = path.in_flight[int(draw() * len(path.in_flight))]
+            message = losable[int(draw() * len(losable))]
             return self._apply(goes_to[message], "lose", message)
         return False
 

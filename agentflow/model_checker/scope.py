@@ -62,7 +62,7 @@ def _why_not_validity(problem: Problem) -> str:
 
 
 def _assumptions(problem: Problem) -> list[str]:
-    """Return what the search takes for granted although a simulation can differ, and no argument says so."""
+    """Return what the search takes for granted although a simulation can differ."""
     found = []
     waits = {number for user in problem.waiting for number in user}
     counts = Counter(node for number, (node, _) in enumerate(problem.tells) if number not in waits)
@@ -73,6 +73,8 @@ def _assumptions(problem: Problem) -> list[str]:
         found.append(
             f"the requests to {ordered} keep their order (put each in a list of its own to try all orders)"
         )
+    if problem.crash and problem.failure_detector:
+        found.append("every node is told of each crash, eventually and never falsely")
     if problem.crash and problem.restart and problem.observed.has_write:
         found.append("a write to self.stable is durable at once")
     return found

@@ -179,8 +179,10 @@ class _CoveringSearch:
         self.nets: dict[tuple[int, ...], int] = {}
         # Both reductions rely on another order of the same events, which may lead through a pruned state.
         is_whole = space.problem.prune is None
-        shows_downtime = space.problem.downtime and space.invariants.reads_nodes
-        self.stops_last, self.stops_anywhere = shows_downtime and is_whole, shows_downtime and not is_whole
+        is_detected = bool(space.problem.failure_detector)
+        shows_downtime = is_detected or (space.problem.downtime and space.invariants.reads_nodes)
+        self.stops_last = shows_downtime and is_whole and not is_detected
+        self.stops_anywhere = shows_downtime and not self.stops_last
         # Events at different nodes commute, unless their order is part of the state or nodes may be permuted.
         self.commutes = is_whole and symmetry is None and not space.model.requests
 
@@ -217,7 +219,7 @@ class _CoveringSearch:
                     continue
                 successor = after(global_state, node, move)
                 visit(successor, left, at, (node, "deliver", message, move.branch), move, node)
-                if copies:
+                if copies and message not in local.notices:
                     event = (node, "duplicate", message, move.branch)
                     visit(with_one_less(successor, COPIES_LEFT), net, at, event, move, node)
         for node, action in space.actions(global_state, first, has_stops=self.stops_anywhere):
@@ -309,7 +311,7 @@ class _ExactSearch:
         self.space = space
         self._frontier = _Frontier()
         self._seen: set[_ExactState] = set()
-        self._link = self._link_of if space.problem.fifo else None
+        self._link = space.locals.link.__getitem__ if space.problem.fifo else None
         obstacles = space.observer.obstacles
         if space.problem.partition:
             obstacles["only random orders try partitions with fifo=True or state.messages"] = None
@@ -319,9 +321,6 @@ class _ExactSearch:
     def run(self, limits: Limits) -> SearchResult:
         """Visit all states within the limits."""
         return self._frontier.run(self._start, self._expand, limits)
-
-    def _link_of(self, message: int) -> int:
-        return self.space.locals.comes_from[message] * self.space.size + self.space.locals.goes_to[message]
 
     def _start(self) -> None:
         space = self.space
@@ -366,13 +365,13 @@ class _ExactSearch:
             left = list(in_flight)
             left.remove(message)
             cost = 0 if space.problem.system.byzantine and space.is_optional(message) else 1
-            if losses >= cost:
+            if losses >= cost and message not in local.notices:
                 go(global_state, left, losses - cost, (node, "lose", message), Move(global_state[node]))
             if message not in heads or (node < first and message in old):
                 continue
             for move in local.moves(global_state[node], message):
                 go(global_state, left, losses, (node, "deliver", message), move)
-                if global_state[COPIES_LEFT]:
+                if global_state[COPIES_LEFT] and message not in local.notices:
                     go(
                         with_one_less(global_state, COPIES_LEFT),
                         in_flight,

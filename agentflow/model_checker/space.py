@@ -179,6 +179,11 @@ class Space:
         off, keys = self.problem.off, self.locals.message_keys
         return [each for each in messages if not off.has_link(*keys[each][:2])]
 
+    def unreliable(self, messages: Sequence[int]) -> Sequence[int]:
+        """Return the messages that a fault may lose or duplicate."""
+        notices = self.locals.notices
+        return [each for each in messages if each not in notices] if notices else messages
+
     def is_optional(self, message: int) -> bool:
         """Return whether a message is from or to a twin, so that losing it costs nothing of the budget."""
         return not self.problem.system.is_reliable(*self.locals.message_keys[message][:2])
@@ -192,9 +197,13 @@ class Space:
         if self.problem.restart:
             return []
         local = self.locals
-        found = [each for each in in_flight if not local.is_up(global_state[local.comes_from[each]])]
+        found = [
+            each
+            for each in self.unreliable(in_flight)
+            if not local.is_up(global_state[local.comes_from[each]])
+        ]
         if self.problem.fifo:
-            return list({local.message_keys[each][:2]: each for each in found}.values())
+            return list({local.link[each]: each for each in found}.values())
         return list(dict.fromkeys(found))
 
     def enabled_timers(self, global_state: GlobalState, node: int) -> tuple[Action, ...]:

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from agentflow._util.bytecode import nested_code
 from agentflow._util.suggestions import suggestion_table
-from agentflow.core.callbacks import ARGUMENTS, signature
+from agentflow.core.callbacks import SIGNATURES, signature
 from agentflow.errors.user_code import is_library, is_ours
 from agentflow.runtime.node_code import Reachable, methods_of, variables_of, waits_in
 
@@ -28,6 +28,7 @@ _ALIASES: Final = suggestion_table(
         "on_timer": "timer timeout tick alarm timerfired timerexpired",
         "on_local": "local localmessage request user client command input",
         "on_crash": "crash crashed stop shutdown kill",
+        "on_peer_crash": "peercrash peercrashed nodecrash peerdown failure suspect",
     }
 )
 """Maps the names that users try to the real callbacks."""
@@ -94,7 +95,7 @@ def never_called(kind: type, others: Collection[type] = ()) -> list[ClassWarning
 def _meant_by(name: str, method: FunctionType, methods: Collection[str]) -> str:
     """Return the callback that a method was probably meant to be, or an empty string."""
     code = getattr(inspect.unwrap(method), "__code__", None)
-    if name in ARGUMENTS or name[:2].lower() != "on" or code is None:
+    if name in SIGNATURES or name[:2].lower() != "on" or code is None:
         return ""
     parameters = code.co_varnames[1 : code.co_argcount]
     takes_ctx = bool({"ctx", "context"} & set(parameters))

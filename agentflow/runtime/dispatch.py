@@ -24,6 +24,7 @@ from agentflow.core.machine import (
     Woken,
 )
 from agentflow.core.record import Record
+from agentflow.core.system_model import CRASH_NOTICE
 from agentflow.ids import NodeId
 from agentflow.runtime.hosted_node import HostedNode, TimerHeap, down, no_such_node
 from agentflow.runtime.perform import Performer, PerformerHost, name_of
@@ -98,7 +99,7 @@ class Dispatcher:
                     node.inbox.append(item)
                     continue
                 source, message = item.source, item.payload
-                if network.severed and (reason := network.blocked(source, to)):
+                if network.severed and item.type != CRASH_NOTICE and (reason := network.blocked(source, to)):
                     performer.drop(item, now, reason)
                     continue
                 cause = host.trace.delivered(now, item)

@@ -146,11 +146,17 @@ class Performer:
 
     def send(self, source: NodeId, to: NodeId, message: Any, cause: int, now: float, call: int = 0) -> None:
         """Record a message and send it through the network model."""
-        number = self.next_message
-        self.next_message = number + 1
-        sent = self._host.trace.sent(now, source, cause, number, to, name_of(message), message, call)
+        sent = self.record_send(source, to, message, cause, now, call)
         delays, reason = self._host.network.plan(source, to, now, self._host.driver.rng, self._traffic)
         self._carry(sent, delays, reason, now)
+
+    def record_send(
+        self, source: NodeId, to: NodeId, message: Any, cause: int, now: float, call: int = 0
+    ) -> Record:
+        """Number a message, and return its send record."""
+        number = self.next_message
+        self.next_message = number + 1
+        return self._host.trace.sent(now, source, cause, number, to, name_of(message), message, call)
 
     def _carry(self, sent: Record, delays: tuple[float, ...], reason: str, now: float) -> None:
         """Send one copy of a message for each delay, or record why it is dropped."""

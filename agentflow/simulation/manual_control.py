@@ -172,7 +172,7 @@ def check_type(name: str, world: World) -> None:
         raise InvalidConfig(
             f"type={name!r}: the type of a message must be text, as in pending().type", field="type"
         )
-    if name in _BUILTIN_TYPES:
+    if name in _BUILTIN_TYPES or world.spec.system.is_crash_notice({"type": name}):
         return
     own = set(_written(world)) | {record.type for record in world.trace if record.kind == "send"}
     if name in own:

@@ -41,7 +41,7 @@ class ModelDriver(SimulatedDriver):
             host.on_stop = self._interrupt_sending
             self.at(1.0, self._end_round, 1)
         elif not system.restart:
-            host.on_stop = self._cut_links
+            host.on_stop = self._stop_for_good
 
     def carry(self, message: Record, delay: float) -> None:
         """Schedule the delivery of a message, hold it, or drop it."""
@@ -77,11 +77,18 @@ class ModelDriver(SimulatedDriver):
                 self.take(sent.message)
                 self.host.lose(sent, "sender crashed")
 
-    def _cut_links(self, node: HostedNode) -> None:
-        """Lose the last few messages, or none, on each link from a node that has crashed. A FIFO link gets no gap."""
+    def _stop_for_good(self, node: HostedNode) -> None:
         if node in self._stopped or not node.incarnation:
             return
         self._stopped.add(node)
+        self._cut_links(node)
+        for notice in self._system.crash_notices(node.id, self.host.hosted):
+            sent = self.host.performer.record_send(node.id, notice.to, notice.message, -1, self.now)
+            # It bypasses the network, which might lose it or keep it behind the node's last messages.
+            self.carry(sent, self.rng.uniform(*self.world.network.latency_ms) / 1000)
+
+    def _cut_links(self, node: HostedNode) -> None:
+        """Lose the last few messages, or none, on each link from a node that has crashed. A FIFO link gets no gap."""
         cut: set[NodeId] = set()
         for arrives, sent in self.pending():
             if sent.source != node.id or arrives == math.inf:

@@ -29,7 +29,7 @@ from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.raft import RaftConfig
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.core.system_model import checked_system
+from agentflow.core.system_model import checked_system, listed_names
 from agentflow.core.topology import checked_topology
 from agentflow.deploy.checks import check_has_masters, checked_masters, checked_seed, worker_specs
 from agentflow.deploy.custom_nodes import NodeFactory, checked_nodes
@@ -125,6 +125,9 @@ class Simulation(ClusterAPI):
         Whether a custom node may come back after a crash. If not, crashes are final, as in the crash-stop model of
         textbooks: the seed chooses which of a crashing node's messages in flight still arrive, and a nemesis crashes
         only a minority.
+    failure_detector : {"perfect"}, optional
+        Tell every node of each crash, eventually and never falsely, by calling `on_peer_crash(self, peer, ctx)`.
+        Crashes are then final, as with `restart=False`.
     judged : bool
         Check the run continuously, and raise `InvariantViolated` at the first violation.
     properties : iterable of Property
@@ -199,22 +202,29 @@ class Simulation(ClusterAPI):
         rounds: int | None = None,
         byzantine: Collection[NodeId] = (),
         restart: bool = True,
+        failure_detector: str | None = None,
         judged: bool = False,
         properties: Iterable[Property | Callable[[State], Any]] = (),
     ) -> None:
         neighbours = checked_topology(topology)
         restart = validate.flag("restart", restart) and may_restart.get()
+        byzantine = listed_names(byzantine)
         system, custom = checked_system(
-            rounds, byzantine, checked_nodes(nodes, neighbours, has_twins=bool(byzantine)), restart
+            rounds,
+            byzantine,
+            checked_nodes(nodes, neighbours, has_twins=bool(byzantine)),
+            restart,
+            failure_detector,
         )
         if masters is None:
             masters = 0 if custom else 5
         masters = checked_masters(masters, may_be_none=True)
         specs = worker_specs(workers, max_tasks=max_tasks)
         system.refuse(masters=masters, workers=specs)
-        if masters and not restart:
+        if masters and not system.restart:
+            cause = "failure_detector=" if failure_detector else "restart=False"
             raise InvalidConfig(
-                "restart=False is for custom nodes, and masters recover from their disks; pass nodes= without masters",
+                f"{cause} is for custom nodes, and masters recover from their disks; pass nodes= without masters",
                 field="restart",
             )
         check_has_masters(masters, specs)

@@ -231,7 +231,17 @@ class PropertyWatcher:
             self._last,
             is_quiet(world),
         )
-        return [self._with_recoveries(verdict) for verdict in self.monitor.finish(end)]
+        return [
+            self._with_detector(self._with_recoveries(each), end.state) for each in self.monitor.finish(end)
+        ]
+
+    def _with_detector(self, verdict: Verdict, state: State) -> Verdict:
+        """Add a note to a violation among nodes that expect crash notices, and got none for a node that is down."""
+        is_undetected = verdict.is_violated and state.down and not self._world.spec.system.failure_detector
+        if not (is_undetected and any(hasattr(type(node), "on_peer_crash") for node in state.values())):
+            return verdict
+        note = '  A crash calls on_peer_crash only with failure_detector="perfect".'
+        return dataclasses.replace(verdict, explanation=f"{verdict.explanation}\n{note}")
 
     def _with_recoveries(self, verdict: Verdict) -> Verdict:
         """Add a note to a violation that follows the restart of a node which a planned fault had crashed."""

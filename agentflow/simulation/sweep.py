@@ -13,7 +13,6 @@ import time
 import warnings
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
-from operator import attrgetter
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
@@ -25,6 +24,7 @@ from agentflow.check.decisions import checked_decisions
 from agentflow.check.properties import checked_properties
 from agentflow.core.raft.events import LEADER
 from agentflow.core.record import without_messages
+from agentflow.core.system_model import CRASH_NOTICE
 from agentflow.errors import InvalidConfig, InvariantViolated
 from agentflow.errors.tracebacks import level_of_caller, text_of
 from agentflow.observe.tables.elections import candidacies
@@ -203,7 +203,8 @@ def _record_violation(trial: Trial, verdict: Verdict) -> None:
 
 def _count(sim: Simulation, trial: Trial) -> None:
     records = list(sim.trace)
-    kinds = Counter(map(attrgetter("kind"), records))
+    # Crash notices are not part of an algorithm's cost.
+    kinds = Counter(each.kind for each in records if each.type != CRASH_NOTICE)
     events = without_messages(records)
     trial.commits = max(
         (getattr(each.payload, "index", 0) for each in events if each.kind == "commit"), default=0

@@ -264,6 +264,7 @@ class World:
     @noted("world")
     def drop(self, number: int) -> None:
         """Drop a message."""
+        self._check_may_fail(number)
         sent = self.driver.take(number)
         if sent is None:
             raise self._unknown(number)
@@ -272,12 +273,22 @@ class World:
     @noted("world")
     def duplicate(self, number: int) -> None:
         """Put a second copy of a message in flight."""
+        self._check_may_fail(number)
         for arrives, sent in self.driver.pending():
             if sent.message == number:
                 echo = msgspec.structs.replace(sent, kind="echo")
                 self.driver.carry(echo, max(0.0, arrives - self.driver.now))
                 return
         raise self._unknown(number)
+
+    def _check_may_fail(self, number: int) -> None:
+        system = self.spec.system
+        for _, sent in self.driver.pending() if system.failure_detector else ():
+            if sent.message == number and system.is_crash_notice(sent.payload):
+                raise Refused(
+                    f"message {number} is a crash notice, which a perfect failure detector delivers exactly once; "
+                    "hold it to delay it"
+                )
 
     @staticmethod
     def _unknown(number: int) -> Refused:
