@@ -18,6 +18,7 @@ from agentflow.runtime.host import Host
 from agentflow.runtime.virtual import VirtualDriver
 from agentflow.simulation.journal import Journal
 from agentflow.simulation.spec import Spec
+from agentflow.transport.network import Network
 
 
 class Owner(Protocol):
@@ -73,6 +74,11 @@ class WorldPort(Protocol):
     @property
     def host(self) -> Host:
         """The host of its nodes."""
+        ...
+
+    @property
+    def network(self) -> Network:
+        """The network between its nodes."""
         ...
 
     @property

@@ -72,7 +72,7 @@ def test_hierarchical_consensus_holds_and_its_mistakes_are_found(options):
     assert found.is_complete == ("latency" not in options)
     assert "every node is told of each crash" in str(found)
     for node, broken in ((AdoptsLateValues, "survivors agree"), (ForgetsEarlyNotices, "survivors decide")):
-        assert broken in consensus(node, **options).sim.check().explanation
+        assert broken in consensus(node, seconds=60, **options).sim.check().explanation
 
 
 def test_a_counterexample_names_the_detection_and_its_test_keeps_the_assumption():
