@@ -65,7 +65,7 @@ class Exploration(Viewable):
         After a search of all states, the handlers and lines of the nodes that ran in none.
     """
 
-    _hidden = frozenset({"blame", "continued", "has_path", "limit", "notes"})
+    _hidden = frozenset({"blame", "cases", "continued", "has_path", "limit", "notes"})
 
     def __init__(self, space: Space, seed: int, call: ExploreCall) -> None:
         self._space, self.seed, self._call = space, seed, call
@@ -80,6 +80,8 @@ class Exploration(Viewable):
         self.obstacles: tuple[str, ...] = ()
         self.never_ran: tuple[str, ...] = ()
         self.limit = ""
+        self.cases: Sequence[str] = ()
+        """If this search is one of several that a call made, a line about each."""
 
     def blame(
         self,
@@ -220,14 +222,16 @@ class Exploration(Viewable):
     def __str__(self) -> str:
         if not self.has_path:
             scope = scope_lines(self._space, self._call.properties, self._call.earlier, self.never_ran)
-            return "\n".join([self.explanation, *scope])
+            return "\n".join([self.explanation, *scope, *self.cases])
         first, *rest = self.explanation.splitlines()
         start = self._call.start
         earlier = f" ({len(start.steps)} in earlier stages)" if start is not None else ""
         end = "" if not self.steps else f", after {plural(len(self.steps), 'step')}{earlier}:"
         drawn = [f"At the start, {line}" for line in self._first_draws()]
         later = ["Then, without faults:", *(f"     {line}" for line in self._later)] if self._later else []
-        return "\n".join([first + end, *drawn, *_numbered(self.steps), *later, *rest, *self.notes])
+        return "\n".join(
+            [first + end, *drawn, *_numbered(self.steps), *later, *rest, *self.notes, *self.cases]
+        )
 
     def _first_draws(self) -> tuple[str, ...]:
         """Describe the start of the nodes that drew random values there."""
