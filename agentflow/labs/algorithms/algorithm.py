@@ -6,16 +6,19 @@ An algorithm's node class contains no switches for lessons. Each omitted rule is
 from __future__ import annotations
 
 import ast
+import copy
 import inspect
 import math
 import random
 import sys
 import textwrap
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
+from agentflow._util import validate
 from agentflow._util.text import plural
 from agentflow._util.views import Viewable
 from agentflow.check.properties import Property, validity
@@ -266,6 +269,11 @@ class Experiment(Viewable):
 
 _Node = TypeVar("_Node", bound=type)
 
+_NAMING_NODES: Final = frozenset(
+    {"byzantine", "do", "properties", "always", "never", "goal", "start", "prune", "off"}
+)
+"""The arguments of `explore` that are written for one position of the traitor."""
+
 
 class Algorithm(Experiment):
     """A textbook algorithm.
@@ -284,6 +292,9 @@ class Algorithm(Experiment):
         The conditions that its properties depend on.
     survives : mapping
         The faults that it tolerates, with their numbers; `explore` injects them.
+    also : sequence of mapping
+        Further cases, each with its own `byzantine` and `do`. `explore` searches all cases, and the seeds of
+        `simulation` take them in turn. They do not apply to lessons, or after `names`, `do` or `byzantine` is changed.
 
     Examples
     --------
@@ -314,7 +325,12 @@ class Algorithm(Experiment):
         rounds: int | None = None,
         byzantine: Sequence[str] = (),
         reaches: Sequence[Property] = (),
+        also: Sequence[Mapping[str, Any]] = (),
     ) -> None:
+        if not all(isinstance(case, Mapping) and case.keys() == {"byzantine", "do"} for case in also):
+            raise InvalidConfig(
+                f"also takes a list of dicts with the keys 'byzantine' and 'do', not {also!r}", field="also"
+            )
         super().__init__(
             name,
             node,
@@ -335,6 +351,8 @@ class Algorithm(Experiment):
         self.assumes = tuple(assumes)
         self.survives = dict(survives or {})
         self._lessons: dict[str, Lesson] = {}
+        self._also = tuple(also)
+        self._as_defined = (self.names, self.do, self.byzantine)
 
     @property
     def rules(self) -> dict[str, str]:
@@ -349,11 +367,64 @@ class Algorithm(Experiment):
         layers = ", ".join(sorted(used & vars(sys.modules[module]).keys() - {self.node.__name__}))
         return f"from {module} import {layers}\n\n\n{source}" if layers else source
 
+    def simulation(self, seed: int = 0, **faults: int) -> Simulation:
+        """Simulate one run in virtual time, and return the simulation.
+
+        Parameters
+        ----------
+        seed : int
+            Determines the latencies, and the timing of requests and faults. Successive seeds take the cases of a
+            Byzantine algorithm in turn, so a sweep tries them all; seed 0 has `byzantine` and `do`.
+        **faults : int
+            The number of faults of each kind. A nonzero `lose` or `duplicate` applies to every message with a fixed
+            probability.
+        """
+        from agentflow.deploy.checks import checked_seed
+
+        cases, seed = self._cases(), checked_seed(seed)
+        return Experiment.simulation(cases[seed % len(cases)], seed, **faults)
+
     def explore(self, **options: Any) -> Exploration:
         """Model check the algorithm under the faults that it tolerates; see `agentflow.explore`.
 
         Properties that faults may defeat are checked in a run without faults.
+
+        The cases of a Byzantine algorithm share `seconds`, and the weakest result is returned: a violation, or else
+        an incomplete search. An argument that may name a node, such as `byzantine`, `do` or `properties`, makes it one search.
         """
+        from agentflow.model_checker.explore import explore
+
+        cases = self._cases()
+        if len(cases) == 1 or options.keys() & _NAMING_NODES:
+            return self._explore_case(options)
+        seconds = options.get("seconds", inspect.signature(explore).parameters["seconds"].default)
+        seconds = validate.seconds("seconds", seconds, positive=True, allow_infinity=True)
+        clock = time.process_time if options.get("processes", 1) == 1 else time.monotonic
+        deadline, results, lines = clock() + seconds, [], []
+        # A Byzantine sender has the most states, so that case comes last and gets the time that the others leave.
+        for done, case in enumerate([*cases[1:], self]):
+            share = max(seconds / len(cases), (deadline - clock()) / (len(cases) - done))
+            found = case._explore_case({**options, "seconds": share})
+            results.append(found)
+            lines.append(f"  with byzantine={list(case.byzantine)}, do={list(case.do)}: {_outcome(found)}")
+            if not found:
+                break
+        weakest = min(reversed(results), key=lambda found: (bool(found), found.is_complete))
+        weakest.cases = lines
+        return weakest
+
+    def _cases(self) -> list[Algorithm]:
+        """Return the algorithm, and a copy for each further case."""
+        cases = [self]
+        # The further cases name the nodes of the definition.
+        if (self.names, self.do, self.byzantine) == self._as_defined:
+            for setting in self._also:
+                case = copy.copy(self)
+                case.byzantine, case.do = tuple(setting["byzantine"]), tuple(setting["do"])
+                cases.append(case)
+        return cases
+
+    def _explore_case(self, options: Mapping[str, Any]) -> Exploration:
         options = {**self.survives, **options}
         found = super().explore(**options)
         is_own_setting = options.keys() <= {*FAULTS, "seconds", "states", "depth", "seed", "processes"}
@@ -432,6 +503,13 @@ class Algorithm(Experiment):
 
     def __repr__(self) -> str:
         return f"<Algorithm {self.name}: {len(self.names)} nodes, {plural(len(self.rules), 'rule')}>"
+
+
+def _outcome(found: Exploration) -> str:
+    if not found:
+        return "violated"
+    states = plural(found.states, "state")
+    return f"no violation in all {states}" if found.is_complete else f"incomplete after {states}"
 
 
 class Lesson(Experiment):

@@ -25,11 +25,8 @@ def deaf(algorithm):
 def runs(algorithm):
     """Yield runs past all deadlines, without faults and with those that the algorithm survives."""
     seconds = max((each.within for each in algorithm.properties if each.kind == "eventually"), default=0)
-    # Nothing is owed if the traitor is the one who was asked, so each node takes that role in turn.
-    for traitors in [(name,) for name in algorithm.names] if algorithm.byzantine else [()]:
-        algorithm.byzantine = traitors
-        for seed in range(6):
-            yield algorithm.simulation(seed, **(algorithm.survives if seed % 2 else {})).run_for(seconds)
+    for seed in range(6):
+        yield algorithm.simulation(seed, **(algorithm.survives if seed % 2 else {})).run_for(seconds)
 
 
 @pytest.mark.parametrize("name", ALL)
@@ -41,7 +38,7 @@ def test_an_algorithm_whose_nodes_ignore_all_messages_violates_one_of_its_own_pr
 
 @pytest.mark.parametrize("name", ALL)
 def test_an_algorithm_still_meets_its_properties_after_their_deadlines(name):
-    assert next(runs(copy.copy(ALL[name]))).check()
+    assert next(runs(ALL[name])).check()
 
 
 def test_a_search_with_faults_refutes_nodes_that_make_no_progress_even_without_faults():

@@ -56,6 +56,13 @@ def all_deliver_or_none(state):
     return not state.messages and (len(state.decided) == len(state) or not is_owed)
 
 
+# As an `always`, it would keep `explore` from merging states, without which the search does not finish.
+@eventually(within=10, stays=True)
+def only_a_correct_senders_value_is_delivered(state):
+    sent = [each.message for each in state.asked if each.node in state]
+    return not sent or all(value in sent for values in state.decided.values() for value in values)
+
+
 bracha = Algorithm(
     "Bracha's broadcast",
     Bracha,
@@ -67,12 +74,14 @@ bracha = Algorithm(
     ),
     names="abcd",
     do=[("a", "x"), ("a'", "y")],
-    properties=[agreement, validity, all_deliver_or_none],
+    properties=[agreement, validity, all_deliver_or_none, only_a_correct_senders_value_is_delivered],
     assumes=[
         Assumption("n > 3f", "Fewer than a third of the nodes are Byzantine.", {"names": "abc"}),
         NO_LOSS,
     ],
     byzantine=["a"],
+    # Only a correct sender is owed a delivery. The traitor poses as a second sender.
+    also=[{"byzantine": ["d"], "do": [("a", "x"), ("d'", "y")]}],
     seconds=15,
 )
 

@@ -62,6 +62,8 @@ oral_messages = Algorithm(
     ],
     rounds=2,
     byzantine=["a"],
+    # Lieutenants who ignore every order agree too. Only a loyal commander who orders the opposite exposes them.
+    also=[{"byzantine": ["d"], "do": [("a", order)]} for order in ("attack", "retreat")],
     seconds=15,
 )
 
