@@ -152,6 +152,26 @@ def test_each_anomaly_of_a_log_is_named(expected, operations):
     assert found("kafka", *SENT, *operations) == ("ok" if expected == "stale-commit" else expected)
 
 
+@pytest.mark.parametrize("outcome", ["fail", "info"])
+@pytest.mark.parametrize(
+    ("expected", "recorded"),
+    [
+        ("duplicate", [[11, "a"], [12, "failed"]]),
+        ("duplicate", [[11, "failed"], [12, "failed"]]),
+        ("inconsistent-offsets", [[5, "failed"]]),
+        ("garbage-read", [[11, "never sent"]]),
+        ("ok", [[12, "failed"]]),
+        ("ok", [[0, "a"], [5, "b"]]),
+        ("ok", "timed out"),
+        ("ok", 3),
+    ],
+)
+def test_the_messages_of_an_aborted_poll_must_agree_with_the_log(expected, recorded, outcome):
+    sends = [*SENT, send("failed", None, outcome="fail")]
+    for asked, answer in ({7: 0}, {7: recorded}), ([["poll"]], [["poll", {7: recorded}]]):
+        assert found("kafka", *sends, op("poll", asked, answer, outcome=outcome)) == expected
+
+
 @pytest.mark.parametrize(
     ("expected", "operations"),
     [

@@ -34,7 +34,8 @@ class Call(msgspec.Struct, gc=False):
 
     `index` is the `index` of its last event, or else that event's position in the input. `invoked` and
     `completed` are positions in the order of events; `completed` is infinite while the outcome is `info`, because
-    the operation may take effect at any later time. `event` is its first event.
+    the operation may take effect at any later time. `event` is its first event. `result` is the value of an `ok`, and
+    `partial_result` that of a `fail` or `info`.
     """
 
     index: Any
@@ -49,6 +50,7 @@ class Call(msgspec.Struct, gc=False):
     result: Any = None
     completed: float = math.inf
     completed_ns: float | None = None
+    partial_result: Any = None
 
     @property
     def key(self) -> Hashable:
@@ -128,6 +130,8 @@ def calls_of(
             call.result = value
             if call.argument is None and value is not None and f in ("add", "write"):
                 call.refuse(f"the invocation must have the value to {f}")
+        else:
+            call.partial_result = value
     return calls
 
 

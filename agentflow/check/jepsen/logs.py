@@ -35,11 +35,13 @@ class _Log(NamedTuple):
     polls: list[tuple[Call, int, list[_Entry]]]
     commits: list[tuple[Call, int]]
     listings: list[tuple[Call, int | None]]
+    aborted_polls: list[tuple[Call, list[_Entry]]]
+    """The polls that recorded messages, but ended with `fail` or `info`."""
 
 
 def check_kafka(calls: Sequence[Call], consistency: str) -> Findings:
     """Check the offsets of sends, polls and commits, key by key."""
-    logs: dict[str, _Log] = defaultdict(lambda: _Log(defaultdict(list), [], [], [], []))
+    logs: dict[str, _Log] = defaultdict(lambda: _Log(defaultdict(list), [], [], [], [], []))
     positions: dict[Any, dict[str, int]] = defaultdict(dict)
     for call in calls:
         _file(_as_request(call, positions[call.process]), logs)
@@ -140,8 +142,11 @@ def _file(call: Call, logs: dict[str, _Log]) -> None:
     elif call.f == "poll" and is_ok:
         starts = _offsets(call, call.argument)
         for key, pairs in _entries(call).items():
-            entries = [(offset, frozen(message)) for offset, message in pairs]
+            entries = _frozen_entries(pairs)
             logs[key].polls.append((call, starts.get(key, entries[0][0]), entries))
+    elif call.f == "poll":
+        for key, entries in _partial_entries(call).items():
+            logs[key].aborted_polls.append((call, entries))
 
 
 def _offsets(call: Call, value: Any) -> dict[str, int]:
@@ -155,6 +160,19 @@ def _entries(poll: Call) -> dict[str, Any]:
     if not isinstance(poll.result, Mapping) or not all(map(_are_entries, poll.result.values())):
         poll.refuse("a poll returns {key: [[offset, message], ...]}")
     return {str(key): pairs for key, pairs in poll.result.items() if pairs}
+
+
+def _partial_entries(poll: Call) -> dict[str, list[_Entry]]:
+    """Return the messages that an aborted poll recorded. Most record their request or an error instead."""
+    step = _step(poll, poll.partial_result)
+    value = step[0] if step else poll.partial_result
+    if not isinstance(value, Mapping):
+        return {}
+    return {str(key): _frozen_entries(pairs) for key, pairs in value.items() if pairs and _are_entries(pairs)}
+
+
+def _frozen_entries(pairs: Sequence[Any]) -> list[_Entry]:
+    return [(offset, frozen(message)) for offset, message in pairs]
 
 
 def _are_entries(value: Any) -> bool:
@@ -185,6 +203,10 @@ def _check_entries(log: _Log) -> _Found:
     for poll, _, entries in sorted(log.polls, key=lambda each: each[0].completed):
         for entry in entries:
             witnesses.setdefault(entry, poll)
+    # Aborting a poll does not change where its messages are in the log (Jepsen's `version-orders`).
+    for poll, entries in log.aborted_polls:
+        for entry in entries:
+            witnesses.setdefault(entry, poll)
     messages: dict[int, Hashable] = {}
     offsets: dict[Hashable, list[int]] = defaultdict(list)
     for (offset, message), call in witnesses.items():
@@ -197,9 +219,9 @@ def _check_entries(log: _Log) -> _Found:
         offsets[message].append(offset)
         if not sends or sends[0].invoked > call.completed:
             yield "garbage-read", f"{seen}, but nobody had sent it", (call,)
-        elif not possible:
+        elif not possible and call.outcome == "ok":  # G1a concerns only committed reads
             yield "aborted-read", f"{seen}, but {sends[0]} failed", (sends[0], call)
-        elif len(offsets[message]) > possible:
+        elif len(offsets[message]) > max(possible, 1):
             other = witnesses[offsets[message][0], message]
             yield "duplicate", f"{seen}, and {other} has it at offset {offsets[message][0]}", (other, call)
 
