@@ -190,7 +190,9 @@ class LocalStates:
                 due, name = self.deadline(state)
                 if due > now:
                     return False
-                state = self.moves(state, ("timer", name), now)[0].state
+                # A random duration that may be 0 is not 0 forever, so the longest one counts.
+                states = (move.state for move in self.moves(state, ("timer", name), now))
+                state = max(states, key=lambda each: self.deadline(each)[0])
         finally:
             self._depth -= 1
         return True
