@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 
 from agentflow._util import validate
+from agentflow._util.late_annotations import signature_of
 from agentflow._util.text import plural
 from agentflow._util.views import Viewable
 from agentflow.check.properties import Property, validity
@@ -397,7 +398,7 @@ class Algorithm(Experiment):
         cases = self._cases()
         if len(cases) == 1 or options.keys() & _NAMING_NODES:
             return self._explore_case(options)
-        seconds = options.get("seconds", inspect.signature(explore).parameters["seconds"].default)
+        seconds = options.get("seconds", signature_of(explore).parameters["seconds"].default)
         seconds = validate.seconds("seconds", seconds, positive=True, allow_infinity=True)
         clock = time.process_time if options.get("processes", 1) == 1 else time.monotonic
         deadline, results, lines = clock() + seconds, [], []
