@@ -17,7 +17,6 @@ from agentflow.observe.status import AttemptStatus, ClusterStatus, RunStatus
 from agentflow.observe.status.functions import time_by_function
 from agentflow.observe.status.milestones import during, vacancies
 from agentflow.observe.status.run_time.timeline import without_pauses
-from agentflow.observe.status.spacetime import SpaceTime
 from agentflow.observe.status.statuses import BAD_ENDS
 
 HATCH: Final = {"FAILED": "xx", "LOST": "xx", "TIMED_OUT": "xx", "RUNNING": "//", "CANCELLED": ".."}
@@ -124,53 +123,6 @@ def queue(status: ClusterStatus, ax: Any) -> Any:
     return _finish(ax, f"queue of {status.title}", "time [s]", bool(status.queue))
 
 
-def spacetime(chart: SpaceTime, ax: Any) -> Any:
-    """Draw one line for each node and one arrow for each message; return the axis."""
-    row = {node: -i for i, node in enumerate(chart.nodes)}
-    for each in chart.stretches:
-        if each.node in row:
-            term = TERMS[term_class(each.term)][0] if each.term else NEUTRAL_INK
-            style = {"down": ":", "paused": "--"}.get(each.state, "-")
-            thick = 5.0 if each.role == "leader" and each.state == "up" else 1.6
-            at = row[each.node]
-            ax.plot([each.start, each.end], [at, at], style, color=term, linewidth=thick)
-    for hop in chart.hops:
-        y1, y2 = row[hop.source], row[hop.destination]
-        end = chart.end if hop.ended is None else hop.ended
-        if hop.lost or hop.ended is None:
-            ax.plot([hop.sent, end], [y1, (y1 + y2) / 2], ":", color=NEUTRAL_INK, linewidth=0.8)
-            if hop.lost:
-                ax.plot([end], [(y1 + y2) / 2], "x", color=colour("badline"))
-            continue
-        ax.annotate(
-            "",
-            xy=(end, y2),
-            xytext=(hop.sent, y1),
-            arrowprops={
-                "arrowstyle": "-|>",
-                "color": NEUTRAL_INK,
-                "linewidth": 0.7,
-                "shrinkA": 0,
-                "shrinkB": 0,
-            },
-        )
-    for mark in chart.marks:
-        if mark.node in row:
-            _mark(ax, mark.kind, mark.time, row[mark.node])
-            ax.annotate(
-                mark.text,
-                (mark.time, row[mark.node]),
-                xytext=(4, 6),
-                textcoords="offset points",
-                color=_tone(mark.kind),
-                fontsize="small",
-            )
-    _vacant(ax, chart.vacant)
-    ax.set_yticks(list(row.values()), list(row))
-    ax.set_xlim(chart.start, chart.end or 1.0)
-    return _finish(ax, f"space-time of {chart.title}", "event" if chart.clock else "time [s]", False)
-
-
 def _since_submission(run: RunStatus, end: float) -> list[tuple[float, float]]:
     """Return the intervals without a leader, relative to the run's submission."""
     found = vacancies(run.milestones, run.submitted, end)
@@ -185,20 +137,15 @@ def _rows(ax: Any, names: Sequence[str]) -> None:
 
 def _mark(ax: Any, kind: str, time: float, row: int) -> None:
     """Draw a node event with the marker closest to its symbol in the SVG pictures."""
-    tone = _tone(kind)
     ax.plot(
         [time],
         [row],
-        MARKERS.get(kind, "^"),
-        color=tone,
+        MARKERS[kind],
+        color=colour(TONES[kind]),
         markerfacecolor="none",
         markeredgewidth=1.8,
         zorder=4,
     )
-
-
-def _tone(kind: str) -> str:
-    return colour(TONES.get(kind, "warn"))
 
 
 def _vacant(ax: Any, gaps: Iterable[tuple[float, float]]) -> None:

@@ -115,6 +115,12 @@ def strip_svg(chart: SpaceTime, band: Band, width: float) -> str:
     )
 
 
+def heading(chart: SpaceTime, room: float, size: float) -> list[str]:
+    """Return the lines that say what is not shown and what happened, for an axis that has its own title and range."""
+    text = " · ".join(filter(None, [*_hidden(chart), headline(chart)]))
+    return svg.wrapped(text, room, size, MAX_LINES) if text else []
+
+
 def _lines(summary: str, room: float) -> list[str]:
     """Wrap a headline into at most three lines, breaking between its parts."""
     lines: list[str] = []
@@ -138,12 +144,14 @@ def _caption(chart: SpaceTime) -> str:
     )
     events = f"{plural(len(chart.clock), 'event')} in order, " if chart.clock else ""
     text.append(f"{events}{span}, {plural(len(chart.hops), 'message')}{lost}")
-    if chart.hidden:
-        hidden = ", ".join(f"{count:,} {_MANY.get(family, family)}" for family, count in chart.hidden)
-        text.append(
-            f"no room for {hidden}: narrow with start= or end=" if chart.thinned else f"not shown: {hidden}"
-        )
-    return " · ".join(text)
+    return " · ".join([*text, *_hidden(chart)])
+
+
+def _hidden(chart: SpaceTime) -> list[str]:
+    if not chart.hidden:
+        return []
+    hidden = ", ".join(f"{count:,} {_MANY.get(family, family)}" for family, count in chart.hidden)
+    return [f"no room for {hidden}: narrow with start= or end=" if chart.thinned else f"not shown: {hidden}"]
 
 
 def _instant(at: float, digits: int = 4) -> str:
@@ -154,10 +162,14 @@ def _instant(at: float, digits: int = 4) -> str:
 def _bands(chart: SpaceTime, rows: Sequence[str], room: float) -> list[Band]:
     if chart.clock:
         return in_order(len(chart.clock), room)
+    return axis(chart.start, chart.end, happenings(chart, rows), room)
+
+
+def happenings(chart: SpaceTime, rows: Sequence[str]) -> list[tuple[float, float]]:
+    """Return the start and end of everything that the time axis must leave room for."""
     shown = frozenset(rows)
     instants = [mark.time for mark in chart.marks]
     instants += [cut.start for cut in chart.cuts] + [cut.end for cut in chart.cuts if cut.end is not None]
     instants += [s.start for s in chart.stretches if s.node in shown and s.start > chart.start]
-    happenings = [(at, at) for at in instants]
-    happenings += [(hop.sent, hop.sent if hop.ended is None else hop.ended) for hop in chart.hops]
-    return axis(chart.start, chart.end, happenings, room)
+    flights = [(hop.sent, hop.sent if hop.ended is None else hop.ended) for hop in chart.hops]
+    return [(at, at) for at in instants] + flights

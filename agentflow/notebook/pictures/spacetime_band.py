@@ -10,7 +10,7 @@ import bisect
 import itertools
 import math
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, Literal, TypeAlias
 
 from agentflow.notebook.pictures import svg
@@ -41,10 +41,20 @@ _FILLED: Final = {"client": "bluefill", "agent": "bluefill", "heartbeat": "m"}
 
 
 class BandDrawing:
-    """Draws one band. The height of a `steady` band does not depend on its events."""
+    """Draws one band. The height of a `steady` band does not depend on its events.
+
+    `at` gives the y position of each row on a Matplotlib axis, which draws the ticks and the names itself.
+    """
 
     def __init__(
-        self, chart: SpaceTime, rows: Sequence[str], band: Band, side: float, *, steady: bool = False
+        self,
+        chart: SpaceTime,
+        rows: Sequence[str],
+        band: Band,
+        side: float,
+        *,
+        steady: bool = False,
+        at: Mapping[str, float] | None = None,
     ) -> None:
         self.chart, self.rows, self.band, self.side, self.steady = chart, rows, band, side, steady
         tall = 54.0 if len(rows) <= 5 else 44.0 if len(rows) <= 9 else 34.0
@@ -57,10 +67,11 @@ class BandDrawing:
             or any(not m.node and band.holds(m.time) for m in chart.marks)
             or len({*chart.clock}) > 1
         )
-        self.top = TICKS_PX + (HEADS_PX if heads else 0.0)
-        self.first = self.top + 24
-        self.at = {node: self.first + tall * i for i, node in enumerate(rows)}
-        self.bottom = self.first + tall * (len(rows) - 1) + 18
+        self.is_on_axis = at is not None
+        self.top = (0.0 if self.is_on_axis else TICKS_PX) + (HEADS_PX if heads else 0.0)
+        first = self.top + 24
+        self.at = at or {node: first + tall * i for i, node in enumerate(rows)}
+        self.bottom = max(self.at.values(), default=first - tall) + 18
         self.height = self.bottom + (18 if steady or any(piece.quiet for piece in band.pieces) else 8)
         self.right = side + band.right
         self.stretches = [
@@ -74,8 +85,11 @@ class BandDrawing:
         self.arrows: list[Box] = []
         self.labels: list[Label] = []
         self.looks: list[str] = []
+        self.needed: list[bool] = []
         self.text: list[str] = []
         """The labels drawn inside state bars, which need no placement."""
+        self.omitted = 0
+        """The number of labels of messages, states and marks for which `body` found no room."""
         self.shifts = shifts(chart, band)
         self.spots = [self.x(m.time) + self.shifts.get(("mark", i), 0.0) for i, m in enumerate(chart.marks)]
         """The x position of each mark."""
@@ -94,6 +108,7 @@ class BandDrawing:
         names = [
             svg.text(self.side - 10, y + 4, node, "t", 11.5, "end", self.side - 12)
             for node, y in self.at.items()
+            if not self.is_on_axis
         ]
         lines = [part for stretch in self.stretches for part in self._stretch(stretch)]
         marks = [
@@ -106,12 +121,15 @@ class BandDrawing:
         hops = self._hops()
         within = (self.side - 4, 0.0, self.right + 4, self.height)
         found = placed(self.labels, within, self.boxes, self.arrows)
+        self.omitted = sum(not put and is_needed for put, is_needed in zip(found, self.needed, strict=True))
         words = [put.svg(look) for put, look in zip(found, self.looks, strict=True) if put]
         return "".join([*behind, *names, *hops, *lines, *self.text, *marks, *words])
 
-    def _add_label(self, label: Label, look: str) -> None:
+    def _add_label(self, label: Label, look: str, *, is_repeated: bool = False) -> None:
         self.labels.append(label)
         self.looks.append(look)
+        is_time = look == "m"
+        self.needed.append(not (is_time or is_repeated))
 
     # --- time -------------------------------------------------------------------------------------------
 
@@ -139,7 +157,8 @@ class BandDrawing:
         for number in range(math.ceil(self.band.start), math.floor(self.band.end) + 1):
             x, when = self.x(number), self.chart.when(number)
             parts.append(svg.line(x, self.top, x, self.bottom, "grid dot"))
-            self._add_label(Label(str(number), [(x, self.top - 5, "middle")], 0, SMALL), "m")
+            if not self.is_on_axis:
+                self._add_label(Label(str(number), [(x, self.top - 5, "middle")], 0, SMALL), "m")
             if number > 1 and when != self.chart.when(number - 1):
                 self._head(x - 2, f"{when:.4g} s", "m")
         return parts
@@ -149,7 +168,7 @@ class BandDrawing:
         if self.chart.clock:
             return self._numbers()
         parts: list[str] = []
-        for tick in self.band.ticks():
+        for tick in () if self.is_on_axis else self.band.ticks():
             x, y = self.side + tick.x, self.top - 5
             parts.append(svg.line(x, self.top, x, self.bottom, "grid dot"))
             places = [(x, y, "middle"), (max(x, self.side), y, ""), (min(x, self.right), y, "end")]
@@ -272,7 +291,9 @@ class BandDrawing:
             shape = svg.path(f"M{n(x1)} {n(y)}H{n(x2)}", f"a{colour}" if stretch.term else "wire", 3.2)
             if stretch.term and self.band.holds(stretch.start) and stretch.start > self.chart.start:
                 places = [(x1 + 2, y + 14, ""), (x1 + 2, y - 7, "")]
-                self._add_label(Label(f"term {stretch.term}", places, 9, SMALL, crossings=0), "m halo")
+                self._add_label(
+                    Label(f"term {stretch.term}", places, 9, SMALL, crossings=0), "m halo", is_repeated=True
+                )
         text = stretch.state if stretch.state != "up" else _role(stretch)
         when, long = self.chart.when(stretch.start), self._long(stretch.start, stretch.end)
         return [svg.hint(f"{stretch.node}: {text} from {when:.3f} s for {long}", shape)]
@@ -338,10 +359,16 @@ class BandDrawing:
                 key = (hop.source, hop.sent, hop.message_label.label)
                 text.setdefault(key, []).append(arrow)
                 weights[key] = 4 + hop.message_label.weight * 0.5 + (1.5 if hop.message_label.trial else 0)
+        crossings = 4 if self.is_on_axis else 1  # on paper, no tooltip stands in for a label
         for key, arrows in text.items():
             places = [place for arrow in arrows[:4] for place in beside(*arrow, SMALL)]
+            # A message that a node sends to itself competes with the node's marks, so it has two more places.
+            below = self._rows(self.at[key[0]])[1]
+            for x1, y1, x2, y2 in arrows:
+                if y1 == y2:
+                    places += [((x1 + x2) / 2, y1 - 2 * TURN - 4, "middle"), (x1, below, "")]
             look = "bad halo" if key[2] == "no" else "m halo"
-            self._add_label(Label(key[2], places, weights[key], SMALL, crossings=1), look)
+            self._add_label(Label(key[2], places, weights[key], SMALL, crossings=crossings), look)
         return parts
 
     def _way(self, hop: Hop) -> tuple[Box, bool] | None:
