@@ -12,5 +12,6 @@ queues, mailboxes and locks, and `leases` the holders of locks over time. `agent
 
 All of them use the shapes of `svg` and the colours of `theme`. `time_axis` lays out time, `labels` positions
 text without overlaps, and `marks` draws the symbols for events on a node. `spacetime_band` draws one band of
-a space-time diagram, and `matplotlib_axis` draws the plots on a matplotlib axis.
+a space-time diagram, and `matplotlib_axis` draws the plots on a matplotlib axis. `matplotlib_spacetime` puts a band
+there, which `matplotlib_shapes` converts from SVG.
 """

@@ -33,6 +33,10 @@ from agentflow.notebook.pictures.svg import with_note
 from agentflow.notebook.pictures.theme import style_within, themed
 
 KINDS: Final = (".svg", ".html", ".png")
+PDF_ADVICE: Final = (
+    "Matplotlib saves a space-time diagram as PDF: fig, ax = plt.subplots(); sim.plot.spacetime(ax=ax); "
+    "fig.savefig('diagram.pdf'). For another picture, save an .svg and convert it"
+)
 SECS: Final = 60.0
 MIN_CHROME_HEIGHT: Final = 400
 """The minimum height of a Chromium window, in pixels."""
@@ -108,8 +112,9 @@ class Picture:
         target = path_of(path)
         kind = target.suffix.lower()
         if kind not in KINDS:
+            advice = f". {PDF_ADVICE}" if kind == ".pdf" else ""
             raise InvalidConfig(
-                f"a picture is saved as {', '.join(KINDS)}, not as {target.name!r}", field="path"
+                f"a picture is saved as {', '.join(KINDS)}, not as {target.name!r}{advice}", field="path"
             )
         if kind == ".png":
             target.write_bytes(png(self.svg("light" if theme == "auto" else theme)))

@@ -116,10 +116,17 @@ class ClusterPlots:
         )
 
     def spacetime(self, ax: Any = None, **options: Any) -> Any:
-        """Draw the space-time diagram. The keyword arguments are those of `diagram()`."""
+        """Draw the space-time diagram. The keyword arguments are those of `diagram()`, without `width` on an axis."""
         if ax is None:
             return diagram(self._cluster, **options)
-        return matplotlib_axis.spacetime(build_chart(self._cluster, **options), ax)
+        if "width" in options:
+            raise InvalidConfig(
+                "width= does not apply with ax=, because the diagram fills the axis; set the figure's figsize",
+                field="width",
+            )
+        from agentflow.notebook.pictures import matplotlib_spacetime  # Matplotlib is optional
+
+        return matplotlib_spacetime.spacetime(build_chart(self._cluster, **options), ax, as_of(self._cluster))
 
     def mailboxes(self, width: float = details.WIDE) -> Picture:
         """Draw the fill level of each agent's mailbox."""
@@ -294,10 +301,9 @@ def diagram(
 ) -> Picture:
     """Return the space-time diagram of any object with a trace: a cluster, a simulation or an agent bus."""
     _check(width)
-    if conversation is not None:
-        source = Conversation(source, conversation)
-        start, label = source.began if start is None else start, label or conversation_label
-    chart = build_chart(source, by, label, state, start=start, end=end, nodes=nodes, kinds=kinds)
+    chart = build_chart(
+        source, by, label, state, conversation, start=start, end=end, nodes=nodes, kinds=kinds
+    )
     return sized(partial(diagrams.spacetime_svg, chart), diagrams.describe(chart), width, as_of(source))
 
 
@@ -306,11 +312,16 @@ def build_chart(
     by: str | None = None,
     label: str | Callable[[Any], Any] | None = None,
     state: str | bool | Callable[[Any], Any] | Recorded | None = None,
+    conversation: str | None = None,
     **options: Any,
 ) -> SpaceTime:
     """Build a diagram's data. It is laid out by events if requested, or by default if no message took time."""
     if by not in (None, "time", "events"):
         raise InvalidConfig(f"by must be 'time' or 'events', not {by!r}", field="by")
+    if conversation is not None:
+        source, label = Conversation(source, conversation), label or conversation_label
+        if options.get("start") is None:
+            options["start"] = source.began
     words = None if label is None else Labels(label)
     if isinstance(state, Recorded):
         options["changes"] = state.changes
