@@ -40,6 +40,7 @@ from agentflow.model_checker.set_search import can_search_sets, search_sets
 from agentflow.model_checker.space import Event, Space
 from agentflow.model_checker.symmetry import Symmetry
 from agentflow.observe.waiting.terminal_line import WIPE, terminal
+from agentflow.runtime.search_clock import SearchClock
 from agentflow.runtime.slow_call import memory_bytes
 from agentflow.simulation.in_processes import in_processes
 
@@ -96,10 +97,7 @@ class Explorer:
     def __init__(self, space: Space, options: Options, result: Exploration) -> None:
         self.space = self.first_space = space
         self.options, self.result = options, result
-        # With CPU time, a busy machine finds what an idle one does. Other processes and callbacks that sleep
-        # need the wall clock.
-        by_clock = options.processes > 1 or space.guard.has_waits
-        self.clock = time.monotonic if by_clock else getattr(time, "thread_time", time.monotonic)
+        self.clock = SearchClock(options.seconds, options.processes, has_waits=space.guard.has_waits)
         self.begun = self.clock()
         self.max_bytes = memory_bytes() + MEMORY_BYTES
         self.was_full = False
@@ -107,7 +105,7 @@ class Explorer:
 
     def run(self) -> Exploration:
         """Explore, restarting whenever the user's code needs a richer model."""
-        with self.progress:
+        with self.progress, self.clock.running():
             while True:
                 try:
                     self._explore()

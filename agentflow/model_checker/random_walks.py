@@ -389,5 +389,7 @@ def _instant_class(seen: Counter[float]) -> type[float]:
 
     methods = {f"__{name}__": method(getattr(operator, name)) for name in (*_OPERATIONS, *_COMPARISONS)}
     methods |= {f"__r{name}__": method(reflected(getattr(operator, name))) for name in _OPERATIONS}
-    kind: type[float] = type("Instant", (float,), {"__slots__": (), "__hash__": float.__hash__, **methods})
+    # Nodes in another process count in a copy of the class, and their counts are added to `seen`.
+    namespace = {"__slots__": (), "__hash__": float.__hash__, "seen": seen, **methods}
+    kind: type[float] = type("Instant", (float,), namespace)
     return kind
