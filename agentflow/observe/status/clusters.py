@@ -40,6 +40,8 @@ LOG_TAIL: Final = 12
 PATIENCE_SECS: Final = 1.0
 """How long a display waits for the loop before it falls back to the last known status."""
 
+_SLICE_SECS: Final = 0.1
+
 _IS_UNFINISHED: Final = bytes(code not in SETTLED for code in range(256))
 
 _last: weakref.WeakKeyDictionary[Any, Any] = weakref.WeakKeyDictionary()
@@ -94,7 +96,11 @@ def within(seconds: float, fn: Callable[[], _T]) -> _T | None:
 
     reader = threading.Thread(target=look, name="agentflow-status", daemon=True)
     reader.start()
-    reader.join(seconds)
+    # A full garbage collection stops every thread, on a busy machine for over a second. It then uses up one slice,
+    # and not the whole timeout, which would make a healthy cluster look unresponsive.
+    slices = max(1, round(seconds / _SLICE_SECS))
+    for _ in range(slices):
+        reader.join(seconds / slices)
     if errors:
         raise errors[0]
     return found[0] if found else None

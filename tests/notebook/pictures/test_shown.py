@@ -1,6 +1,7 @@
 """What people leave at the end of a cell shows itself, whatever state it is in, and saves itself."""
 
 import base64
+import ctypes
 import re
 import threading
 import xml.etree.ElementTree as ET
@@ -183,6 +184,24 @@ def test_a_display_does_not_wait_for_a_loop_that_stands_still(cluster):
         go_on.set()
         blocker.join()
     assert not published(backend_of(cluster), patience=20).stale
+
+
+def test_a_pause_of_the_whole_interpreter_does_not_cost_a_picture_its_attempts(cluster, monkeypatch):
+    run = cluster.submit(sum, [1, 2])
+    run.wait(60)
+    backend = type(backend_of(cluster))
+    read, pauses_us = backend.read, [1_200_000]
+
+    def read_after_a_pause(self, fn):
+        if threading.current_thread().name == "agentflow-status" and pauses_us:
+            # The caller starts its timeout meanwhile. PyDLL then holds the GIL, as the garbage collector does.
+            threading.Event().wait(0.05)
+            ctypes.PyDLL(None).usleep(pauses_us.pop())
+        return read(self, fn)
+
+    monkeypatch.setattr(backend, "read", read_after_a_pause)
+    assert "1 attempt" in run.plot.view().svg()
+    assert not pauses_us
 
 
 def test_a_status_agrees_with_the_frames(sim, run):
