@@ -17,6 +17,6 @@ searches.
   agreement among the many states of Byzantine twins.
 - Before a result is called a proof, `audit` checks that callbacks are deterministic, and `cross_check` runs a few real
   simulations. The audit runs `instrumented` code, which records its lines and lets `hash_order` reorder its sets.
-- Results: `counterexample` shortens and replays a violation, and `effects` describes its steps; `exploration` has the object that the user gets,
-  and `scope` describes what it covers.
+- Results: `counterexample` shortens and replays a violation, `confirmation` checks that the replay shows it, and `effects`
+  describes its steps; `exploration` has the object that the user gets, and `scope` describes what it covers.
 """

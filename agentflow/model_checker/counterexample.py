@@ -2,7 +2,7 @@
 
 Invariant: a shortened counterexample still ends in a violation, and no single step can be removed from
 it. The simulation takes the same steps with the same random draws, and is paused where the search
-stopped.
+stopped; if it cannot, the replay raises `Diverged`.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from agentflow.check.linearizable import LinearizabilityCheck
 from agentflow.check.properties import Property
 from agentflow.check.shrink import ddmin
 from agentflow.check.state import State
+from agentflow.errors import Refused
 from agentflow.ids import NodeId
 from agentflow.model_checker.effects import effects_of
 from agentflow.model_checker.invariants import GOAL, first_violation
@@ -30,6 +31,7 @@ from agentflow.transport.network import Network
 
 __all__ = [
     "SHRINK_LIMIT",
+    "Diverged",
     "Step",
     "in_step_numbers",
     "new_simulation",
@@ -41,6 +43,14 @@ __all__ = [
 
 SHRINK_LIMIT: Final = 200
 """Maximum number of shorter counterexamples to try, where each may take a simulation."""
+
+
+class Diverged(Refused):
+    """A simulation did not repeat what a search of `space` did."""
+
+    def __init__(self, space: Space, difference: str) -> None:
+        super().__init__(difference)
+        self.space = space
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -179,7 +189,7 @@ def simulated(
 ) -> Simulation:
     """Return a simulation that has replayed the earlier stages and the events.
 
-    It stops early if the nodes send different messages there. `prepare` is called before the nodes start.
+    `prepare` is called before the nodes start.
     With `is_slowest`, a message that is not held takes all of `latency`. Messages are held during the first `held`
     events, by default all; the others must be requests.
     """
@@ -221,14 +231,11 @@ def _replay(sim: Simulation, space: Space, events: Sequence[Event]) -> None:
         _finish_writes(sim)
     replay = _Replay(sim, path)
     if space.problem.earlier is not None:
-        if not all(
-            replay.take(path.resolved(each)) for each in space.problem.earlier if each.kind != "start"
-        ):
-            return
+        for event in space.problem.earlier:
+            replay.take(path.resolved(event))
         path.begin_stage()
     for event in events:
-        if event.kind != "start" and not replay.take(event):
-            break
+        replay.take(event)
 
 
 class _Replay:
@@ -239,11 +246,19 @@ class _Replay:
         self._numbers: dict[int, list[int]] = defaultdict(list)
         """For each message in flight, the numbers of its copies in the simulation."""
         self._seen: set[int] = set()
+        self._match()
 
-    def take(self, event: Event) -> bool:
-        """Apply an event to both; return False if they have diverged."""
-        if self._path.violation or not self._match():
-            return False
+    def take(self, event: Event) -> None:
+        """Apply an event to both, unless the path has ended in a violation."""
+        if event.kind == "start" or self._path.violation:
+            return
+        try:
+            self._apply(event)
+        except Refused as error:
+            raise Diverged(self._path.space, f"the simulation refused a step ({error})") from error
+        self._match()
+
+    def _apply(self, event: Event) -> None:
         sim, path, numbers, (node, kind, what, _) = self._sim, self._path, self._numbers, event
         name = path.space.names[node]
         cuttable_tail = path.cuttable_tail(node)[-what:] if kind in ("crash", "stop") and what else ()
@@ -268,22 +283,40 @@ class _Replay:
         elif kind == "timer":
             sim.timeout(name, what)
         elif kind in ("wait", "until"):
-            sim.run_to(path.now)
+            self._wait()
         _finish_writes(sim)
-        return True
 
-    def _match(self) -> bool:
-        """Pair up the messages that the last event sent; each node sends them in the same order in both."""
-        local = self._path.space.locals
+    def _wait(self) -> None:
+        """Advance the simulation to the time of the path, which may have ended between two timers of one instant."""
+        sim, path = self._sim, self._path
+        if path.next_timer()[0] > path.now:
+            sim.run_to(path.now)
+            return
+        for _ in path.made:
+            sim.step()
+            _finish_writes(sim)
+
+    def _match(self) -> None:
+        """Pair up the messages that the last event sent; each link has them in the same order in both."""
+        path, keys = self._path, self._path.space.locals.message_keys
+        if path.violation:  # no step follows, and a node that fails may not get to send
+            return
         pending = {sent.message: sent for _, sent in world_of(self._sim).driver.pending()}
-        theirs = sorted((sent.source, number) for number, sent in pending.items() if number not in self._seen)
-        ours = sorted(self._path.sent, key=lambda message: local.messages[message].source)
+        theirs = sorted(
+            ((sent.source, sent.destination), number)
+            for number, sent in pending.items()
+            if number not in self._seen
+        )
+        ours = sorted(path.sent, key=lambda message: keys[message][:2])
         self._seen.update(pending)
-        if [source for source, _ in theirs] != [local.messages[message].source for message in ours]:
-            return False
+        expected, actual = [keys[message][:2] for message in ours], [link for link, _ in theirs]
+        if expected != actual:
+            raise Diverged(
+                path.space,
+                f"a step sent on the links {expected} in the search, but on {actual} in the simulation",
+            )
         for message, (_, number) in zip(ours, theirs, strict=True):
             self._numbers[message].append(number)
-        return True
 
 
 def _finish_writes(sim: Simulation) -> None:

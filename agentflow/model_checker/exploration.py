@@ -16,6 +16,7 @@ from agentflow.check.node_events import needs_recovery
 from agentflow.check.properties import Property
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.errors import InvalidConfig, InvariantViolated, Refused
+from agentflow.model_checker.confirmation import confirm
 from agentflow.model_checker.counterexample import Step, in_step_numbers, simulated, steps_of
 from agentflow.model_checker.effects import effects_of
 from agentflow.model_checker.invariants import GOAL
@@ -24,6 +25,7 @@ from agentflow.model_checker.path import Path, follow, portable
 from agentflow.model_checker.problem import Model, Problem
 from agentflow.model_checker.scope import scope_lines
 from agentflow.model_checker.space import Event, Space
+from agentflow.simulation.quiet import quietly
 from agentflow.simulation.reproduce import written_property
 from agentflow.simulation.script import source_of
 from agentflow.simulation.simulation import Simulation
@@ -74,7 +76,7 @@ class Exploration(Viewable):
         self._starts: Sequence[tuple[int, Move]] = ()
         self._later: Sequence[str] = ()
         self._violation = ""
-        self._after: Callable[[Sequence[Event]], Simulation] | None = None
+        self._sim: Simulation | None = None
         self.states = self.depth = self.walks = self.recoveries = 0
         self.is_complete = self.reached = False
         self.obstacles: tuple[str, ...] = ()
@@ -98,11 +100,19 @@ class Exploration(Viewable):
 
         `after`, if given, builds the simulation that shows the violation, and `later` describes the deliveries that it
         adds. A search without events gives its `steps`, and the moves that started the nodes.
+
+        Raises `Diverged` unless that simulation shows the violation. It becomes `sim`, so that even nodes that are not
+        deterministic show there what was reported.
         """
+        space, self._sim = space or self._space, None
+        if complaint:
+            with quietly():
+                self._sim = after(events) if after else simulated(space, events)
+                confirm(space, self._sim, complaint)
         self.reached = complaint == GOAL
-        complaint = in_step_numbers(space or self._space, events, complaint)
-        self._events, self._violation, self._after = events, "" if self.reached else complaint, after
-        self._space, self._steps, self.is_complete = space or self._space, tuple(steps), False
+        complaint = in_step_numbers(space, events, complaint)
+        self._events, self._violation = events, "" if self.reached else complaint
+        self._space, self._steps, self.is_complete = space, tuple(steps), False
         self._starts, self._later = starts, later
 
     @property
@@ -176,16 +186,16 @@ class Exploration(Viewable):
         missed = f"{goal} not reached, and " if goal else ""
         return f"{missed}no violation found in {' and '.join(tried) or 'the first state'}{scope}. Not a proof: {why}"
 
-    @functools.cached_property
+    @property
     def sim(self) -> Simulation:
         """A simulation that has taken the same steps, paused at the violation or the goal."""
-        if not self.has_path:
+        if self._sim is None:
             if not self:
                 raise Refused(f"there is no simulation to show: {self.explanation}")
             raise Refused(
                 "no violation was found, so there is no simulation to show; explore further, or start a Simulation"
             )
-        return self._after(self._events) if self._after else simulated(self._space, self._events)
+        return self._sim
 
     @property
     def verdict(self) -> Verdict:

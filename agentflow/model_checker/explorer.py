@@ -24,7 +24,8 @@ from agentflow.check.properties import Property
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId
 from agentflow.model_checker.audit import Audit
-from agentflow.model_checker.counterexample import shortened
+from agentflow.model_checker.confirmation import divergence_error
+from agentflow.model_checker.counterexample import Diverged, shortened
 from agentflow.model_checker.cross_check import RUNS, cross_check
 from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.invariants import GOAL
@@ -112,6 +113,11 @@ class Explorer:
                     self._check_sharing()
                 except Refine as refine:
                     self._restart(refine.model)
+                except Diverged as diverged:
+                    self._check_sharing()
+                    if not self.result.has_path:
+                        raise divergence_error(diverged) from None
+                    return self.result
                 else:
                     self.result.limit = self._limit()
                     return self.result

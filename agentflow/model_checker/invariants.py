@@ -17,7 +17,9 @@ from agentflow.model_checker.local_states import LocalStates
 from agentflow.model_checker.problem import Observer, Problem
 from agentflow.model_checker.requests import RequestHistories
 
-__all__ = ["GOAL", "PRUNED", "Invariants", "first_violation"]
+__all__ = ["DEADLOCK", "GOAL", "PRUNED", "Invariants", "first_violation"]
+
+DEADLOCK: Final = "deadlock: no message is in flight and no timer is set"
 
 GOAL: Final = "goal"
 """Takes the place of a violation in a goal state, because the search ends there in the same way."""
@@ -141,7 +143,7 @@ class Invariants:
             for each in self._requests.asked(history)
             if not each.answers and each.node not in down
         )
-        return waiting and f"deadlock: no message is in flight and no timer is set, but {waiting}"
+        return waiting and f"{DEADLOCK}, but {waiting}"
 
     def _end(self, global_state: tuple[int, ...], in_flight: Sequence[int], now: float) -> str:
         key = global_state[: self._size + 1]

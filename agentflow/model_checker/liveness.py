@@ -14,7 +14,7 @@ from typing import Final
 from agentflow.check.node_events import describe_message
 from agentflow.check.properties import Property
 from agentflow.check.shrink import ddmin
-from agentflow.model_checker.counterexample import SHRINK_LIMIT, simulated, tidied
+from agentflow.model_checker.counterexample import SHRINK_LIMIT, Diverged, simulated, tidied
 from agentflow.model_checker.path import follow
 from agentflow.model_checker.random_walks import random_walk
 from agentflow.model_checker.search import Limits, search
@@ -81,7 +81,12 @@ class Liveness:
             return (), ""
         events = self._with_all_requests(ddmin(events, self._fails, limit=SHRINK_LIMIT))
         events = self._with_all_requests(tidied(self._space, events, self._fails))
-        return events, self.after(events).check(decisions=()).explanation
+        verdict = self.after(events).check(decisions=())
+        if not verdict.is_violated:
+            raise Diverged(
+                self._space, "an `eventually` failed in one simulation, but not when that was repeated"
+            )
+        return events, verdict.explanation
 
     def later_deliveries(self, events: Sequence[Event]) -> list[str]:
         """Describe the deliveries of the recovery if they are few: their order may be the cause, and no step shows it."""

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
 from agentflow.check.properties import Property
-from agentflow.model_checker.counterexample import Step, new_simulation
+from agentflow.model_checker.counterexample import Diverged, Step, new_simulation
 from agentflow.model_checker.effects import effects_of
 from agentflow.model_checker.round_search import Stage
 from agentflow.model_checker.space import Space
@@ -43,7 +43,7 @@ def round_steps(space: Space, stages: Sequence[Stage]) -> Iterator[Step]:
 
 
 def replayed_rounds(space: Space, stages: Sequence[Stage], eventually: Sequence[Property]) -> Simulation:
-    """Return a simulation that has made the same choices. It stops early if the nodes send different messages there.
+    """Return a simulation that has made the same choices, or raise `Diverged`.
 
     If `eventually` properties are given, it runs on until they are due.
     """
@@ -59,7 +59,10 @@ def replayed_rounds(space: Space, stages: Sequence[Stage], eventually: Sequence[
             sim.run_to(before.ended + ARRIVAL)
             pending = [sent for _, sent in world_of(sim).driver.pending()]
             if len(pending) != len(before.in_flight):
-                return sim
+                counts = (
+                    f"{len(before.in_flight)} messages in the search, but {len(pending)} in the simulation"
+                )
+                raise Diverged(space, f"round {stage.ended} had {counts}")
             for at, sent in enumerate(sorted(pending, key=lambda sent: (sent.source, sent.destination))):
                 (sim.drop if at in stage.lost else sim.deliver)(sent)
             sim.run_to(stage.ended)
