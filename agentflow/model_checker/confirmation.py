@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from agentflow.check.properties import complaint_of
 from agentflow.check.shared_state import SHARING
-from agentflow.core.topology import neighbours
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.model_checker.audit import Audit
 from agentflow.model_checker.counterexample import Diverged
@@ -46,7 +45,7 @@ def _shows(space: Space, sim: Simulation, violation: str) -> bool:
 
 def _is_misaddressed(space: Space, sim: Simulation) -> bool:
     """Return whether a message was sent on no link, which `check` sees only once it is due."""
-    links = neighbours(space.problem.topology, space.names)
+    links = space.problem.system.links(space.problem.topology, space.names)
     return any(
         each.kind == "send" and each.destination not in (each.source, *links[each.source])
         for each in sim.trace
@@ -56,7 +55,7 @@ def _is_misaddressed(space: Space, sim: Simulation) -> bool:
 def _stands_still(sim: Simulation) -> bool:
     """Return whether timers of 0 seconds would follow each other without end."""
     try:
-        sim.fork().run_for(0)
+        sim.branch().run_for(0)
     except Endless:
         return True
     return False
