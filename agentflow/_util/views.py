@@ -140,7 +140,7 @@ class Watchable(Viewable):
 
     __slots__ = ()
 
-    def watch(self, part: str = "") -> Any:
+    def watch(self, part: str = "", **look: Any) -> Any:
         """Return the live view as a widget, to be shown or put into an ipywidgets layout.
 
         Parameters
@@ -148,11 +148,13 @@ class Watchable(Viewable):
         part : str
             Show only one part of a cluster or simulation: `runs`, `queue`, `workers`, `locks`, `agents`, `messages` or
             `refused` peers; or all of it in a `line`.
+        **look
+            For a simulation of custom nodes, `state` colours the nodes and `edges` marks edges, as in `film()`.
         """
         make = find(f"widget {part}".strip(), type(self))
         if make is None:
             raise InvalidConfig(f"{type(self).__name__} has no live view {part!r}", field="part")
-        return make(self)
+        return make(self, **look)
 
     def _display_(self) -> Any:
         """Return what marimo displays: the live view, or else an object with only the static forms."""

@@ -1207,7 +1207,7 @@ class ClusterAPI(Watchable, SuggestsNames):
     # No return annotation: given `Any`, Jedi offers no completions, and the real type is in a higher layer.
     @property
     def plot(self):  # type: ignore[no-untyped-def]  # noqa: ANN201
-        """Pictures with a `.save()` method: `panel()`, `elections(ax=)`, `logs()`, `queue(ax=)`, `workers()`, `node(id)`."""
+        """Pictures with a `.save()` method: `panel()`, `elections(ax=)`, `logs()`, `queue(ax=)`, `topology()` and more."""
         return draw("plot", self)
 
     def diagram(
@@ -1253,22 +1253,31 @@ class ClusterAPI(Watchable, SuggestsNames):
         *,
         nodes: Iterable[Any] | None = None,
         kinds: str | Iterable[str] | None = None,
+        state: str | Callable[[Any], Any] | None = None,
+        edges: str | Callable[[Any], Any] | None = None,
         **look: Any,
     ) -> Any:
-        """Return an animation of the masters, their messages and their logs. It plays without a kernel and has `.save()`.
+        """Return an animation of the masters with their logs, or of custom nodes on their graph, and of their messages.
 
-        Playback slows down while messages are in flight and skips idle periods.
+        It plays without a kernel and has `.save()`. Playback slows down while messages are in flight and skips idle periods.
 
         Parameters
         ----------
         start, end : float, optional
-            The time range in seconds; by default the whole trace, or as much of its end as fits.
+            The time range in seconds; by default the whole trace, or as much of it as fits.
         nodes, kinds : optional
             As for `diagram`.
+        state : str or callable, optional
+            What colours a custom node: the name of an attribute, or a function of the node. By default its decision.
+        edges : str or callable, optional
+            The edges that a custom node marks: the name of an attribute, or a function of the node. Its value is a
+            neighbour, None, a collection of neighbours, or a dict from neighbours to booleans.
         **look
             `width` in pixels.
         """
-        return draw("film", self)(start=start, end=end, nodes=nodes, kinds=kinds, **look)
+        return draw("film", self)(
+            start=start, end=end, nodes=nodes, kinds=kinds, state=state, edges=edges, **look
+        )
 
     def report(self, path: str | os.PathLike[str]) -> Path:
         """Write a self-contained HTML report on the cluster and its runs, and return its path."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import bisect
 import dataclasses
 import functools
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 from agentflow._util.views import find
@@ -36,7 +36,6 @@ from agentflow.deploy.backend import Backend
 from agentflow.deploy.deployment import Deployment
 from agentflow.ids import Index, NodeId
 from agentflow.observe.status.spacetime import BEGINNING
-from agentflow.runtime.host import Host
 from agentflow.runtime.trace import Trace
 
 __all__ = ["STEPS", "ViolationView", "check_cluster", "located", "with_violations"]
@@ -65,7 +64,7 @@ def check_cluster(backend: Backend, decisions: Sequence[str] | None, steps: int,
     verdict = Verdict.combine([located(each, deployment.trace) for each in verdicts], "cluster")
     if not verdict.is_violated:
         return verdict
-    view = ViolationView(backend.called, deployment.host, deployment.trace, backend.now)
+    view = ViolationView(backend.called, deployment, backend.now)
     return verdict.reproducible(Reproduction(draw=functools.partial(view.diagram, subject=subject)))
 
 
@@ -116,19 +115,18 @@ class ViolationView:
     ----------
     name : str
         The diagram's title.
-    host : Host
-        The nodes.
-    trace : Trace
-        The trace. Records that are added later are ignored.
+    deployment : Deployment
+        The nodes and their trace. Records that are added later are ignored.
     now : float
         The time of the check.
     past : Simulation, optional
         Replays the run, so that the diagram can show the state of custom nodes.
     """
 
-    def __init__(self, name: str, host: Host, trace: Trace, now: float, past: Any = None) -> None:
-        self.name, self.host, self.now, self.past = name, host, now, past
-        self._trace, self._count = trace, trace.next
+    def __init__(self, name: str, deployment: Deployment, now: float, past: Any = None) -> None:
+        self.name, self.host, self.now, self.past = name, deployment.host, now, past
+        self.custom = deployment.custom
+        self._trace, self._count = deployment.trace, deployment.trace.next
         self._violations: Sequence[Verdict] = ()
 
     def records(self) -> Sequence[Record]:
@@ -137,10 +135,20 @@ class ViolationView:
             (record for record in self._trace if record.seq < self._count), self._violations
         )
 
-    def diagram(self, verdict: Verdict, subject: type, **look: Any) -> Any:
-        """Draw the messages around the first violation, unless `look` gives a time range."""
+    def diagram(
+        self,
+        verdict: Verdict,
+        picture: Callable[[ViolationView], Any] | None = None,
+        /,
+        *,
+        subject: type,
+        **look: Any,
+    ) -> Any:
+        """Draw the messages around the first violation, unless `look` gives a time range, or else another `picture`."""
         bad = verdict.first_bad
         self._violations = verdict.violations()
+        if picture is not None:
+            return picture(self)
         if self.past is not None:
             look.setdefault("state", True)
         if isinstance(bad, Record) and not {"start", "end"} & look.keys():

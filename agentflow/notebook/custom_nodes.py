@@ -1,13 +1,19 @@
-"""Static displays of custom nodes: the messages between them, and each node's state."""
+"""Static displays of custom nodes: their graph, the messages between them, and each node's state."""
 
 from __future__ import annotations
+
+import sys
 
 from agentflow.check import Verdict
 from agentflow.check.glossary import MEANINGS
 from agentflow.cluster.api import ClusterAPI, backend_of
+from agentflow.cluster.checking import ViolationView
+from agentflow.core.topology import Topology
 from agentflow.errors import AgentflowError
+from agentflow.notebook.graph_runs import traced_run
 from agentflow.notebook.html import block, clean, escape, folded, table
 from agentflow.notebook.pictures.plots import diagram
+from agentflow.notebook.pictures.topology import still
 from agentflow.observe.status import PATIENCE_SECS, within
 from agentflow.observe.status.spacetime import MAX_ORDERED_HOPS
 from agentflow.simulation.node_states import RECORDS, NodesGone, held_by
@@ -78,23 +84,56 @@ def custom_nodes_text(cluster: ClusterAPI) -> str:
     return "\n".join(clean(line)[:300] for line in [*lines, *([f"  and {more} more"] if more > 0 else [])])
 
 
-def custom_nodes_html(cluster: ClusterAPI) -> str:
-    """Return the space-time diagram and a table of the nodes' state. A violation, if any, comes first."""
+def custom_nodes_html(cluster: ClusterAPI, graph: str = "") -> str:
+    """Return the graph, the space-time diagram and a table of the nodes' state. A violation, if any, comes first.
+
+    `graph` is HTML that replaces the default picture of the graph.
+    """
     verdict = violation_of(cluster)
     if verdict is not None:
-        return block(f"<h4>{escape(_headline(verdict))}</h4>", violation_html(cluster, verdict))
-    return f"{diagram(cluster).html()}<div class='agentflow'>{folded('as a table', _table(cluster))}</div>"
+        return block(f"<h4>{escape(_headline(verdict))}</h4>", violation_html(cluster, verdict, graph))
+    pictures = (graph or _graph_html(cluster)) + diagram(cluster).html()
+    return f"{pictures}<div class='agentflow'>{folded('as a table', _table(cluster))}</div>"
 
 
-def violation_html(sim: ClusterAPI, verdict: Verdict | None) -> str:
-    """Return a diagram that marks the violating event, and a table of the nodes' final state."""
+def violation_html(sim: ClusterAPI, verdict: Verdict | None, graph: str = "") -> str:
+    """Return the graph and a diagram that mark the violating event, and a table of the nodes' final state."""
+    graph = graph or (_graph_html(sim) if verdict is None else violation_graph_html(verdict))
     if verdict is None:
         picture = diagram(sim, state=True)
     elif sum(record.kind == "send" for record in sim.records()) <= MAX_ORDERED_HOPS:
         picture = verdict.diagram(start=None)
     else:
         picture = verdict.diagram()  # only the messages just before the violation
-    return f"{picture.html()}{_table(sim)}"
+    return f"{graph}{picture.html()}{_table(sim)}"
+
+
+def violation_graph_html(verdict: Verdict) -> str:
+    """Return the graph at the first violation, with all messages that were lost before it; "" without a topology."""
+
+    def draw(view: ViolationView) -> str:
+        if not _is_worth_drawing(view.custom.topology):
+            return ""
+        run = traced_run(view.name, view.now, view.custom, view.records())
+        moments = ((each.time, each.seq + 1) for each in run.records if each.kind == "violation")
+        time, before = next(moments, (run.now, sys.maxsize))
+        return still(run, run.frame(time, before, lost_since=0)).html()
+
+    known = verdict.reproduction
+    return str(known.draw(verdict, draw)) if known and known.draw else ""
+
+
+def _graph_html(cluster: ClusterAPI) -> str:
+    topology = backend_of(cluster).deployment.custom.topology
+    return cluster.plot.topology().html() if _is_worth_drawing(topology) else ""
+
+
+def _is_worth_drawing(topology: Topology) -> bool:
+    """Whether a topology is neither the default nor that of a workload: a clique of servers, and clients apart."""
+    if isinstance(topology, str):
+        return topology != "complete"
+    servers = {node for node, peers in topology.items() if peers}
+    return len(servers) == len(topology) or any({node, *topology[node]} != servers for node in servers)
 
 
 def violation_of(cluster: ClusterAPI) -> Verdict | None:

@@ -33,6 +33,7 @@ from agentflow.notebook.custom_nodes import (
     custom_nodes_text,
     has_only_custom_nodes,
     verdict_summary,
+    violation_graph_html,
     violation_html,
     violation_of,
 )
@@ -357,7 +358,7 @@ def verdict_html(verdict: Verdict) -> str:
     known = verdict.reproduction
     if not verdict.is_violated or known is None or known.draw is None:
         return words
-    return words + str(verdict.diagram().html())
+    return words + violation_graph_html(verdict) + str(verdict.diagram().html())
 
 
 def _outcome_html(verdict: Verdict) -> str:
@@ -481,14 +482,14 @@ HAS_THREADS: Final = sys.platform != "emscripten"
 """Live views need a thread. Pyodide has none, so it shows static pictures."""
 
 
-def _live(kind: str, subject: Any) -> Any:
+def _live(kind: str, subject: Any, **look: Any) -> Any:
     if not HAS_THREADS:
         raise Refused(
             "a live view needs a thread, which Python in a browser does not support; display the object itself"
         )
     from agentflow.notebook.live import kinds
 
-    return kinds.live(kind, subject)
+    return kinds.live(kind, subject, **look)
 
 
 def _has_live_view(kind: str, subject: Any) -> bool:

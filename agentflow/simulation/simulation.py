@@ -1220,9 +1220,7 @@ class Simulation(ClusterAPI):
         known = reproduction(
             self.recipe(), world.faults, self._reproducing_line(), promises, question, self.script()
         )
-        view = ViolationView(
-            f"seed {self.seed}", world.host, world.trace, self.now, self if world.nodes else None
-        )
+        view = ViolationView(f"seed {self.seed}", world.deployment, self.now, self if world.nodes else None)
         return dataclasses.replace(known, draw=functools.partial(view.diagram, subject=type(self)))
 
     def _reproducing_line(self) -> str:

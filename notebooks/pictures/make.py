@@ -21,6 +21,7 @@ from agentflow.labs import algorithms
 
 HERE = Path(__file__).resolve().parent
 PAGES = ["README.md", "notebooks/guide/runs.md", "notebooks/guide/cache.md", "notebooks/guide/services.md"]
+PAGES += ["notebooks/guide/graph-pictures.md"]
 EXAMPLE = re.compile(r"```python\n(.*?)```(?:\n+!\[[^\n]*/([\w-]+\.svg)\))?", re.DOTALL)
 
 

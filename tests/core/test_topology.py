@@ -1,11 +1,11 @@
 """Who can send to whom, and where nodes stand."""
 
-import math
+import pickle
 
 import networkx
 import pytest
 
-from agentflow.core.topology import SHAPES, checked_topology, named_nodes, neighbours, places
+from agentflow.core.topology import SHAPES, checked_topology, named_nodes, neighbours
 from agentflow.errors import InvalidConfig
 
 NAMES = [f"n{number}" for number in range(1, 8)]
@@ -13,7 +13,7 @@ NAMES = [f"n{number}" for number in range(1, 8)]
 
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("count", [0, 1, 2, 3, 7])
-def test_every_shape_is_connected_in_both_directions_and_has_a_place_for_each(shape, count):
+def test_every_shape_is_connected_in_both_directions(shape, count):
     names = NAMES[:count]
     links = neighbours(shape, names)
     assert all(name in links[other] and name != other for name, others in links.items() for other in others)
@@ -21,19 +21,21 @@ def test_every_shape_is_connected_in_both_directions_and_has_a_place_for_each(sh
     for _ in names:
         reached |= {other for name in reached for other in links[name]}
     assert reached == set(names)
-    found = places(shape, names)
-    assert list(found) == names
-    assert len(set(found.values())) == count
-    assert all(0 <= x <= 1 and 0 <= y <= 1 for x, y in found.values())
 
 
-def test_a_graph_of_networkx_is_a_topology_and_a_path_lies_flat():
+def test_a_graph_of_networkx_is_a_topology():
     path = checked_topology(networkx.path_graph(5))
     assert neighbours(path, list(path))["1"] == ("0", "2")
-    found = places(path, list(path))
-    assert [abs(y - 0.5) < 0.1 for _, y in found.values()] == [True] * 5
-    steps = [math.dist(found[str(at)], found[str(at + 1)]) for at in range(4)]
-    assert max(steps) < 1.3 * min(steps)
+
+
+def test_positions_survive_a_second_check_and_a_pickle_and_odd_ones_are_no_error():
+    graph = networkx.path_graph(5)
+    networkx.set_node_attributes(
+        graph, {0: (1, 2, 3), 1: "3,4!", 2: "noun", 3: 7, 4: (float("nan"), 0)}, "pos"
+    )
+    topology = pickle.loads(pickle.dumps(checked_topology(checked_topology(graph))))
+    assert topology.positions == {"0": (1, 2), "1": (3, 4)}
+    assert topology == checked_topology(networkx.path_graph(5))
 
 
 def test_a_directed_graph_lets_messages_pass_one_way():

@@ -123,3 +123,38 @@ def test_a_narrow_player_lists_the_tasks_of_a_crashed_worker_and_clips_no_number
     player = book.page.locator(".af-live").first
     player.screenshot(path=pictures / "narrow_player.png")
     assert player.evaluate(CLIPPED) == []
+
+
+FLOOD = """
+import agentflow as af
+class Flood:
+    parent = None
+    def on_local(self, msg, ctx): self.on_message(msg, ctx.id, ctx)
+    def on_message(self, msg, source, ctx):
+        if self.parent is None:
+            self.parent = source
+            ctx.broadcast(msg)
+sim = af.Simulation(nodes=4 * [Flood], topology="line", seed=1)
+sim.hold()
+sim.tell("n1", "go")
+sim.watch(state="parent", edges="parent")
+"""
+
+
+def test_custom_nodes_on_their_graph_take_colours_and_can_be_killed_and_partitioned(sheet):
+    book = sheet(FLOOD)
+    assert book.run()
+    view = book.at("af-player")
+    graph = view.locator(".af-topology")
+    expect(graph.locator(".af-message")).to_have_count(1)
+    view.get_by_role("button", name="deliver go to n2").click()
+    expect(graph).to_contain_text("n2 → n1")
+    graph.get_by_role("button", name="n2: up, parent n1").click()
+    view.get_by_test_id("af-kill").click()
+    expect(graph).to_contain_text("n2: crashed")
+    box, mouse = graph.bounding_box(), book.page.mouse
+    mouse.move(box["x"] + box["width"] / 2, box["y"] + 2)
+    mouse.down()
+    mouse.move(box["x"] + box["width"] / 2, box["y"] + 90)
+    mouse.up()
+    expect(graph).to_contain_text("partition")

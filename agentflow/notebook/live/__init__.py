@@ -1,7 +1,7 @@
 """Live views of clusters, runs and simulations, and the actions behind their buttons.
 
 A `scene` defines a view's content, as plain data, and its actions. The scenes are in `cluster`, `panel`, `line`,
-`run`, `tables`, `player` (a simulation, by time) and `nodes` (a simulation of custom nodes, by event);
+`run`, `tables`, `player` (a simulation, by time) and `nodes` (a simulation of custom nodes, by event, with `topology`);
 `kinds` chooses among them. The player uses `play_head` to advance time and `diagram` to draw the events
 around the cursor. The run's scene uses `run_analysis` for what it derives from all attempts, `task_graph`, `task_table`
 and `task_card`. `task_values` reads a task's arguments and result, and `previews` abbreviates them.

@@ -54,4 +54,4 @@ def style() -> str:
     names = {each.name for each in _STATIC.iterdir() if each.name.endswith(".css")}
     # The shared rules come first, so that the sheet of one view can override them.
     sheets = ["live.css", *sorted(names - {"live.css"})]
-    return "\n".join([themed(".af-live"), style_within(".af-drawn"), *map(text_of, sheets)])
+    return "\n".join([themed(".af-live"), style_within(".af-drawn,.af-topology"), *map(text_of, sheets)])

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from agentflow._util.cells import is_marimo
 from agentflow.cluster.api import ClusterAPI, backend_of
+from agentflow.errors import InvalidConfig
 from agentflow.notebook.live import outputs, session
 from agentflow.notebook.live.line import LineScene
 from agentflow.notebook.live.nodes import NodesScene
@@ -36,9 +37,15 @@ def scene_of(kind: str, subject: Any) -> type[Scene]:
     return KINDS[kind]
 
 
-def live(kind: str, subject: Any) -> LiveView:
+def live(kind: str, subject: Any, **look: Any) -> LiveView:
     """Return the live view of an object, for the user's code to keep."""
-    view = _widget(kind, subject)
+    if look and (scene_of(kind, subject) is not NodesScene or look.keys() - {"state", "edges"}):
+        raise InvalidConfig(
+            f"this view cannot take {', '.join(f'{name}=' for name in look)}; watch() takes state= and edges= for a "
+            "simulation of only custom nodes, and plot.topology() takes them for any custom nodes",
+            field=next(iter(look)),
+        )
+    view = _widget(kind, subject, **look)
     view.is_handed_out = True
     return view
 
@@ -63,7 +70,7 @@ def for_marimo(kind: str, subject: Any) -> LiveView | None:
     return live(kind, subject) if is_marimo() and os.environ.get(session.MODE) != "still" else None
 
 
-def _widget(kind: str, subject: Any) -> LiveView:
+def _widget(kind: str, subject: Any, **look: Any) -> LiveView:
     from agentflow.notebook.live.widget import widget_of  # importing anywidget is slow
 
-    return widget_of(scene_of(kind, subject), subject)
+    return widget_of(scene_of(kind, subject), subject, **look)

@@ -12,16 +12,16 @@ import math
 import sys
 import time
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import msgspec
 
 from agentflow.cluster.api import backend_of
 from agentflow.core.callbacks import CallbackMachine
-from agentflow.core.topology import neighbours, places
+from agentflow.notebook.custom_nodes import custom_nodes_html, custom_nodes_text
+from agentflow.notebook.graph_runs import MAX_NODES
 from agentflow.notebook.live.diagram import MARGIN, rows_of
 from agentflow.notebook.live.player import (
-    MAX_CUSTOM_NODES,
     PlayerScene,
     act,
     event_before,
@@ -32,6 +32,8 @@ from agentflow.notebook.live.player import (
 )
 from agentflow.notebook.live.scene import Action, ClusterReading, number, short, word
 from agentflow.notebook.live.tail import Tail
+from agentflow.notebook.live.topology import MAX_MESSAGES, PlayerGraph, encoded
+from agentflow.notebook.node_reader import Selector
 from agentflow.notebook.pictures.plots import chart_of
 from agentflow.notebook.pictures.spacetime import SIDE, strip_svg
 from agentflow.notebook.pictures.time_axis import EVENT_PX, Band, Piece
@@ -54,8 +56,11 @@ class NodesScene(PlayerScene):
         Whether the diagram spaces events evenly. If None, it does so when no message takes time.
     """
 
-    def __init__(self, subject: Any) -> None:
+    max_nodes: ClassVar[int] = MAX_NODES
+
+    def __init__(self, subject: Any, state: Selector = None, edges: Selector = None) -> None:
         super().__init__(subject)
+        self._graph = PlayerGraph(subject, state, edges)
         self.cursor: int | None = None
         self.ordered: bool | None = None
         self._read: tuple[tuple[Any, ...], SpaceTime] | None = None
@@ -64,6 +69,16 @@ class NodesScene(PlayerScene):
         self._moved_at = 0.0
         self._held: tuple[tuple[Any, ...], Held] = ((), {})
         self._seen: Held = {}
+
+    def still(self) -> dict[str, Any]:
+        """Return the static display, with the colours and marks of this player."""
+        sim = self.subject
+        if sim is None or not self._graph.is_selected:
+            return super().still()
+        return {
+            "text/plain": custom_nodes_text(sim),
+            "text/html": custom_nodes_html(sim, self._graph.html(sim)),
+        }
 
     # --- events -------------------------------------------------------------------------------------------
 
@@ -177,9 +192,10 @@ class NodesScene(PlayerScene):
         chart, number = self.full_chart(sim), self.number(sim)
         shown, _ = self.shown(sim, reading.tail)
         count, ordered = len(chart.clock), self.is_ordered(sim)
-        names = [*world_of(shown).nodes][:MAX_CUSTOM_NODES]
+        names = [*world_of(shown).nodes][: self.max_nodes]
         nodes = self._nodes(sim, shown, names, chart, number)
-        decided = {each["id"]: each["decided"] for each in nodes}
+        stage = self._graph.stage(sim, self.verdicts.broken, self.diagram.width)
+        frame = stage.run.frame(shown.now, shown.trace.next, chart.events[number - 1] if number else 0)
         return data | {
             "share": round(number / count, 4) if count else 1.0,
             "past": self.cursor is not None,
@@ -194,10 +210,9 @@ class NodesScene(PlayerScene):
             "event": event_before(sim.trace.since(0)[: chart.events[number - 1] + 1], math.inf)
             if number
             else None,
-            "pending": pending_rows(shown, in_words=True),
+            "pending": pending_rows(shown, MAX_MESSAGES, in_words=True),
             "nodes": nodes,
-            "own": [{**each, "mark": (decided[each["id"]] or [""])[-1]} for each in data["own"]],
-            **laid_out(shown, names),
+            "graph": encoded(stage, frame),
         }
 
     def marks(self, sim: Any) -> list[list[Any]]:
@@ -278,20 +293,6 @@ def around(chart: SpaceTime, band: Band, names: list[str]) -> SpaceTime:
     marks = tuple(mark for mark in chart.marks if start <= mark.time <= end)
     part = msgspec.structs.replace(chart, hops=hops, marks=marks)
     return msgspec.structs.replace(part, nodes=tuple(rows_of(part, names)))
-
-
-def laid_out(shown: Any, names: list[str]) -> dict[str, Any]:
-    """Return the nodes' positions and links. A complete topology needs neither."""
-    topology = world_of(shown).spec.topology
-    if topology == "complete":
-        return {}
-    every = [*world_of(shown).nodes]
-    links = neighbours(topology, every)
-    there = places(topology, every)
-    return {
-        "places": {short(name): there[name] for name in names},
-        "links": [[short(name), short(other)] for name in names for other in links[name] if other in names],
-    }
 
 
 # --- buttons ----------------------------------------------------------------------------------------------

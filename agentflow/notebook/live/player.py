@@ -36,7 +36,6 @@ from agentflow.simulation.story import Step, current_steps
 from agentflow.transport.network import NO_NEIGHBOUR
 
 PENDING: Final = 60
-MAX_CUSTOM_NODES: Final = 24
 CLIENTS: Final = 4
 WORKERS: Final = 8
 TASKS_PER_WORKER: Final = 6
@@ -52,6 +51,8 @@ class PlayerScene(ClusterScene):
     label: ClassVar[str] = "simulation"
     variable: ClassVar[str] = "sim"
     share: ClassVar[float] = 0.35
+    max_nodes: ClassVar[int] = 24
+    """The most nodes that are shown of a simulation without masters."""
 
     def __init__(self, subject: Any) -> None:
         super().__init__(subject)
@@ -177,7 +178,7 @@ class PlayerScene(ClusterScene):
     def _own(self, shown: Any, tail: Tail, at: float) -> dict[str, Any]:
         """Encode custom nodes in the format of masters, with the partitions between them."""
         host = backend_of(shown).deployment.host
-        nodes, blocked = host.nodes[:MAX_CUSTOM_NODES], host.network.blocked
+        nodes, blocked = host.nodes[: self.max_nodes], host.network.blocked
         whole = ("", NO_NEIGHBOUR)
         cuts = [
             (a, b)
@@ -223,7 +224,7 @@ def state_of(shown: Any, node: str) -> str:
 # --- rows -------------------------------------------------------------------------------------------------
 
 
-def pending_rows(shown: Any, *, in_words: bool = False) -> list[list[Any]]:
+def pending_rows(shown: Any, most: int = PENDING, *, in_words: bool = False) -> list[list[Any]]:
     """Encode the messages in flight in order of arrival, named by type or, with `in_words`, by label."""
     return [
         [
@@ -236,7 +237,7 @@ def pending_rows(shown: Any, *, in_words: bool = False) -> list[list[Any]]:
             round(sent.time, 6),
             None if math.isinf(arrives) else round(arrives, 6),
         ]
-        for arrives, sent in backend_of(shown).deployment.host.driver.pending()[:PENDING]
+        for arrives, sent in backend_of(shown).deployment.host.driver.pending()[:most]
     ]
 
 

@@ -230,17 +230,17 @@ def _display(subject: Any, view: outputs.Widget) -> None:
         session.show(subject, view.still, pin=view.is_simulation)
 
 
-_widgets: weakref.WeakValueDictionary[tuple[type[Scene], int], LiveView] = weakref.WeakValueDictionary()
+_widgets: weakref.WeakValueDictionary[tuple[type[Scene], int, str], LiveView] = weakref.WeakValueDictionary()
 in_children(_widgets.clear)
 
 
-def widget_of(kind: type[Scene], subject: Any) -> LiveView:
-    """Return the widget that shows an object with a kind of scene. All displays of the pair share one widget."""
-    key = (kind, id(subject))
+def widget_of(kind: type[Scene], subject: Any, **look: Any) -> LiveView:
+    """Return the widget that shows an object with a kind of scene. Displays with the same options share one widget."""
+    key = (kind, id(subject), repr(look))
     # marimo closes a widget when the cell that created it runs again, so cells cannot share one.
     view = None if is_marimo() else _widgets.get(key)
     if view is None or view.is_closed or view.scene.subject is not subject:
-        scene = kind(subject)
+        scene = kind(subject, **look)
         view = _widgets[key] = LiveView(scene, feed_of(scene.cluster))
     feed_of(view.scene.cluster).add(view)
     return view

@@ -125,25 +125,21 @@ def _arcs(count: int, width: float) -> tuple[list[complex], float]:
     return places, rows * step + 8
 
 
-def _unit(vector: complex) -> complex:
-    return vector / abs(vector) if vector else -1j
-
-
 def _curve(start: complex, end: complex, centre: complex, radius: float, *, is_ring: bool) -> list[complex]:
     """Return the four points of a Bezier curve between two discs. It keeps to the right of the opposite one."""
     if start == end:
-        inward = _unit(centre - start if is_ring else (centre - start).real) * (2 * radius + 22)
+        inward = svg.unit(centre - start if is_ring else (centre - start).real) * (2 * radius + 22)
         first, second = start + inward * (1 + 0.7j), start + inward * (1 - 0.7j)
     elif is_ring or centre in (start, end):
-        aside = _unit(end - start) * (14j if is_ring else 2j)
+        aside = svg.unit(end - start) * (14j if is_ring else 2j)
         first, second = (2 * start + end) / 3 + aside, (start + 2 * end) / 3 + aside
     else:
         # It leaves and arrives horizontally, clear of the neighbours and their names.
-        aside = _unit(end - start) * 5j
+        aside = svg.unit(end - start) * 5j
         reach = min(1.0, 0.3 + abs(end - start) / 200)
         first, second = (each + (centre - each).real * reach + aside for each in (start, end))
     before, after = (RADIUS + 5 if each == centre else radius + 5 for each in (start, end))
-    return [start + _unit(first - start) * before, first, second, end + _unit(second - end) * after]
+    return [start + svg.unit(first - start) * before, first, second, end + svg.unit(second - end) * after]
 
 
 def _along(curve: Sequence[complex], share: float) -> complex:
@@ -152,21 +148,17 @@ def _along(curve: Sequence[complex], share: float) -> complex:
     )
 
 
-def _xy(point: complex) -> str:
-    return f"{svg.n(point.real)} {svg.n(point.imag)}"
-
-
 # --- shapes ---------------------------------------------------------------------------------------------------
 
 
 def _arrow(curve: Sequence[complex], link: Link, *, is_counted: bool) -> str:
     second, end = curve[2:]
-    back = _unit(second - end) * (8 if is_counted else 5)
+    back = svg.unit(second - end) * (8 if is_counted else 5)
     weight = min(3.0, 1 + math.log10(link.sent) / 2) * (1 if is_counted or link.failed else 0.4)
     line, fill = ("badline none", "bad") if link.failed else ("down", "m")
     parts = [
         svg.path(svg.curve([(each.real, each.imag) for each in curve]), line, weight),
-        svg.path(f"M{_xy(end)}L{_xy(end + back * (1 + 0.45j))}L{_xy(end + back * (1 - 0.45j))}Z", fill),
+        svg.arrowhead(end, back, fill),
     ]
     # Not at the middle, where the arrows across a ring meet.
     at = _along(curve, 0.62)
@@ -195,7 +187,7 @@ def _disc(box: MailStatus, place: complex, radius: float) -> str:
         half = math.sqrt(radius**2 - level**2)
         left, right = place + complex(-half, level), place + complex(half, level)
         parts.append(
-            svg.path(f"M{_xy(left)}A{radius} {radius} 0 {share > 0.5:d} 0 {_xy(right)}Z", f"s-{state}")
+            svg.path(f"M{svg.xy(left)}A{radius} {radius} 0 {share > 0.5:d} 0 {svg.xy(right)}Z", f"s-{state}")
         )
     return "".join(parts)
 

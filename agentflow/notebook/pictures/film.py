@@ -142,18 +142,12 @@ class _Film:
         return self.shares[step] + within * (self.shares[step + 1] - self.shares[step])
 
     def _steps(self) -> str:
-        """List the steps for `film.js`, with their playing times in milliseconds."""
-        if not self.frames.moving:
-            return ""
+        """List the steps, each with its captions."""
         texts: dict[float, list[str]] = {}
         for at, text in self.course.lines:
             texts.setdefault(at, []).append(text)
-        played = [round(1000 * share * self.frames.seconds * (1 - HOLD)) for share in self.shares]
-        steps = [
-            {"start": start, "end": end, "text": "; ".join(texts.get(at, ["the initial state"]))}
-            for at, (start, end) in zip(self.edges[:-1], itertools.pairwise(played), strict=True)
-        ]
-        return f"<g data-steps='{escape(json.dumps(steps))}'/>"
+        captions = ["; ".join(texts.get(at, ["the initial state"])) for at in self.edges[:-1]]
+        return self.frames.steps(self.shares, captions)
 
     def stage_document(self) -> str:
         """Return the SVG of the nodes and messages alone."""
@@ -462,6 +456,17 @@ class Keyframes:
         rule = "".join(f"{_at(share)}{{transform:translate({n(x)}px)}}" for share, x in stops)
         rule += f"to{{transform:translate({distance}px)}}"
         return f"<g class='f m' style='animation-name:{self._name(rule)}'>{part}</g>"
+
+    def steps(self, shares: list[float], captions: list[str]) -> str:
+        """List the steps between fractions of the film for `film.js`, with their playing times in milliseconds."""
+        if not self.moving:
+            return ""
+        played = [round(1000 * share * self.seconds * (1 - HOLD)) for share in shares]
+        steps = [
+            {"start": start, "end": end, "text": text}
+            for text, (start, end) in zip(captions, itertools.pairwise(played), strict=True)
+        ]
+        return f"<g data-steps='{escape(json.dumps(steps))}'/>"
 
     def css(self) -> str:
         """Return the style sheet of all animations."""

@@ -25,16 +25,20 @@ from agentflow.core.scheduling import Workflow
 from agentflow.errors import InvalidConfig, NoSuchNode, NoSuchTask
 from agentflow.locks.checks import checked_key
 from agentflow.notebook.as_of import as_of
+from agentflow.notebook.graph_runs import moment_of, run_of, title_of
 from agentflow.notebook.html import PHONE
-from agentflow.notebook.pictures import details, logs, matplotlib_axis
+from agentflow.notebook.node_reader import Selector
+from agentflow.notebook.pictures import details, logs, matplotlib_axis, topology_axis
 from agentflow.notebook.pictures import film as films
 from agentflow.notebook.pictures import flow as flows
 from agentflow.notebook.pictures import leases as lease_lanes
 from agentflow.notebook.pictures import panel as panels
 from agentflow.notebook.pictures import run as runs
 from agentflow.notebook.pictures import spacetime as diagrams
+from agentflow.notebook.pictures import topology as graphs
 from agentflow.notebook.pictures.picture import Film, Picture, sized
 from agentflow.notebook.pictures.svg import with_note
+from agentflow.notebook.pictures.topology_film import graph_film
 from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
 from agentflow.observe.status.details import LeaseStatus, leases, mailboxes, waiting_in_cluster
 from agentflow.observe.status.field_selector import MISSING, FieldSelector
@@ -74,7 +78,7 @@ class ClusterPlots:
     def __repr__(self) -> str:
         return (
             "<plots: panel(), elections(), logs(), queue(), waiting(), workers(), spacetime(), mailboxes(), "
-            "locks(), leases(), node(id)>"
+            "locks(), leases(), topology(), node(id)>"
         )
 
     def panel(self, width: float = panels.WIDE) -> Picture:
@@ -127,6 +131,36 @@ class ClusterPlots:
         from agentflow.notebook.pictures import matplotlib_spacetime  # Matplotlib is optional
 
         return matplotlib_spacetime.spacetime(build_chart(self._cluster, **options), ax, as_of(self._cluster))
+
+    def topology(
+        self,
+        ax: Any = None,
+        width: float | None = None,
+        *,
+        state: Selector = None,
+        edges: Selector = None,
+        at: Any = None,
+        nodes: Iterable[Any] | None = None,
+    ) -> Any:
+        """Draw the custom nodes on their graph, with the messages in flight.
+
+        Parameters
+        ----------
+        ax : matplotlib.axes.Axes, optional
+            Draw on this axis and return it, for example to save a PDF.
+        width : float, optional
+            In pixels; by default it depends on the number of nodes. On an axis, a greater width gives smaller labels.
+        state, edges, nodes : optional
+            As for `film()`. A value has the same colour at all times of a run.
+        at : float or Record, optional
+            The moment, as for `Simulation.state_at`; by default the present.
+        """
+        if width is not None:
+            _check(width)
+        run, frame = moment_of(self._cluster, state, edges, at, nodes)
+        if ax is None:
+            return graphs.still(run, frame, width, as_of(self._cluster))
+        return topology_axis.draw(run, frame, ax, width)
 
     def mailboxes(self, width: float = details.WIDE) -> Picture:
         """Draw the fill level of each agent's mailbox."""
@@ -351,10 +385,16 @@ def film(
     end: float | None = None,
     nodes: Iterable[Any] | None = None,
     kinds: str | Iterable[str] | None = None,
-    width: float = films.WIDE,
+    width: float | None = None,
+    state: Selector = None,
+    edges: Selector = None,
 ) -> Film:
-    """Return a film of a cluster or a simulation."""
-    _check(width)
+    """Return a film of a cluster or a simulation: of its masters, or of the other nodes on their graph."""
+    if width is not None:
+        _check(width)
+    if state is not None or edges is not None or not backend_of(source).deployment.master_ids:
+        return graph_film(run_of(source, state, edges, nodes), start, end, kinds, width)
+    width = width or films.WIDE
     whole = chart_of(source, start=start, end=end, nodes=nodes, kinds=kinds, most=sys.maxsize)
     chart = whole
     if len(whole.hops) > MAX_FILM_HOPS:
@@ -382,8 +422,7 @@ def _check(width: float) -> None:
 
 def chart_of(source: Any, *, broken: Iterable[Verdict] = (), **options: Any) -> SpaceTime:
     """Build a diagram's data from an object's trace, marking the violations in `broken`."""
-    seed = getattr(source, "seed", None)
-    title = getattr(source, "name", None) or (f"seed {seed}" if seed is not None else "")
+    title = title_of(source)
     host = (
         backend_of(source).deployment.host
         if isinstance(source, ClusterAPI)

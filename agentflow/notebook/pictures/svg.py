@@ -147,6 +147,21 @@ def curve(points: Sequence[tuple[float, float]]) -> str:
     return f"M{n(x0)} {n(y0)}C" + " ".join(f"{n(x)} {n(y)}" for x, y in rest)
 
 
+def unit(vector: complex) -> complex:
+    """Return a vector's direction, or up if it has none."""
+    return vector / abs(vector) if vector else -1j
+
+
+def xy(point: complex) -> str:
+    """Format a point for path data."""
+    return f"{n(point.real)} {n(point.imag)}"
+
+
+def arrowhead(tip: complex, back: complex, cls: str) -> str:
+    """Draw a triangle. `back` leads from its tip to the middle of its base."""
+    return path(f"M{xy(tip)}L{xy(tip + back * (1 + 0.45j))}L{xy(tip + back * (1 - 0.45j))}Z", cls)
+
+
 def cross(x: float, y: float, r: float, cls: str = "badline", width: float = 1.6) -> str:
     """Draw a diagonal cross."""
     d = f"M{n(x - r)} {n(y - r)}L{n(x + r)} {n(y + r)}M{n(x - r)} {n(y + r)}L{n(x + r)} {n(y - r)}"

@@ -19,11 +19,6 @@ export function places(masters, width, height) {
   return found;
 }
 
-/** Scale a topology's node positions to the view, leaving space for names. */
-function spread(found, width, height) {
-  return Object.fromEntries(Object.entries(found).map(([id, [x, y]]) => [id, [50 + x * (width - 100), 34 + y * (height - 92)]]));
-}
-
 export function roleWord(master) {
   if (master.state === "down") return "crashed";
   if (master.state === "paused") return "paused";
@@ -65,7 +60,27 @@ function named(data, at, size, middle, picked) {
   }).map((each) => each.id));
 }
 
-function disc(master, at, picked, size, pick, middle, isNamed) {
+/** Draw a node that a click or a key selects. */
+export function selectable(state, ui, id, label, ...parts) {
+  const picked = ui.picked.has(id);
+  const pick = () => {
+    ui.picked.has(id) ? ui.picked.delete(id) : ui.picked.add(id);
+    state.paint();
+  };
+  return h("g", {
+    key: id, class: `af-node${picked ? " af-picked" : ""}`, tabindex: 0, role: "button", "aria-pressed": picked ? "true" : "false",
+    "aria-label": label, "data-node": id,
+    onClick: pick,
+    onKeydown: (event) => {
+      if (event.key === "Enter" || event.key === " ") {
+        event.preventDefault();
+        pick();
+      }
+    },
+  }, h("title", null, label), parts);
+}
+
+function disc(state, ui, master, at, size, middle, isNamed) {
   const [x, y] = at;
   const word = roleWord(master);
   const colour = term(master.term);
@@ -75,18 +90,7 @@ function disc(master, at, picked, size, pick, middle, isNamed) {
   const stands = word.includes("candidate");
   const arm = Math.min(7, size * 0.6);
   const label = word && master.role ? `${master.id}: ${word}, term ${master.term}, commit ${master.commit} of ${master.last}` : `${master.id}: ${word || "up"}`;
-  return h("g", {
-    key: master.id, class: `af-node${picked ? " af-picked" : ""}`, tabindex: 0, role: "button", "aria-pressed": picked ? "true" : "false",
-    "aria-label": label, "data-node": master.id,
-    onClick: () => pick(master.id),
-    onKeydown: (event) => {
-      if (event.key === "Enter" || event.key === " ") {
-        event.preventDefault();
-        pick(master.id);
-      }
-    },
-  },
-    h("title", null, label),
+  return selectable(state, ui, master.id, label,
     h("circle", { cx: x, cy: y, r: size + (size < 15 ? 2 : 13), class: "af-pick" }),
     h("circle", {
       cx: x, cy: y, r: size,
@@ -98,52 +102,21 @@ function disc(master, at, picked, size, pick, middle, isNamed) {
     word === "crashed" ? h("path", { key: "x", d: `M${x - arm} ${y - arm}L${x + arm} ${y + arm}M${x - arm} ${y + arm}L${x + arm} ${y - arm}`, class: "af-cross" }) : null,
     word === "paused" ? h("path", { key: "p", d: `M${x - 4} ${y - 8}V${y + 8}M${x + 4} ${y - 8}V${y + 8}`, class: "af-cross" }) : null,
     !dim && word && master.role && size > 10 ? h("text", { key: "t", x, y: y + 5, class: "af-term", style: leads ? `fill:var(--af-k${colour})` : "" }, master.term) : null,
-    !dim && master.mark ? h("text", { key: "m", x, y: y + 4.5, class: "af-term af-decision" }, fit(master.mark, size > 20 ? 5 : 3)) : null,
     stands ? master.votes.map((_, i) => h("circle", { key: `v${i}`, cx: x + (i - (master.votes.length - 1) / 2) * 9, cy: y - size - 12, r: 3.2, style: `fill:var(--af-a${colour})` })) : null,
     isNamed ? nameOf(master, at, size, middle) : null,
     !middle && (dim || stands) ? h("text", { key: "w", x, y: y + size + 34, class: `af-sub${word === "crashed" ? " af-badfill" : ""}` }, word) : null,
   );
 }
 
-/** Draw the ring. `ui` holds the selected masters and the line being dragged; `act` runs an action. */
-export function ring(state, ui, act, height = 330, extra = null) {
-  const data = state.data;
-  const width = 420;
-  const at = data.places ? spread(data.places, width, height) : places(data.masters, width, height);
-  const wired = data.links && new Set(data.links.flatMap(([a, b]) => [`${a}|${b}`, `${b}|${a}`]));
-  ui.at = at;
-  const crowd = data.masters.length > 7;
-  const middle = crowd ? [width / 2, height / 2] : null;
-  // In a large ring the discs shrink, and only the leader's links are drawn.
-  const many = data.masters.length > MANY && !data.places;
-  const size = many ? Math.max(4, Math.min(15, (Math.PI * (height / 2 - 52)) / data.masters.length - 1.5)) : crowd ? 15 : 24;
-  const names = many ? named(data, at, size, middle, ui.picked) : null;
-  const cut = new Map(data.cuts.map(([a, b, since]) => [`${a}|${b}`, since]));
-  const links = [];
-  data.masters.forEach((a, i) => data.masters.slice(i + 1).forEach((b) => {
-    if (wired && !wired.has(`${a.id}|${b.id}`)) return;
-    const since = cut.get(`${a.id}|${b.id}`) ?? cut.get(`${b.id}|${a.id}`);
-    if (many && since === undefined && a.id !== data.leader && b.id !== data.leader) return;
-    const [x1, y1] = at[a.id];
-    const [x2, y2] = at[b.id];
-    links.push(h("line", { key: `${a.id}|${b.id}`, x1, y1, x2, y2, class: since === undefined ? `af-link${crowd ? " af-faint" : ""}` : "af-link af-cutlink" }));
-    if (since !== undefined) {
-      const [mx, my] = [(x1 + x2) / 2, (y1 + y2) / 2];
-      links.push(h("path", { key: `x${a.id}|${b.id}`, d: `M${mx - 4} ${my - 4}L${mx + 4} ${my + 4}M${mx - 4} ${my + 4}L${mx + 4} ${my - 4}`, class: "af-cutmark" }));
-    }
-  }));
-  const longest = Math.max(0, ...data.cuts.map((each) => each[2]));
-  const free = data.places ? { x: width / 2, y: height - 6 } : { x: 8, y: 16, style: "text-anchor:start" };
-  const pick = (id) => {
-    ui.picked.has(id) ? ui.picked.delete(id) : ui.picked.add(id);
-    state.paint();
-  };
+/** Draw the SVG of the nodes at `ui.at`, across which a dragged line partitions the network. */
+export function partitionable(state, ui, act, { name, width, height, cls = "" }, ...parts) {
+  const { data } = state;
   const spot = (event) => {
-    const box = event.currentTarget.getBoundingClientRect();
-    return [((event.clientX - box.left) / box.width) * width, ((event.clientY - box.top) / box.height) * height];
+    const { x, y } = new DOMPoint(event.clientX, event.clientY).matrixTransform(event.currentTarget.getScreenCTM().inverse());
+    return [x, y];
   };
   return h("svg", {
-    key: "ring", viewBox: `0 0 ${width} ${height}`, class: `af-ringsvg${state.page.readonly ? " af-still" : ""}`, role: "group", "aria-label": state.page.readonly ? "masters" : "masters; drag a line across to partition the network",
+    key: "ring", width, viewBox: `0 0 ${width} ${height}`, class: `af-ringsvg ${cls}${state.page.readonly ? " af-still" : ""}`, role: "group", "aria-label": state.page.readonly ? name : `${name}; drag a line across to partition the network`,
     onPointerdown: (event) => {
       if (event.target.closest("[data-node]") || event.button || state.page.readonly) return;
       ui.drag = [spot(event), spot(event)];
@@ -161,7 +134,7 @@ export function ring(state, ui, act, height = 330, extra = null) {
       ui.drag = null;
       if (Math.hypot(x2 - x1, y2 - y1) > 60) {
         const side = data.masters.filter((each) => {
-          const [x, y] = at[each.id];
+          const [x, y] = ui.at[each.id];
           return (x2 - x1) * (y - y1) - (y2 - y1) * (x - x1) > 0;
         }).map((each) => each.id);
         if (side.length && side.length < data.masters.length) act("partition", { side });
@@ -171,14 +144,45 @@ export function ring(state, ui, act, height = 330, extra = null) {
     onPointercancel: () => { ui.drag = null; },
   },
     h("rect", { key: "back", x: 0, y: 0, width, height, class: "af-back" }),
+    parts,
+    ui.drag ? h("line", { key: "drag", x1: ui.drag[0][0], y1: ui.drag[0][1], x2: ui.drag[1][0], y2: ui.drag[1][1], class: "af-drag" }) : null,
+  );
+}
+
+/** Draw the ring. `ui` holds the selected masters and the line being dragged; `act` runs an action. */
+export function ring(state, ui, act, height = 330, extra = null) {
+  const data = state.data;
+  const width = 420;
+  const at = places(data.masters, width, height);
+  ui.at = at;
+  const crowd = data.masters.length > 7;
+  const middle = crowd ? [width / 2, height / 2] : null;
+  // In a large ring the discs shrink, and only the leader's links are drawn.
+  const many = data.masters.length > MANY;
+  const size = many ? Math.max(4, Math.min(15, (Math.PI * (height / 2 - 52)) / data.masters.length - 1.5)) : crowd ? 15 : 24;
+  const names = many ? named(data, at, size, middle, ui.picked) : null;
+  const cut = new Map(data.cuts.map(([a, b, since]) => [`${a}|${b}`, since]));
+  const links = [];
+  data.masters.forEach((a, i) => data.masters.slice(i + 1).forEach((b) => {
+    const since = cut.get(`${a.id}|${b.id}`) ?? cut.get(`${b.id}|${a.id}`);
+    if (many && since === undefined && a.id !== data.leader && b.id !== data.leader) return;
+    const [x1, y1] = at[a.id];
+    const [x2, y2] = at[b.id];
+    links.push(h("line", { key: `${a.id}|${b.id}`, x1, y1, x2, y2, class: since === undefined ? `af-link${crowd ? " af-faint" : ""}` : "af-link af-cutlink" }));
+    if (since !== undefined) {
+      const [mx, my] = [(x1 + x2) / 2, (y1 + y2) / 2];
+      links.push(h("path", { key: `x${a.id}|${b.id}`, d: `M${mx - 4} ${my - 4}L${mx + 4} ${my + 4}M${mx - 4} ${my + 4}L${mx + 4} ${my - 4}`, class: "af-cutmark" }));
+    }
+  }));
+  const longest = Math.max(0, ...data.cuts.map((each) => each[2]));
+  return partitionable(state, ui, act, { name: "masters", width, height },
     h("g", { key: "links" }, links),
     h("g", { key: "flights", own: true, class: "af-flights", "aria-hidden": "true", ref: (node) => { ui.flightLayer = node; } }),
-    data.masters.map((each) => disc(each, at[each.id], ui.picked.has(each.id), size, pick, middle, !names || names.has(each.id))),
+    data.masters.map((each) => disc(state, ui, each, at[each.id], size, middle, !names || names.has(each.id))),
     extra ? extra(at, size) : null,
-    data.cuts.length ? h("text", { key: "cut", ...free, class: "af-sub af-badfill" }, `partitioned for ${seconds(longest)}`) : null,
+    data.cuts.length ? h("text", { key: "cut", x: 8, y: 16, style: "text-anchor:start", class: "af-sub af-badfill" }, `partitioned for ${seconds(longest)}`) : null,
     data.steady && data.leader && data.masters.length > 1 && !data.closed ? h("text", { key: "steady", x: width - 8, y: 16, class: "af-sub", style: "text-anchor:end" },
       h("title", null, `They are shown for a few seconds after a fault or an election${data.paced ? ", and at a speed below ×1" : ""}.`), "heartbeats hidden") : null,
-    ui.drag ? h("line", { key: "drag", x1: ui.drag[0][0], y1: ui.drag[0][1], x2: ui.drag[1][0], y2: ui.drag[1][1], class: "af-drag" }) : null,
   );
 }
 
@@ -357,7 +361,7 @@ export function controls(state, ui, act) {
     const nodes = data.masters.filter((each) => ui.picked.has(each.id) && states.includes(each.state));
     return nodes.length ? button(name, { key: name, ...props, onClick: () => nodes.forEach((each) => act(name, { node: each.id })) }) : null;
   };
-  if (!picked.length) return h("div", { key: "controls", class: "af-controls af-soft" }, "click nodes to select them, or drag a line across the ring to partition the network");
+  if (!picked.length) return h("div", { key: "controls", class: "af-controls af-soft" }, "click nodes to select them, or drag a line between them to partition the network");
   return h("div", { key: "controls", class: "af-controls", role: "toolbar", "aria-label": "actions for the selected nodes" },
     h("b", null, picked.join(", ")),
     offer("kill", ["up", "starting", "paused"], { "data-testid": "af-kill" }),

@@ -1,6 +1,7 @@
-// Custom nodes: their attributes, timers and decisions.
+// Custom nodes: their graph, attributes, timers and decisions.
 
 import { h, button, caption, fit } from "./dom.js";
+import { partitionable, selectable } from "./nodes.js";
 
 const STATE = { up: "", down: "down", paused: "paused", starting: "not started" };
 
@@ -11,6 +12,19 @@ function node(each, free, act) {
       each.held.map(([name, value, changed]) => h("span", { key: name, class: changed ? "af-changed" : "", title: `${name} = ${value}${changed ? ", changed by this event" : ""}` }, h("small", null, `${name} `), value)),
       each.decided.map((value, i) => h("span", { key: `d${i}`, class: "af-decided" }, h("span", { "aria-hidden": "true" }, "◆ "), `decides ${value}`)),
       free ? each.timers.map(([name, at]) => button(`fire ${fit(name, 16)}`, { key: `t${name}`, class: "af-mini af-ring", "data-testid": "af-timer", onClick: () => act("timeout", { node: each.id, name }) }, `timer ${name} is set for ${Number(at.toFixed(4))} s; fire it now`)) : null));
+}
+
+/** Show the kernel's drawing of the graph, with a target on each node. `messages(places, radius)` draws those in flight. */
+export function topology(state, ui, act, messages) {
+  const { svg, width, height, radius, places: at, tips } = state.data.graph;
+  ui.at = at;
+  const insert = (layer) => {
+    if (layer.drawn !== svg) layer.innerHTML = layer.drawn = svg;
+  };
+  return partitionable(state, ui, act, { name: "nodes", width, height, cls: "af-topology" },
+    h("g", { key: "drawn", own: true, ref: insert }),
+    Object.entries(tips).map(([id, tip]) => selectable(state, ui, id, tip, h("circle", { cx: at[id][0], cy: at[id][1], r: radius + 5, class: "af-pick" }))),
+    messages(at, radius));
 }
 
 /** Draw the nodes' attributes, highlighting those that the last event changed. */

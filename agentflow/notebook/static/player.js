@@ -5,7 +5,7 @@ import { listen } from "./keys.js";
 import { foot, view } from "./kernel.js";
 import { alerts, elections, controls, logs, messageMark, ring } from "./nodes.js";
 import { runs } from "./work.js";
-import { nodeStates, requestInput } from "./own.js";
+import { nodeStates, requestInput, topology } from "./own.js";
 import { instant, spacetime } from "./spacetime.js";
 import { violations, propertyList, verdicts } from "./verdicts.js";
 
@@ -61,7 +61,8 @@ function messagesInFlight(state, ui) {
           pick();
         }
       },
-    }, h("title", null, label), h("circle", { class: "af-pick", r: 10 }), messageMark(kind, t, angle, false),
+    }, h("title", null, label), h("circle", { class: "af-pick", r: 10 }),
+      data.graph ? h("path", { class: data.graph.messages[number], d: "M7 0L-7 -5.6L-3.5 0L-7 5.6Z", "stroke-width": 1.5, transform: `rotate(${angle.toFixed(1)})` }) : messageMark(kind, t, angle, false),
       arrives === null ? h("path", { key: "h", class: "af-cross", d: "M-2 -8V-13M2 -8V-13" }) : null);
   })];
 }
@@ -179,7 +180,7 @@ function draw(state) {
   const act = (name, given) => state.do(name, given || {});
   const free = !data.frozen && !state.stale;
   const masters = data.masters.length > 0;
-  const shown = masters ? state : { ...state, data: { ...data, masters: data.own } };
+  const shown = masters ? state : { ...state, data: { ...data, masters: data.own.filter((each) => !data.graph || each.id in data.graph.tips) } };
   root.setAttribute("aria-label", `simulation with seed ${data.seed}`);
   root.classList.toggle("af-stale", Boolean(state.stale));
   const focused = root.contains(document.activeElement);
@@ -195,8 +196,9 @@ function draw(state) {
     free ? deck(state, act) : null,
     spacetime(state, ui, act),
     happened(data),
-    h("div", { key: "body", class: "af-body" },
-      h("div", { key: "left", class: "af-left" }, shown.data.masters.length ? ring(shown, ui, act, 300, messagesInFlight(state, ui)) : h("div", { key: "none", class: "af-none af-soft" }, "this simulation has no nodes"),
+    h("div", { key: "body", class: `af-body${data.graph ? (data.graph.is_large ? " af-above" : " af-beside") : ""}` },
+      h("div", { key: "left", class: "af-left" }, data.graph ? topology(shown, ui, act, messagesInFlight(state, ui))
+        : shown.data.masters.length ? ring(shown, ui, act, 300, messagesInFlight(state, ui)) : h("div", { key: "none", class: "af-none af-soft" }, "this simulation has no nodes"),
         data.more_own ? h("div", { key: "others", class: "af-none af-soft" }, `and ${many(data.more_own, "more node")}`) : null,
         free ? controls(shown, ui, act) : null,
         free ? h("div", { key: "more", class: "af-knobs" }, killKey(data, ui, act), button("heal", { disabled: !data.cuts.length, onClick: () => act("heal") }, "remove all partitions"),

@@ -5,7 +5,8 @@ the client must provide, `functions` names and times its functions, `failures` g
 `arguments` formats a task's call with the help of `guarded_repr`,
 `output` reads what it prints, and `provenance` says which results came
 from the cache. `work` merges a cluster's runs by name and measures its throughput. The rest is computed from the
-trace: `milestones` finds faults and elections, `spacetime` builds space-time diagrams, and `narration` writes
+trace: `milestones` finds faults and elections, `spacetime` builds space-time diagrams, `graph_run` follows
+custom nodes on their graph, and `narration` writes
 their headlines and the captions of films. `message_labels` and `record_labels` describe single messages and
 events, and `field_selector` reads the field that the user chose to show. `traffic` counts the messages between agents.
 

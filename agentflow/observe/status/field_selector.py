@@ -65,10 +65,10 @@ class FieldSelector:
         self._is_known = True
         return found
 
-    def check(self) -> None:
+    def check(self, advice: str = "choose a field that exists") -> None:
         """Raise `InvalidConfig` if items were read and all of them lacked the value."""
         if self._why and not self._is_known:
             raise InvalidConfig(
-                f"{self._argument}={self.asked!r} {self._none_has_it}: {self._why}; choose a field that exists",
+                f"{self._argument}={self.asked!r} {self._none_has_it}: {self._why}; {advice}",
                 field=self._argument,
             )

@@ -68,7 +68,8 @@ class Cut(msgspec.Struct, frozen=True):
     """An interval in which the network was partitioned.
 
     `apart` lists the nodes that were cut off singly, and `sides` the groups of any other partition. No side counts as
-    the main one: the largest may consist of a minority of the servers and many clients.
+    the main one: the largest may consist of a minority of the servers and many clients. `ways` lists the links that
+    were cut in one direction. `start_seq` and `end_seq` are the sequence numbers of its records.
     """
 
     start: float
@@ -76,6 +77,9 @@ class Cut(msgspec.Struct, frozen=True):
     apart: tuple[NodeId, ...]
     text: str
     sides: tuple[tuple[NodeId, ...], ...] = ()
+    ways: tuple[tuple[NodeId, NodeId], ...] = ()
+    start_seq: int = -1
+    end_seq: int = -1
 
     def side_of(self, node: NodeId) -> int | None:
         """Return the index of a node's side, or None if it is on none."""
@@ -220,7 +224,7 @@ def spacetime(
         lines.take(record)
         ways.take(record)
     wanted = _wanted(kinds, {hop.type for hop in ways.found.values()})
-    only = None if nodes is None else _known(nodes, lines.order)
+    only = None if nodes is None else known_nodes(nodes, lines.order)
     hops = [hop for hop in ways.found.values() if begin <= hop.sent or (hop.ended or finish) >= begin]
     if only is not None:
         hops = [hop for hop in hops if hop.source in only and hop.destination in only]
@@ -321,7 +325,8 @@ def _limits(start: float | None, end: float | None, now: float) -> tuple[float, 
     return begin, finish
 
 
-def _known(nodes: Iterable[NodeId], order: Sequence[NodeId]) -> list[NodeId]:
+def known_nodes(nodes: Iterable[NodeId], order: Sequence[NodeId]) -> list[NodeId]:
+    """Return the names in a `nodes=` argument, each of which must be in `order`."""
     names = [nodes] if isinstance(nodes, str) else [getattr(node, "id", node) for node in nodes]
     for name in names:
         if name not in order:
@@ -531,9 +536,9 @@ class NodeLines:
         cut = {name: after[name] for name in _CUTS if name in after}
         if cut != {name: before[name] for name in _CUTS if before.get(name)}:
             if self.cuts and self.cuts[-1].end is None:
-                self.cuts[-1] = msgspec.structs.replace(self.cuts[-1], end=record.time)
+                self.cuts[-1] = msgspec.structs.replace(self.cuts[-1], end=record.time, end_seq=record.seq)
             if cut:
-                self.cuts.append(_open_cut(record.time, cut))
+                self.cuts.append(_open_cut(record, cut))
         changed = [
             f"{name}={after.get(name, 0)!r}"
             for name in sorted({*before, *after} - set(_CUTS))
@@ -543,13 +548,14 @@ class NodeLines:
             self.marks.append(Incident("", record.time, "fault", ", ".join(changed)))
 
 
-def _open_cut(start: float, cut: dict[str, Any]) -> Cut:
+def _open_cut(record: Record, cut: dict[str, Any]) -> Cut:
     """Return the interval that begins with these network settings."""
     sides, apart = tuple(map(tuple, cut.get("partition", ()))), list(cut.get("isolated", ()))
     single = [side[0] for side in sides if len(side) == 1]
     if len(single) == len(sides) - 1:  # all the other nodes stay together
         sides, apart = (), single + apart
-    return Cut(start, None, tuple(dict.fromkeys(apart)), _cut_words(cut), sides)
+    ways = tuple(map(tuple, cut.get("cut", ())))
+    return Cut(record.time, None, tuple(dict.fromkeys(apart)), _cut_words(cut), sides, ways, record.seq)
 
 
 def _cut_words(cut: dict[str, Any]) -> str:

@@ -45,13 +45,13 @@ class Lamp:
 class Player:
     """A scene and what it would send."""
 
-    def __init__(self, sim):
-        self.scene, self.reading, self.diagram = NodesScene(sim), ClusterReading(sim, Tail()), None
+    def __init__(self, sim, **look):
+        self.scene, self.reading, self.diagram = NodesScene(sim, **look), ClusterReading(sim, Tail()), None
 
     def look(self):
         self.diagram = self.scene.fixed(self.reading) or self.diagram
         data = self.scene.snapshot(self.reading)
-        assert len(json.dumps(data)) < 14_000
+        assert len(json.dumps(data)) < max(14_000, 900 * len(data["nodes"]))
         return data
 
     def do(self, name, **given):
@@ -177,20 +177,19 @@ def test_a_run_whose_time_moves_is_drawn_by_time_unless_asked_otherwise():
     data = player.look()
     assert not data["ordered"]
     assert data["cuts"] == []
-    assert ["n1", "n3"] not in data["links"]
-    assert set(data["places"]) == {"n1", "n2", "n3", "n4", "n5"}
+    assert set(data["graph"]["places"]) == {"n1", "n2", "n3", "n4", "n5"}
     player.do("by", value="events")
     assert player.look()["ordered"]
     assert "ADD 1" in player.diagram["svg"]
 
 
 def test_a_crowd_is_shown_in_part():
-    sim = af.Simulation(nodes=50 * [Counter], seed=1)
+    sim = af.Simulation(nodes=210 * [Counter], topology="ring", seed=1)
     sim.tell("n40", 1)
     sim.run_for(1)
     player = Player(sim)
     data = player.look()
-    assert (len(data["nodes"]), data["more_own"]) == (24, 26)
+    assert (len(data["nodes"]), data["more_own"]) == (200, 10)
     assert "n40" in player.diagram["svg"]
 
 
@@ -208,3 +207,32 @@ def test_a_value_that_the_class_gives_is_held_too():
     assert player.held("a") == ({"colour": "red"}, [])
     sim.tell("a", "green")
     assert player.held("a") == ({"colour": "green"}, ["colour"])
+
+
+def test_the_graph_follows_the_cursor_and_is_the_drawing_of_the_still(sim):
+    look = {"state": "sum", "edges": "heard"}
+    player, seen = Player(sim, **look), []
+    for event in range(1, 5):
+        player.do("event", value=event)
+        graph = player.look()["graph"]
+        seen.append((graph["tips"]["b"].removeprefix("b: up, sum "), "b → a" in graph["svg"]))
+    assert seen == [("0", False), ("1", True), ("1", True), ("3", True)]
+    sim = af.Simulation(nodes=4 * [Counter], topology="ring", seed=1)
+    sim.tell("n1", 1)
+    player = Player(sim.run_for(1), **look)
+    graph = player.look()["graph"]
+    assert graph["svg"] in sim.plot.topology(width=graph["width"] + 32, **look).svg()
+    assert sim.plot.topology(**look).html() in player.scene.still()["text/html"]
+
+
+def test_a_wrong_option_is_refused_at_once_or_else_shown_in_the_player(sim):
+    with pytest.raises(af.InvalidConfig, match="did you mean 'heard'"):
+        sim.watch(edges="herd")
+    with pytest.raises(af.InvalidConfig, match="cannot take colour="):
+        sim.watch(colour="sum")
+    with pytest.raises(af.InvalidConfig, match="cannot take state="):
+        af.Simulation(masters=3, seed=1).watch(state="sum")
+    unstarted = af.Simulation(nodes=3 * [Lamp], seed=1)
+    player = Player(unstarted, state="color")
+    unstarted.run_for(1)
+    assert "could not be read" in player.look()["graph"]["svg"]
