@@ -63,8 +63,14 @@ def _stands_still(sim: Simulation) -> bool:
 
 def nondeterminism(space: Space) -> tuple[str, ...]:
     """Return what the user's code does that may keep a simulation from repeating a path of the space."""
+    obstacles = space.observer.obstacles
+    # The limits of a search are obstacles too, but explain no divergence.
+    before = dict(obstacles)
+    obstacles.clear()
     Audit(space).run(lambda: False)
-    return tuple(space.observer.obstacles)
+    found = tuple(obstacles)
+    obstacles.update(before)
+    return found
 
 
 def divergence_error(diverged: Diverged) -> AgentflowError:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Self
 
 import msgspec
@@ -13,7 +13,8 @@ from agentflow._util.text import plural
 from agentflow._util.views import Viewable
 from agentflow.check.decisions import UNIFORM
 from agentflow.check.node_events import needs_recovery
-from agentflow.check.properties import Property
+from agentflow.check.properties import Property, complaint_of
+from agentflow.check.state import State
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.errors import InvalidConfig, InvariantViolated, Refused
 from agentflow.model_checker.confirmation import confirm
@@ -34,6 +35,8 @@ from agentflow.simulation.written_test import written_test
 __all__ = ["Exploration", "ExploreCall"]
 
 OBSTACLES_SHOWN = 3
+
+IN_PRUNED_STATE = "prune= is true in this state, but a pruned state is still checked. If it cannot occur, let the property hold in it."
 
 
 class Exploration(Viewable):
@@ -76,6 +79,7 @@ class Exploration(Viewable):
         self._starts: Sequence[tuple[int, Move]] = ()
         self._later: Sequence[str] = ()
         self._violation = ""
+        self._is_pruned = False
         self._sim: Simulation | None = None
         self.states = self.depth = self.walks = self.recoveries = 0
         self.is_complete = self.reached = False
@@ -89,7 +93,7 @@ class Exploration(Viewable):
         self,
         events: Sequence[Event],
         complaint: str,
-        after: Callable[[Sequence[Event]], Simulation] | None = None,
+        sim: Simulation | None = None,
         *,
         space: Space | None = None,
         steps: Iterable[Step] = (),
@@ -98,7 +102,7 @@ class Exploration(Viewable):
     ) -> None:
         """Record the violation that `events` lead to in `space`; `complaint` may be `GOAL`, and an empty one clears it.
 
-        `after`, if given, builds the simulation that shows the violation, and `later` describes the deliveries that it
+        `sim`, if given, is the simulation that shows the violation, and `later` describes the deliveries that it
         adds. A search without events gives its `steps`, and the moves that started the nodes.
 
         Raises `Diverged` unless that simulation shows the violation. It becomes `sim`, so that even nodes that are not
@@ -107,8 +111,11 @@ class Exploration(Viewable):
         space, self._sim = space or self._space, None
         if complaint:
             with quietly():
-                self._sim = after(events) if after else simulated(space, events)
+                self._sim = simulated(space, events) if sim is None else sim
                 confirm(space, self._sim, complaint)
+            prune = space.problem.prune
+            if prune and follow(space, events).violation:
+                self._is_pruned = _is_true(prune, self._sim.state)
         self.reached = complaint == GOAL
         complaint = in_step_numbers(space, events, complaint)
         self._events, self._violation = events, "" if self.reached else complaint
@@ -167,7 +174,8 @@ class Exploration(Viewable):
         }
         scope = " and ".join(text for text, applies in limits.items() if applies)
         scope = scope and f" (only {scope})"
-        recoveries = f"{plural(self.recoveries, 'random order')} with faults"
+        is_sampled = self._call.has_eventually and not (self.is_complete and problem.system.rounds)
+        unproved = f"{self._unproved()}. Safety: " if is_sampled else ""
         if self.is_complete:
             where = f"all {self.states:,} states" if self.states > 1 else "the only state"
             where += scope
@@ -175,16 +183,19 @@ class Exploration(Viewable):
                 return f"{goal} not reached: it is false in {where}"
             if problem.unreached:
                 return f"sometimes {problem.unreached[0].name}: it is false in {where}"
-            if problem.system.rounds or not self._call.has_eventually:
-                return f"holds in {where}"
-            return f"no violation in {where}; `eventually` is not proved, but held after {recoveries}"
+            return f"{unproved}no violation in {where}" if unproved else f"holds in {where}"
         tried = [f"{plural(self.states, 'state')} up to depth {self.depth}"] if self.depth else []
         tried += [plural(self.states, "state")] if problem.system.rounds else []
         tried += [plural(self.walks, "random order")] if self.walks else []
-        tried += [recoveries] if self.recoveries else []
         why = "; ".join(self.obstacles[:OBSTACLES_SHOWN]) or f"there are more states than {self.limit} allows"
         missed = f"{goal} not reached, and " if goal else ""
-        return f"{missed}no violation found in {' and '.join(tried) or 'the first state'}{scope}. Not a proof: {why}"
+        return f"{missed}{unproved}no violation found in {' and '.join(tried) or 'the first state'}{scope}. Not a proof: {why}"
+
+    def _unproved(self) -> str:
+        """Say that the `eventually` properties were only tested, and how often."""
+        names = ", ".join(repr(each.name) for each in self._call.properties if each.kind == "eventually")
+        orders = self.walks if self._space.problem.system.rounds else self.recoveries
+        return f"`eventually` is not proved: {names} held in a sample of {plural(orders, 'random order')}"
 
     @property
     def sim(self) -> Simulation:
@@ -255,6 +266,8 @@ class Exploration(Viewable):
         """Sentences about the failure model that a violation depends on."""
         if not self._violation:
             return []
+        if self._is_pruned:
+            return [IN_PRUNED_STATE]
         if restarted := [step.node for step in self.steps if step.kind in ("crash", "restart")]:
             return [needs_recovery(restarted)]
         stopped = [step.node for step in self.steps if step.kind == "stop"]
@@ -266,6 +279,15 @@ class Exploration(Viewable):
             return f"<Exploration: {self.explanation}>"
         first = self._violation.splitlines()[0]
         return f"<Exploration: broken in {plural(len(self.steps), 'step')}: {first}>"
+
+
+def _is_true(prune: Property, state: State) -> bool:
+    try:
+        return complaint_of(prune, state) == ""
+    except (
+        InvalidConfig
+    ):  # the search never asks it about a state with a violation, so it need not cope with one
+        return False
 
 
 def _numbered(steps: Sequence[Step]) -> list[str]:

@@ -1,7 +1,7 @@
 """Divides the time of one `explore` between random walks, exhaustive searches with growing bounds, and proof checks.
 
 Random walks come first, because they find most bugs. Most of them allow few timeouts, because retries make a bug's order less
-likely. If the exhaustive search gives no proof, more walks use the remaining time.
+likely. If the exhaustive search gives no proof, or leaves an `eventually` open, more walks use the remaining time.
 
 Invariant: the counterexample that is found does not depend on the number of processes.
 """
@@ -9,7 +9,6 @@ Invariant: the counterexample that is found does not depend on the number of pro
 from __future__ import annotations
 
 import contextlib
-import functools
 import math
 import sys
 import time
@@ -29,16 +28,17 @@ from agentflow.model_checker.counterexample import Diverged, shortened
 from agentflow.model_checker.cross_check import RUNS, cross_check
 from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.invariants import GOAL
-from agentflow.model_checker.liveness import Liveness
+from agentflow.model_checker.liveness import Failure
+from agentflow.model_checker.liveness_search import LivenessSearch
 from agentflow.model_checker.output_search import OutputSearch
 from agentflow.model_checker.path import Path
 from agentflow.model_checker.problem import Model, Refine
-from agentflow.model_checker.random_walks import learn_spans, random_walk
+from agentflow.model_checker.random_walks import MAX_CACHED_STATES, learn_spans, random_walk
 from agentflow.model_checker.round_runs import replayed_rounds, round_steps
 from agentflow.model_checker.round_search import RoundSearch
 from agentflow.model_checker.search import Limits, SearchResult, search
 from agentflow.model_checker.set_search import can_search_sets, search_sets
-from agentflow.model_checker.space import Event, Space
+from agentflow.model_checker.space import Space
 from agentflow.model_checker.symmetry import Symmetry
 from agentflow.observe.waiting.terminal_line import WIPE, terminal
 from agentflow.runtime.search_clock import SearchClock
@@ -63,8 +63,11 @@ TIMEOUTS: Final = (0, 1, 2)
 RECOVERIES: Final = 300
 """The number of liveness walks to run after an exhaustive search has finished."""
 
-RESTING_STATES: Final = 30_000
-"""The number of states to search for a run that ends without meeting an `eventually`."""
+FEW_RESTING_STATES: Final = 10_000
+"""The number of states to search for a run that ends without meeting an `eventually`, before those walks."""
+
+RESTING_FACTOR: Final = 10
+"""Without a time limit, that search gets this many states for each of the main search, since retries can make it endless."""
 
 WALKS_TO_COMPARE: Final = 100
 """After a walk finds a violation, this many are compared to pick the shortest."""
@@ -77,8 +80,6 @@ CHUNK: Final = 50
 
 SERIAL_CHUNK: Final = 5
 MEMORY_BYTES: Final = 2**31
-MAX_CACHED_STATES: Final = 100_000
-"""The number of node states at which the random walks clear their cache."""
 
 
 class Options(msgspec.Struct, frozen=True):
@@ -102,6 +103,7 @@ class Explorer:
         self.begun = self.clock()
         self.max_bytes = memory_bytes() + MEMORY_BYTES
         self.was_full = False
+        self.liveness = LivenessSearch(space, options.eventually)
         self.progress = _ProgressLine(result)
 
     def run(self) -> Exploration:
@@ -119,6 +121,9 @@ class Explorer:
                         raise divergence_error(diverged) from None
                     return self.result
                 else:
+                    self.result.obstacles = tuple(
+                        dict.fromkeys((*self.result.obstacles, *self.liveness.obstacles))
+                    )
                     self.result.limit = self._limit()
                     return self.result
 
@@ -171,6 +176,7 @@ class Explorer:
         if self.space.problem.system.rounds:
             self._explore_rounds()
             return
+        self.liveness = LivenessSearch(self.space, self.options.eventually)
         search_space, is_finished = self._new_space(), False
         for number, (walks, recoveries, early, states, share) in enumerate(ROUNDS):
             if number and not is_finished and self._suits_sets(search_space):
@@ -192,7 +198,7 @@ class Explorer:
             if result.has_path:
                 return
             if is_finished and not model.time and not model.draws:
-                if self._search_at_rest(search_space) or self._recover(RECOVERIES, 1.0):
+                if self._finish_liveness():
                     return
                 if self.options.depth is None and search_space.problem.partition and search_space.sees_losses:
                     break
@@ -209,7 +215,7 @@ class Explorer:
             return
         # The turns grow, because each may start processes.
         for turn in (RECOVERIES * 2**number for number in count()):
-            if self._recover(result.recoveries + turn, 1.0) or self._is_over(1.0):
+            if self._recover(self.liveness.walks + turn, 1.0) or self._is_over(1.0):
                 return
             if self._walk(result.walks + 2 * turn, 1.0):
                 return
@@ -275,7 +281,7 @@ class Explorer:
             self.result.states = searched.states
             self._prove(space)
             if not self.result.has_path:
-                self._recover(RECOVERIES, 1.0)
+                self._finish_liveness()
         return searched.complete or self.result.has_path
 
     def _search_by_outputs(self) -> bool:
@@ -296,14 +302,12 @@ class Explorer:
         searched = rounds.run()
         result.states = searched.states
         if searched.violation:
-            replay = functools.partial(
-                replayed_rounds, space, rounds.stages, eventually if rounds.is_late else ()
-            )
+            sim = replayed_rounds(space, rounds.stages, eventually if rounds.is_late else ())
             steps = round_steps(space, rounds.stages)
             result.blame(
                 (),
                 searched.violation,
-                lambda events: replay(),
+                sim,
                 space=space,
                 steps=steps,
                 starts=rounds.stages[0].moves,
@@ -331,7 +335,7 @@ class Explorer:
         """Run simulations, and report a violation; return whether there was none."""
         found = cross_check(space, self.options.eventually, runs)
         if found is not None:
-            self.result.blame((), found[1].explanation, lambda events: found[0], space=space)
+            self.result.blame((), found[1].explanation, found[0], space=space)
         return found is None
 
     def _check_sharing(self) -> None:
@@ -410,44 +414,55 @@ class Explorer:
                 if self._is_over(share):
                     return
 
-    def _search_at_rest(self, searched: Space) -> bool:
-        """Check the `eventually` properties where runs end, in a space that proved small; return whether one failed."""
-        if not self.options.eventually or searched.problem.system or searched.may_retry_forever():
+    # --- liveness ------------------------------------------------------------------------------------------
+
+    def _finish_liveness(self) -> bool:
+        """Give the time after the exhaustive search to the `eventually` properties; return whether one failed."""
+        options = self.options
+        if not options.eventually:
             return False
-        model = msgspec.structs.replace(searched.model, messages="runs end when no message is in flight")
-        while not (model.time or model.draws):
-            space = self._new_space(model, goal=None)
-            liveness = Liveness(space, self.options.eventually)
-            try:
-                events, violation = liveness.search_at_rest(self._limits(RESTING_STATES, 0.8))
-            except Refine as refine:  # what these properties read must not enlarge the main search
-                model = refine.model
-                continue
-            if violation:
-                self._blame_recovery(liveness, space, events, violation)
-            return bool(violation)
-        return False
+        is_timed = options.seconds < math.inf
+        states = sys.maxsize if is_timed else RESTING_FACTOR * self.result.states + 3 * FEW_RESTING_STATES
+        if (
+            self._search_at_rest(FEW_RESTING_STATES)
+            or self._recover(RECOVERIES, self._halfway())
+            or self._search_at_rest(states)
+        ):
+            return True
+        if is_timed and not self.liveness.is_exhausted:
+            # Only the random walks try partitions where safety depends on them.
+            if self.space.problem.partition and self.space.sees_losses:
+                return False
+            return self._recover(math.inf, 1.0)
+        return self._recover(RECOVERIES, 1.0)
+
+    def _halfway(self) -> float:
+        """Return the fraction of the time by which half of what is left will be used."""
+        return float(1 + (self.clock() - self.begun) / self.options.seconds) / 2
+
+    def _search_at_rest(self, states: int) -> bool:
+        """Check the `eventually` properties where runs end; return whether one failed."""
+        if self.liveness.has_searched_all:
+            return False
+        return self._blame(self.liveness.search_at_rest(self._limits(states, self._halfway())))
 
     def _recover(self, most: float, share: float) -> bool:
         """Check the `eventually` properties after walks with faults; return whether one was violated."""
-        space = self._new_space(goal=None) if self.space.problem.goal else self.space
         result = self.result
-        while self.options.eventually and result.recoveries < most and not self._is_over(share):
-            liveness = Liveness(space, self.options.eventually, is_slowest=result.recoveries % 3 == 1)
-            events, violation = liveness.walk(result.recoveries)
-            result.recoveries += 1
+        while self.options.eventually and self.liveness.walks < most and not self._is_over(share):
+            failure = self.liveness.recover()
+            result.recoveries = self.liveness.recoveries
             self.progress.update(lambda: f"recovers after {result.recoveries:,} random orders with faults")
-            if violation:
-                self._blame_recovery(liveness, space, events, violation)
+            if self._blame(failure):
                 return True
         return False
 
-    def _blame_recovery(
-        self, liveness: Liveness, space: Space, events: Sequence[Event], violation: str
-    ) -> None:
-        self.result.blame(
-            events, violation, liveness.after, space=space, later=liveness.later_deliveries(events)
-        )
+    def _blame(self, failure: Failure | None) -> bool:
+        if failure is not None:
+            self.result.blame(
+                failure.events, failure.violation, failure.sim, space=failure.space, later=failure.later
+            )
+        return failure is not None
 
 
 class _Walks:

@@ -38,7 +38,7 @@ class Invariants:
     reads_nodes : bool
         Whether a property, the goal or the prune can tell that a node is down.
     at_rest : sequence of Property
-        Properties that must hold where only a fault can follow. `Liveness` sets them for one search.
+        Properties that must hold where only a fault can follow. `LivenessSearch` sets them for one search.
     """
 
     def __init__(
@@ -74,10 +74,9 @@ class Invariants:
             self._note_reached(_ObservedState(self, global_state, in_flight, now))
         if self._problem.deadlock and not in_flight and (deadlock := self._deadlock(global_state)):
             return deadlock
-        if self.at_rest and not in_flight and self._is_at_rest(global_state):
-            resting = _ObservedState(self, global_state, (), now)
-            if unmet := first_violation(self.at_rest, resting, self._observed.skipped):
-                return unmet
+        is_end = self.at_rest and not in_flight and self._is_at_rest(global_state)
+        if is_end and (unmet := self.unmet(self.at_rest, global_state, (), now)):
+            return unmet
         if self.node_properties:
             model = self._observer.model
             key = global_state[: size + 1]
@@ -110,6 +109,19 @@ class Invariants:
             known[of_decisions] = first_violation(self._decision_properties, state)
             self._observed.unproposed = self._observed.unproposed or validity.complaint(state)
         return known[of_decisions] or (self._end(global_state, in_flight, now) if self._ends else "")
+
+    def unmet(
+        self,
+        properties: Sequence[Property],
+        global_state: tuple[int, ...],
+        in_flight: Sequence[int],
+        now: float,
+    ) -> str:
+        """Describe the first of some `eventually` properties that is false in a state, or return ""."""
+        state = _ObservedState(self, global_state, in_flight, now)
+        message = first_violation(properties, state, self._observed.skipped)
+        self._observer.check()
+        return message
 
     def _note_reached(self, state: State) -> None:
         for at, each in enumerate(self._problem.sometimes):

@@ -1,114 +1,86 @@
-"""Checks `eventually` properties: after a random walk with faults, a simulation continues without faults.
+"""Checks `eventually` properties: after an order of events with faults, a simulation continues without faults.
 
-Random walks miss rare orders, so a small space is also searched for a state at rest in which a property is false.
 Every violation is confirmed by `Simulation.check`, on a run that the user can inspect. The walk stays within
-the pruned space and respects `off`; the simulation does neither, so it never mistakes their limits for a deadlock.
+the pruned space and respects `off`; the simulation does neither, so it never mistakes their limits for a deadlock. A run in
+which a request leads into a pruned state is no counterexample, because `prune` may say when that request is allowed.
 """
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from agentflow.check.node_events import describe_message
-from agentflow.check.properties import Property
+from agentflow.check.properties import Property, complaint_of
 from agentflow.check.shrink import ddmin
-from agentflow.model_checker.counterexample import SHRINK_LIMIT, Diverged, simulated, tidied
+from agentflow.model_checker.counterexample import SHRINK_LIMIT, Diverged, shortened, simulated, tidied
 from agentflow.model_checker.path import follow
-from agentflow.model_checker.random_walks import random_walk
-from agentflow.model_checker.search import Limits, search
 from agentflow.model_checker.space import Event, Space
 from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.simulation.states import PropertyWatcher
 
-__all__ = ["Liveness"]
-
-MAX_FAULTY_EVENTS: Final = 60
-"""Maximum number of events before the faults stop."""
+__all__ = ["Failure", "Liveness"]
 
 DELIVERIES_SHOWN: Final = 12
 
-RUNS_WITHOUT_WALK: Final = 2
-"""With `latency`, the number of recoveries that begin at the start: one with random delays, one with the longest."""
+
+class Failure(NamedTuple):
+    """A counterexample: its events in `space`, the simulation that shows it, and the deliveries that follow the events."""
+
+    space: Space
+    events: Sequence[Event]
+    violation: str
+    sim: Simulation
+    later: Sequence[str] = ()
 
 
 class Liveness:
-    """Searches for an order of events after which one of `properties` never becomes true.
+    """Checks whether `properties` are met in time after an order of events.
 
     With `is_slowest`, every message of the recovery takes all of `latency`; otherwise a random part of it.
+
+    Attributes
+    ----------
+    is_excused : bool
+        Whether the last run failed, but only after a request that `prune` excludes.
     """
 
     def __init__(self, space: Space, properties: Sequence[Property], *, is_slowest: bool = False) -> None:
         self._space, self._properties, self._is_slowest = space, properties, is_slowest
+        self.is_excused = False
         # One that must stay true is watched for as long again after its deadline.
         self._seconds = max((each.within * (1 + each.stays) for each in properties), default=0.0) + 1.0
 
-    def walk(self, number: int) -> tuple[Sequence[Event], str]:
-        """Run one random walk and let the nodes recover; return the events and the violation, if there is one."""
-        name = f"{self._space.problem.seed}/liveness/{number}"
-        length = random.Random(name).randrange(MAX_FAULTY_EVENTS)
-        # A delivery in a walk restarts the deadlines, so only a run without a walk adds up all the delays.
-        if self._space.problem.latency is not None and number < RUNS_WITHOUT_WALK:
-            length = 0
-        path = random_walk(self._space, name, length=length, is_liveness=True)
-        return self._confirmed(path.events)
+    def recovers(self, events: Sequence[Event]) -> bool:
+        """Return whether the events violate nothing, and the properties are met after them or the run `is_excused`."""
+        return not (follow(self._space, self._with_all_requests(events)).violation or self._fails(events))
 
-    def search_at_rest(self, limits: Limits) -> tuple[Sequence[Event], str]:
-        """Search for a run that ends without meeting a property; the space must track the messages in flight."""
-        invariants, left = self._space.invariants, list(self._properties)
-        while left:
-            invariants.at_rest = left
-            try:
-                searched = search(self._space, limits)
-            finally:
-                invariants.at_rest = ()
-            if not searched.violation:
-                break
-            events, violation = self._confirmed(searched.events)
-            if violation:
-                return events, violation
-            # A goal that passes is false at rest, and the search cannot tell whether it was met before.
-            left = [each for each in left if each.stays] if not all(each.stays for each in left) else []
-        return (), ""
-
-    def _confirmed(self, events: Sequence[Event]) -> tuple[Sequence[Event], str]:
-        """Let the nodes recover after the events; return a short version and the violation, if there is one."""
-        events = self._with_all_requests(events)
-        if violation := follow(self._space, events).violation:
-            return events, violation
-        if not self._fails(events):
-            return (), ""
-        events = self._with_all_requests(ddmin(events, self._fails, limit=SHRINK_LIMIT))
-        events = self._with_all_requests(tidied(self._space, events, self._fails))
-        verdict = self.after(events).check(decisions=())
-        if not verdict.is_violated:
-            raise Diverged(
-                self._space, "an `eventually` failed in one simulation, but not when that was repeated"
+    def failure(self, events: Sequence[Event]) -> Failure:
+        """Return a short counterexample for events after which the nodes do not recover."""
+        space, events = self._space, self._with_all_requests(events)
+        if follow(space, events).violation:
+            path = shortened(space, events)
+            return Failure(
+                space, path.events, path.violation, simulated(space, path.events, self._properties)
             )
-        return events, verdict.explanation
-
-    def later_deliveries(self, events: Sequence[Event]) -> list[str]:
-        """Describe the deliveries of the recovery if they are few: their order may be the cause, and no step shows it."""
-        if follow(self._space, events).violation:  # there is no recovery
-            return []
-        sim = self._released(events)
+        events = self._with_all_requests(ddmin(events, self._fails, limit=SHRINK_LIMIT))
+        events = self._with_all_requests(tidied(space, events, self._fails))
+        sim = self._released(events, self._properties)
         replayed = sim.trace.last
         self._recover(sim, events, lambda: False)
+        verdict = sim.check(decisions=())
+        if not verdict.is_violated:
+            raise Diverged(space, "an `eventually` failed in one simulation, but not when that was repeated")
+        # The order of these deliveries may be the cause, and no step shows it.
         later = [
             f"{each.node} receives {describe_message(each)} from {each.source}"
             for each in sim.trace
             if each.kind == "deliver" and (replayed is None or each.seq > replayed.seq)
         ]
-        return later if len(later) <= DELIVERIES_SHOWN else []
-
-    def after(self, events: Sequence[Event]) -> Simulation:
-        """Return a simulation that has replayed the events and then run without faults."""
-        if follow(self._space, events).violation:
-            return simulated(self._space, events, self._properties)
-        sim = self._released(events, self._properties)
-        self._recover(sim, events, lambda: False)
-        return sim
+        if (left_out := len(later) - DELIVERIES_SHOWN) > 0:
+            # The first ones are those that the steps had held back.
+            later[DELIVERIES_SHOWN:] = [f"and {left_out:,} more"]
+        return Failure(space, events, verdict.explanation, sim, later)
 
     def _released(
         self,
@@ -123,8 +95,11 @@ class Liveness:
             held -= 1
         return simulated(self._space, events, properties, prepare, is_slowest=self._is_slowest, held=held)
 
-    def _recover(self, sim: Simulation, events: Sequence[Event], is_done: Callable[[], bool]) -> None:
-        """Run without faults, making the remaining requests as they become possible, until all are made and `is_done`."""
+    def _recover(self, sim: Simulation, events: Sequence[Event], is_done: Callable[[], bool]) -> bool:
+        """Run without faults, making the remaining requests as they become possible, until all are made and `is_done`.
+
+        Return whether one of them has led into a pruned state.
+        """
         problem, end = self._space.problem, sim.now + self._seconds
         told = [each.what for each in (*(problem.earlier or ()), *events) if each.kind == "tell"]
 
@@ -139,13 +114,21 @@ class Liveness:
         def is_over() -> bool:
             return len(told) == len(problem.tells) and is_done()
 
+        def is_pruned() -> bool:
+            return problem.prune is not None and complaint_of(problem.prune, sim.state) == ""
+
+        has_pruned_request = False
         while sim.run_until(lambda sim: is_over() or bool(ready()), limit=max(end - sim.now, 0)):
             if is_over():
-                return
+                return has_pruned_request
             told.append(ready()[0])
+            was_pruned = is_pruned()
             sim.tell(*problem.tells[told[-1]])
+            world_of(sim).driver.settle()
+            has_pruned_request |= is_pruned() and not was_pruned
             end = sim.now + self._seconds
         sim.run_to(end)
+        return has_pruned_request
 
     def _with_all_requests(self, events: Sequence[Event]) -> Sequence[Event]:
         """Append the requests that have not been made yet, because a property may depend on them."""
@@ -168,5 +151,7 @@ class Liveness:
             world_of(sim).watch = watchers[0].check
 
         sim = self._released(events, prepare=watch)
-        self._recover(sim, events, lambda: watchers[0].monitor.has_reached_goals)
-        return any(verdict.is_violated for verdict in watchers[0].finish())
+        has_pruned_request = self._recover(sim, events, lambda: watchers[0].monitor.has_reached_goals)
+        is_violated = any(verdict.is_violated for verdict in watchers[0].finish())
+        self.is_excused = is_violated and has_pruned_request
+        return is_violated and not self.is_excused

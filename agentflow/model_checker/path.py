@@ -117,6 +117,14 @@ class Path:
             (self.space.locals.deadline(self.global_state[node])[0], node) for node in range(self.space.size)
         )
 
+    def seconds_to_timer(self) -> float:
+        """Return the duration of a wait that reaches the next timer despite rounding."""
+        due = self.next_timer()[0]
+        seconds = max(due - self.now, 0.0)
+        while self.now + seconds < due:
+            seconds = math.nextafter(seconds, math.inf)
+        return seconds
+
     def is_enabled(self, event: Event) -> bool:
         """Return whether an event can happen next."""
         space, global_state, (node, kind, what, _) = self.space, self.global_state, event

@@ -20,7 +20,7 @@ from agentflow.model_checker.local_states import START, Action
 from agentflow.model_checker.path import Path
 from agentflow.model_checker.space import COPIES_LEFT, CRASHES_LEFT, TIMEOUTS_LEFT, Event, Space
 
-__all__ = ["learn_spans", "random_walk"]
+__all__ = ["BRANCHES", "MAX_CACHED_STATES", "learn_spans", "random_walk"]
 
 WALK_LENGTH: Final = 250
 """Maximum number of events in a walk."""
@@ -43,6 +43,9 @@ Each such walk costs a simulation, so there are few. A crash at a random step mo
 
 BRANCHES: Final = 1 << 30
 
+MAX_CACHED_STATES: Final = 100_000
+"""The number of node states at which the random walks clear their cache."""
+
 MAX_IDLE_WAITS: Final = 2
 """How often time may pass when no event is pending; a duration in the code may still run out."""
 
@@ -50,16 +53,19 @@ MAX_PARTITION_EVENTS: Final = 20
 """Maximum duration of a partition, in events."""
 
 
-def random_walk(space: Space, name: str, *, length: int = WALK_LENGTH, is_liveness: bool = False) -> Path:
+def random_walk(
+    space: Space, name: str, *, length: int = WALK_LENGTH, is_liveness: bool = False, is_busy: bool = False
+) -> Path:
     """Apply random events until a violation, a goal or a pruned state, until no event is enabled, or `length` times.
 
     The same `name` gives the same path. With `is_liveness`, messages are lost even if that cannot affect safety.
+    With `is_busy`, timers fire often and without a budget: they may stand for work, such as a critical section.
     """
-    return _Walk(space, name, is_liveness).go(length)
+    return _Walk(space, name, is_liveness, is_busy).go(length)
 
 
 class _Walk:
-    def __init__(self, space: Space, name: str, is_liveness: bool) -> None:
+    def __init__(self, space: Space, name: str, is_liveness: bool, is_busy: bool) -> None:
         rng = random.Random(name)
         self.space, self.rng = space, rng
         choices = [len(space.locals.moves(node, START)) for node in range(space.size)]
@@ -107,6 +113,8 @@ class _Walk:
         if space.model.requests and random.Random(f"{name}/request").random() < 0.5:
             self.requests = _RequestTracker(self.path)
             self.priority, self.request_rate, self.reshuffle_rate = "request", 0.1, 0.05
+        if is_busy:
+            self.timeouts_left, self.timer_rate = WALK_LENGTH, rng.choice((0.1, 0.3, 0.6))
 
     def go(self, length: int) -> Path:
         path = self.path
@@ -247,8 +255,7 @@ class _Walk:
             if self.idle > MAX_IDLE_WAITS:
                 return False
         if has_timer and rng.random() < 0.7:
-            while path.now + seconds < path.next_timer()[0]:
-                seconds = math.nextafter(seconds, math.inf)
+            seconds = path.seconds_to_timer()
         elif space.model.spans and rng.random() < 0.8:
             # Bugs cluster at the end of a duration that the code uses, counted from an earlier event.
             span = rng.choice(space.model.spans) * rng.choice((0.5, 0.999, 1.0, 1.0, 1.001, 1.001))

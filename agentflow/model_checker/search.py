@@ -11,8 +11,9 @@ unless an obstacle says otherwise. A counterexample is as short as possible.
 from __future__ import annotations
 
 from array import array
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from graphlib import CycleError, TopologicalSorter
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -49,6 +50,8 @@ class SearchResult(msgspec.Struct):
         The shortest path to a violation, if there is one.
     violation : str
         The description of that violation.
+    has_cycle : bool
+        After a complete search for states at rest, whether the events that it took can repeat forever.
     """
 
     states: int = 0
@@ -56,6 +59,7 @@ class SearchResult(msgspec.Struct):
     complete: bool = False
     events: tuple[Event, ...] = ()
     violation: str = ""
+    has_cycle: bool = False
 
 
 class Limits(msgspec.Struct, frozen=True):
@@ -79,20 +83,21 @@ class _Frontier:
         self._events: list[Any] = []
         self._next: list[tuple[Any, ...]] = []
 
-    def add(self, before: int, event: Any, violation: str, *state: Any) -> None:
-        """Add the state that `event` leads to from state number `before`.
+    def add(self, before: int, event: Any, violation: str, *state: Any) -> int:
+        """Add the state that `event` leads to from state number `before`; return its number, or -1 if it is pruned.
 
         For an initial state, pass -1 and its moves.
         """
         self.result.states += 1
         if violation == PRUNED:
-            return
+            return -1
         self._next.append((len(self._events), *state))
         self._before.append(before)
         self._events.append(event)
         if violation:
             self.result.events, self.result.violation = self._path_to(len(self._events) - 1), violation
             raise _ViolationFound
+        return len(self._events) - 1
 
     def run(self, start: Callable[[], None], expand: Callable[..., None], limits: Limits) -> SearchResult:
         """Call `start`, then call `expand` for each state in turn, with its number and the values passed to `add`."""
@@ -310,7 +315,10 @@ class _ExactSearch:
     def __init__(self, space: Space) -> None:
         self.space = space
         self._frontier = _Frontier()
-        self._seen: set[_ExactState] = set()
+        self._seen: dict[_ExactState, int] = {}
+        """The number of each state in the frontier, or -1 if it is pruned."""
+        self._sources: dict[int, list[int]] = defaultdict(list)
+        """In a search for states at rest, the states that lead to each."""
         self._link = space.locals.link.__getitem__ if space.problem.fifo else None
         obstacles = space.observer.obstacles
         if space.problem.partition:
@@ -320,7 +328,13 @@ class _ExactSearch:
 
     def run(self, limits: Limits) -> SearchResult:
         """Visit all states within the limits."""
-        return self._frontier.run(self._start, self._expand, limits)
+        result = self._frontier.run(self._start, self._expand, limits)
+        if result.complete:
+            try:
+                TopologicalSorter(self._sources).prepare()
+            except CycleError:
+                result.has_cycle = True
+        return result
 
     def _start(self) -> None:
         space = self.space
@@ -413,7 +427,9 @@ class _ExactSearch:
         in_flight.sort(key=self._link)
         kept = tuple(cuttable(tail, in_flight) for tail in tails) if global_state[CRASHES_LEFT] else ()
         state = _ExactState(global_state, tuple(in_flight), losses, kept)
-        if violation or state not in self._seen:
-            self._seen.add(state)
+        number = self._seen.get(state)
+        if violation or number is None:
             violation = violation or self.space.invariants.violation(global_state, in_flight)
-            self._frontier.add(before, event, violation, state, *order)
+            number = self._seen[state] = self._frontier.add(before, event, violation, state, *order)
+        if self.space.invariants.at_rest and number >= 0:
+            self._sources[number].append(before)

@@ -276,7 +276,7 @@ def test_a_crash_falls_between_two_sends():
     assert str(found.steps[-1]) == "a crashes before sending to c, and starts again"
     assert found.sim.check().is_violated
     assert str(af.explore(dict.fromkeys("abc", Relays), **asked, seconds=60)).startswith(
-        "no violation in all"
+        "`eventually` is not proved"
     )
 
 
