@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import groupby
 from typing import Any, Self
 
 import msgspec
 
+from agentflow._util.data_repr import data_repr
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow._util.text import plural
 from agentflow._util.views import Viewable
@@ -293,8 +295,23 @@ def _is_true(prune: Property, state: State) -> bool:
 def _numbered(steps: Sequence[Step]) -> list[str]:
     width = len(str(len(steps)))
     lines = []
-    for number, step in enumerate(steps, 1):
-        lines += [f"{number:{width}}. {step}", *(" " * (width + 4) + line for line in step.effects)]
+    has_rounds = any(step.kind == "round" for step in steps)
+
+    def broadcast_of(at: int) -> object:
+        step = steps[at]
+        return (step.source, data_repr(step.what)) if has_rounds and step.kind == "deliver" else at
+
+    # The deliveries of a twin's broadcast share a line, so that the losses between them stand out.
+    for _, group in groupby(range(len(steps)), broadcast_of):
+        first, *others = group
+        step, label = steps[first], f"{first + 1:{width}}"
+        if others:
+            nodes = ", ".join(steps[at].node for at in (first, *others))
+            lines.append(
+                f"{label}-{others[-1] + 1}. {nodes} receive {data_repr(step.what)} from {step.source}"
+            )
+        else:
+            lines += [f"{label}. {step}", *(" " * (width + 4) + line for line in step.effects)]
     return lines
 
 

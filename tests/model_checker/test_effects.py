@@ -209,3 +209,17 @@ def test_a_change_in_a_long_dict_or_set_shows_the_items_that_differ():
         "seen": "{..., 50} (was {...})",
         "nested": "{..., 'a': {..., 'new': 1}} (was {..., 'a': {...}})",
     }
+
+
+def test_the_deliveries_of_a_twins_broadcast_in_a_round_share_a_line():
+    class Counts:
+        def on_local(self, msg, ctx):
+            ctx.broadcast(msg)
+
+        def on_round(self, number, messages, ctx):
+            ctx.decide(len(messages))
+
+    found = af.explore(
+        dict.fromkeys("abcd", Counts), [("a", "x")], rounds=1, byzantine=["a"], decisions=["agreement"]
+    )
+    assert str(found).splitlines()[2:4] == ["2-3. b, c receive 'x' from a", "4. 'x' from a to d is lost"]
