@@ -415,7 +415,8 @@ def exploration_html(found: Exploration) -> str:
     rest += found.notes
     more = f"<pre>{escape(chr(10).join(rest))}</pre>" if rest else ""
     if not found.has_path:
-        return block(f"<p>{'✓ ' if found and found.is_complete else ''}{escape(first)}</p>{more}")
+        # A complete search is no proof of an `eventually`, and then its first words say so.
+        return block(f"<p>{'✓ ' if first.startswith('holds in ') else ''}{escape(first)}</p>{more}")
     steps = "".join(f"<li>{escape(step)}</li>" for step in found.steps)
     if found.reached:
         return block(

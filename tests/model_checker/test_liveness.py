@@ -239,6 +239,7 @@ def test_a_result_leads_with_what_was_not_proved_and_comes_once_no_more_can_be_l
         "`eventually` is not proved: 'arrives' held in a sample of 300 random orders. "
         f"Safety: no violation in all {found.states} states"
     )
+    assert "✓" not in found._repr_mimebundle_()["text/html"]
 
 
 def test_nodes_that_never_rest_get_all_of_the_time():
