@@ -183,3 +183,11 @@ def test_a_violation_that_does_not_depend_on_the_random_module_is_reported():
             ctx.send("b", random.random())
 
     assert got(af.explore(dict.fromkeys("ab", Tags), [("a", 1)], never=got).sim.state)
+
+
+def test_a_random_duration_that_may_be_0_is_no_endless_loop():
+    class BacksOff(Ticks):
+        def on_timer(self, name, ctx):
+            ctx.set_timer("tick", ctx.random.randint(0, 3))
+
+    assert af.explore({"a": BacksOff}, seconds=1)
