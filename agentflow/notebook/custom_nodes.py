@@ -8,6 +8,7 @@ from agentflow.check import Verdict
 from agentflow.check.glossary import MEANINGS
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.checking import ViolationView
+from agentflow.core.record import Record
 from agentflow.core.topology import Topology
 from agentflow.errors import AgentflowError
 from agentflow.notebook.graph_runs import traced_run
@@ -115,12 +116,22 @@ def violation_graph_html(verdict: Verdict) -> str:
         if not _is_worth_drawing(view.custom.topology):
             return ""
         run = traced_run(view.name, view.now, view.custom, view.records())
-        moments = ((each.time, each.seq + 1) for each in run.records if each.kind == "violation")
+        moments = ((each.time, each.seq + 1) for each in run.records if _shows_violation(each))
         time, before = next(moments, (run.now, sys.maxsize))
-        return still(run, run.frame(time, before, lost_since=0)).html()
+        hint = (
+            ""
+            if view.past is None
+            else "the simulation's film(state=..., edges=...) colours nodes and marks edges"
+        )
+        return still(run, run.frame(time, before, lost_since=0), note=hint).html()
 
     known = verdict.reproduction
     return str(known.draw(verdict, draw)) if known and known.draw else ""
+
+
+def _shows_violation(record: Record) -> bool:
+    """Whether a record is the mark of a violation, or the crash of a node that raised."""
+    return record.kind == "violation" or (record.kind, record.type) == ("crash", "error")
 
 
 def _graph_html(cluster: ClusterAPI) -> str:

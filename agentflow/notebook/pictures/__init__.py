@@ -9,7 +9,7 @@ and labels come from `functions`. `spacetime` draws the messages between nodes, 
 queues, mailboxes and locks, and `leases` the holders of locks over time. `agents` draws who talks to whom.
 `cycle` draws a cycle of transactions, and `workload` the latencies and messages of a workload.
 `replicas` draws the terms and logs of a student's Raft. `topology` draws custom nodes on their graph, at the places of
-`topology_layout` and in the colours of `topology_legend`; `topology_film` animates it, and `topology_axis` copies it to matplotlib.
+`topology_layout` and in the colours of `topology_legend`; `topology_film` animates it, and `matplotlib_topology` copies it to matplotlib.
 
 All of them use the shapes of `svg` and the colours of `theme`. `time_axis` lays out time, `labels` positions
 text without overlaps, and `marks` draws the symbols for events on a node. `spacetime_band` draws one band of

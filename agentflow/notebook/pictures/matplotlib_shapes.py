@@ -47,7 +47,7 @@ def artists(fragment: str, transform: Transform, pixel_pt: float, theme: str) ->
     found: list[Artist] = []
     for element, moved in _leaves(ElementTree.fromstring(f"<g>{fragment}</g>"), Affine2D()):
         look = dict(element.attrib)
-        classes = {f".{name}" for name in look["class"].split()}
+        classes = {f".{name}" for name in look.get("class", "").split()}
         for selectors, declarations in rules:
             if selectors & classes:
                 look |= declarations
@@ -58,6 +58,12 @@ def artists(fragment: str, transform: Transform, pixel_pt: float, theme: str) ->
         artist.set_transform(moved + transform)
         found.append(artist)
     return found
+
+
+def theme_on(background: Any) -> str:
+    """Return the theme that is legible on a figure or an axis."""
+    *rgb, opacity = background.get_facecolor()
+    return "dark" if opacity and sum(rgb) < 1.5 else "light"
 
 
 def _leaves(

@@ -18,7 +18,7 @@ from matplotlib.transforms import Affine2D
 from agentflow._util.text import plural
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.pictures import svg
-from agentflow.notebook.pictures.matplotlib_shapes import artists
+from agentflow.notebook.pictures.matplotlib_shapes import artists, theme_on
 from agentflow.notebook.pictures.spacetime import happenings, heading
 from agentflow.notebook.pictures.spacetime_band import BandDrawing, legend
 from agentflow.notebook.pictures.time_axis import Band, Piece, axis
@@ -144,10 +144,8 @@ class _Diagram(Artist):
         fragment = self._fragment(width, height)
         for artist in self._remaining():
             artist.remove()
-        *rgb, opacity = ax.get_facecolor()
-        theme = "dark" if opacity and sum(rgb) < 1.5 else "light"
         to_axis = Affine2D().scale(1 / width, -1 / height).translate(0, 1) + ax.transAxes
-        self._artists = artists(fragment, to_axis, pixel_pt, theme)
+        self._artists = artists(fragment, to_axis, pixel_pt, theme_on(ax))
         for artist in self._artists:
             # One z-order keeps the SVG's order, above the grid and below the user's lines.
             ax.add_artist(artist).set(zorder=1.9, clip_on=False, in_layout=False)

@@ -28,7 +28,7 @@ from agentflow.notebook.as_of import as_of
 from agentflow.notebook.graph_runs import moment_of, run_of, title_of
 from agentflow.notebook.html import PHONE
 from agentflow.notebook.node_reader import Selector
-from agentflow.notebook.pictures import details, logs, matplotlib_axis, topology_axis
+from agentflow.notebook.pictures import details, logs, matplotlib_axis
 from agentflow.notebook.pictures import film as films
 from agentflow.notebook.pictures import flow as flows
 from agentflow.notebook.pictures import leases as lease_lanes
@@ -160,7 +160,9 @@ class ClusterPlots:
         run, frame = moment_of(self._cluster, state, edges, at, nodes)
         if ax is None:
             return graphs.still(run, frame, width, as_of(self._cluster))
-        return topology_axis.draw(run, frame, ax, width)
+        from agentflow.notebook.pictures import matplotlib_topology  # Matplotlib is optional
+
+        return matplotlib_topology.draw(run, frame, ax, width)
 
     def mailboxes(self, width: float = details.WIDE) -> Picture:
         """Draw the fill level of each agent's mailbox."""

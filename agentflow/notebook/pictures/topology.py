@@ -158,8 +158,12 @@ class Stage:
         return found
 
     def weights(self) -> str:
-        """Draw the weights."""
-        return "".join(spot.svg("m halo") for spot in self._weights)
+        """Draw the weights, each on a patch of background, because a halo is too thin on a marked edge."""
+        parts = []
+        for spot in self._weights:
+            wide = svg.measure(spot.words, spot.size) + 4
+            parts += [svg.rect(spot.x - wide / 2, spot.y - 10, wide, 13, "bg", 5), spot.svg("m")]
+        return "".join(parts)
 
     # --- edges ----------------------------------------------------------------------------------------------
 
@@ -170,7 +174,8 @@ class Stage:
 
     def _lines(self, links: Iterable[Link], cls: str, width: float) -> str:
         ends = (self._between(*link) for link in links)
-        return svg.path("".join(f"M{svg.xy(start)}L{svg.xy(end)}" for start, end in ends), cls, width)
+        data = "".join(f"M{svg.xy(start)}L{svg.xy(end)}" for start, end in ends)
+        return svg.path(data, cls, width) if data else ""
 
     def edges(self) -> str:
         """Draw the edges, with an arrowhead on those that have only one direction."""

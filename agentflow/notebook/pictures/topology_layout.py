@@ -88,6 +88,8 @@ def _undirected(count: int, edges: Sequence[tuple[int, int]]) -> Any:
 
 def _regular(count: int, edges: Sequence[tuple[int, int]]) -> list[complex]:
     """Return the customary drawing of a path, a ring, a star, a small tree or a nearly complete graph, or else []."""
+    if count > 2 and len(edges) > 0.85 * math.comb(count, 2):
+        return _circle(count)
     import networkx
 
     graph = _undirected(count, edges)
@@ -101,9 +103,7 @@ def _regular(count: int, edges: Sequence[tuple[int, int]]) -> list[complex]:
     if is_tree and graph.degree(hub) == count - 1:
         around = _circle(count - 1)
         return [*around[:hub], 0j, *around[hub:]]
-    if is_tree:
-        return _levels(networkx.bfs_tree(graph, 0))
-    return _circle(count) if networkx.density(graph) > 0.85 else []
+    return _levels(networkx.bfs_tree(graph, 0)) if is_tree else []
 
 
 def _circle(count: int) -> list[complex]:

@@ -74,7 +74,7 @@ function facts(fields) {
 
 function pendingPart(state, ui, act) {
   const { data } = state;
-  const rows = data.pending.slice(0, 14);
+  const rows = data.pending.filter(([number], at) => at < 14 || number === ui.message);
   const held = data.pending.some((each) => each[7] === null);
   return h("div", { key: "pending", class: "af-part" },
     h("div", { class: "af-row" }, caption("messages in flight", data.under_way ? many(data.under_way, "message") : "none"),
@@ -194,7 +194,8 @@ function draw(state) {
     propertyList(data.verdicts, ui),
     free ? story(data, act) : null,
     free ? deck(state, act) : null,
-    spacetime(state, ui, act),
+    // A large graph and the buttons that play it must fit on one screen.
+    data.graph?.is_large ? null : spacetime(state, ui, act),
     happened(data),
     h("div", { key: "body", class: `af-body${data.graph ? (data.graph.is_large ? " af-above" : " af-beside") : ""}` },
       h("div", { key: "left", class: "af-left" }, data.graph ? topology(shown, ui, act, messagesInFlight(state, ui))
@@ -205,6 +206,7 @@ function draw(state) {
           data.nodes ? [...ui.picked].slice(0, 1).map((node) => requestInput(node, ui, act)) : [...ui.picked].slice(0, 1).map((node) => button(`time out ${node}`, { key: node, onClick: () => act("timeout", { node }) }, "fire its timer now")),
           button("script", { onClick: () => act("script") }, "show all manual actions as Python")) : null),
       h("div", { key: "right", class: "af-right" }, masters ? logs(state) : null, data.runs.length ? [runs(state), tasksPart(state)] : null, data.nodes ? nodeStates(data, free, act) : null, free ? pendingPart(state, ui, act) : null, masters ? elections(state, 0.62, (term) => act("election", { term })) : null)),
+    data.graph?.is_large ? spacetime(state, ui, act) : null,
     ui.script ? h("div", { key: "script", class: "af-part af-pad" }, h("div", { class: "af-row" }, caption("script", "reproduces this run"), h("span", { class: "af-push" }),
       button(ui.copied ? "copied" : "copy", { class: "af-mini", onClick: () => { navigator.clipboard && navigator.clipboard.writeText(ui.script); ui.copied = true; state.paint(); } }),
       button("✕", { class: "af-mini", "aria-label": "close", onClick: () => { ui.script = ""; state.paint(); } })),

@@ -266,6 +266,17 @@ def test_a_counterexample_shows_its_graph_and_its_film_plays_one_delivery_after_
     assert graphs_in(af.Simulation(nodes=3 * [Tree], seed=1)) == []
 
 
+def test_an_exception_is_shown_at_its_moment_although_the_node_has_restarted():
+    class Raises(Tree):
+        def on_local(self, msg, ctx):
+            ctx.broadcast({"type": "JOIN"})
+
+    sim = grown(nx.path_graph(3), Raises)
+    sim.restart("1")
+    [seen] = graphs_in(sim.check())
+    assert seen.nodes["1"] == ("crashed", None)
+
+
 def test_a_twin_has_the_edges_of_its_identity():
     seen = Seen(grown(nx.path_graph(3), byzantine=["1"]).plot.topology().svg())
     assert seen.edges == set(map(frozenset, itertools.product("02", ["1", "1'"])))
@@ -318,6 +329,6 @@ def test_an_axis_has_the_texts_and_colours_of_the_still_and_saves_as_pdf(tmp_pat
     sim.kill("1")
     sim.pause("2")
     ax, seen = sim.plot.topology(Figure().subplots(), **LOOK), Seen(sim.plot.topology(**LOOK).svg())
-    assert [each.get_text() for each in ax.texts] == [text for text in seen.texts[2:] if text]
+    assert [each.get_text() for each in ax.texts] == [text or "" for text in seen.texts[2:]]
     assert set(seen.fills.values()) - {None} <= {to_hex(each.get_facecolor()) for each in ax.patches}
     ax.figure.savefig(tmp_path / "tree.pdf")
