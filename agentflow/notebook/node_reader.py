@@ -6,6 +6,7 @@ import operator
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, TypeAlias
 
+from agentflow._util.numeric import to_builtin
 from agentflow.check.node_fields import fields_of
 from agentflow.core.scheduling.check_settings import nearest
 from agentflow.core.system_model import SystemModel
@@ -45,7 +46,7 @@ class NodeReader:
     def read(self, name: NodeId, node: Any) -> Look:
         """Return a node's value and marks."""
         self._nodes[name] = node
-        value = self._state(node)
+        value = to_builtin(self._state(node))
         ends = self._ends(self._edges(node))
         marked = {twin for end in ends for twin in self._system.receivers(name, end)} - {name}
         return Look(value="" if _is_blank(value) else value_text(value), marked=tuple(sorted(marked)))
@@ -56,7 +57,7 @@ class NodeReader:
         if vertex_name(value) in self._names:
             return [vertex_name(value)]
         if isinstance(value, Mapping):
-            statuses = {repr(each) for each in value.values()} - {"True", "False", "None"}
+            statuses = {repr(to_builtin(each)) for each in value.values()} - {"True", "False", "None"}
             self._statuses |= statuses
             value = [] if statuses else [end for end, is_marked in value.items() if is_marked]
         if isinstance(value, Iterable) and not isinstance(value, str):

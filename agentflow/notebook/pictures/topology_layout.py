@@ -72,7 +72,7 @@ def layout(graph: Graph, width: float) -> Layout:
         for each in points
     ]
     nearest = min(abs(a - b) for a, b in itertools.combinations(places, 2))
-    radius = min(RADIUS if count <= 20 else 14.0, 0.36 * nearest)
+    radius = min(RADIUS if count <= 20 and nearest > 4 * RADIUS else 14.0, 0.36 * nearest)
     return Layout(
         dict(zip(graph.nodes, places, strict=True)), radius, max(each.imag for each in places) + MARGIN
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
+from enum import Enum
 from typing import Final, NamedTuple, TypeAlias
 
 from agentflow._util.data_repr import data_repr
@@ -101,7 +102,9 @@ class GraphRun(NamedTuple):
 
 
 def value_text(value: object) -> str:
-    """Format a node's value. Strings are not quoted."""
+    """Format a node's value. Strings are not quoted, and a member of an enum has only its name."""
+    if isinstance(value, Enum):
+        return str(value.name)
     return str(value)[:VALUE_CHARS] if isinstance(value, str) else data_repr(value, VALUE_CHARS)
 
 

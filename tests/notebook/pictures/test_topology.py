@@ -1,6 +1,7 @@
 """What the picture of a graph shows is read back from its SVG, and compared with the graph and with `state_at`."""
 
 import base64
+import enum
 import itertools
 import math
 import random
@@ -8,6 +9,7 @@ import re
 import xml.etree.ElementTree as ET
 
 import networkx as nx
+import numpy as np
 import pytest
 
 import agentflow as af
@@ -275,6 +277,21 @@ def test_an_exception_is_shown_at_its_moment_although_the_node_has_restarted():
     sim.restart("1")
     [seen] = graphs_in(sim.check())
     assert seen.nodes["1"] == ("crashed", None)
+
+
+@pytest.mark.parametrize(
+    ("value", "text"), [(np.int64(3), "3"), (np.False_, None), (enum.IntEnum("Phase", "FIND").FIND, "FIND")]
+)
+def test_numbers_of_numpy_and_enums_are_written_plainly(value, text):
+    picture = grown(nx.path_graph(2)).plot.topology(state=lambda node: value)
+    assert Seen(picture.svg()).nodes["0"] == ("up", text)
+
+
+def test_agents_without_masters_are_linked_by_their_messages():
+    sim = af.Simulation(masters=0, seed=1)
+    sim.agent("b")
+    sim.agent("a").send_to_agent(af.AgentMessage("notification", "hello", to="b"))
+    assert Seen(sim.run_for(1).film().svg()).edges == {frozenset("ab")}
 
 
 def test_a_twin_has_the_edges_of_its_identity():
