@@ -14,7 +14,7 @@ import pickle
 import sys
 import types
 import warnings
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from typing import Any, Final, NamedTuple, Self
 
 from agentflow._util.global_names import assigned_globals, global_names
@@ -62,6 +62,8 @@ class SharedState:
         The class, or a function that makes a node.
     has_globals : bool
         Whether to watch the global variables and closures of its functions too.
+    without : container of int
+        The ids of objects to leave out.
 
     Attributes
     ----------
@@ -81,7 +83,9 @@ class SharedState:
     ('', [])
     """
 
-    def __init__(self, make: Callable[[], Any], *, has_globals: bool = True) -> None:
+    def __init__(
+        self, make: Callable[[], Any], *, has_globals: bool = True, without: Container[int] = ()
+    ) -> None:
         self.make = make
         self.objects: dict[int, Any] = {}
         self._watched: list[_Watched] = []
@@ -89,7 +93,7 @@ class SharedState:
         left = collections.deque[tuple[str, Any]]([("", make)])
         while left:
             name, value = left.popleft()
-            if type(value) in ATOMS or value is _MISSING or id(value) in self.objects:
+            if type(value) in ATOMS or value is _MISSING or id(value) in self.objects or id(value) in without:
                 continue
             self.objects[id(value)] = value
             left.extend(self._watch(name, value))
@@ -103,6 +107,10 @@ class SharedState:
     def size(self) -> int:
         """How many references or bytes `changed` compares."""
         return sum(len(each.first if each.write else each.first[0]) for each in self._watched)
+
+    def has_changed(self) -> bool:
+        """Return whether anything has changed."""
+        return any(each.has_changed() for each in self._watched)
 
     def changed(self) -> str:
         """Return the name of a shared variable that has changed, or "" if none has."""

@@ -16,9 +16,10 @@ from rich.markup import escape
 
 from agentflow._util.paths import path_of
 from agentflow.cli.output import TextConsole
+from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises.course import get
 from agentflow.labs.exercises.exercise import seeds_in
-from agentflow.labs.exercises.grading import COPIED, Grade, grades, write_grades
+from agentflow.labs.exercises.grading import COPIED, Grade, grades, unscored, write_grades
 from agentflow.labs.exercises.submissions import Submission, ignored_names, submissions
 
 
@@ -53,6 +54,8 @@ def run_grade(folder: Path, *, exercise: str, out: Path | None, seeds: Path | No
         print(json.dumps(msgspec.to_builtins(made)))
     elif out is not None:
         console.print(f"{len(made)} rows in {escape(str(out))}", highlight=False)
+    if reasons := unscored(made):
+        raise InvalidConfig("\n".join(reasons), field="exercise")
     return 0
 
 
@@ -62,7 +65,7 @@ def _notes(rows: Sequence[Grade], ignored: Sequence[str]) -> Iterator[str]:
         yield f"not graded, assumed to be your files or imported modules: {', '.join(ignored)}"
     if copies := sorted({row.student for row in rows if row.hint.endswith(COPIED)}):
         yield f"resembles the published solution: {', '.join(copies)}"
-    scored = Counter(student for student, _ in {(row.student, row.file) for row in rows if row.points})
+    scored = Counter(student for student, _ in {(row.student, row.file) for row in rows if row.points > 0})
     if several := sorted(student for student, files in scored.items() if files > 1):
         yield f"points in more than one notebook, so do not add up their rows: {', '.join(several)}"
 

@@ -16,7 +16,7 @@ from agentflow._util.suggestions import suggestion_table
 from agentflow.core.context import Context
 from agentflow.errors.user_code import is_library, is_ours
 
-__all__ = ["ErrorReport", "report_error"]
+__all__ = ["ErrorReport", "attach_report", "report_error"]
 
 ErrorReport: TypeAlias = dict[str, str]
 """The payload of an `error` record.
@@ -27,6 +27,9 @@ Keys: `error` (type and message), `traceback`, `doing` (the event that was being
 
 _LABS: Final = "labs".join(__file__.removesuffix("callback_errors.py").rsplit("core", 1))
 """The directory of the library's algorithms and exercises, which are nodes like the user's."""
+
+_STUDENT_PROCESS: Final = f"{_LABS}exercises{_LABS[-1]}student_"
+"""The modules in there that run a student's nodes."""
 
 
 def report_error(
@@ -54,6 +57,8 @@ def report_error(
     >>> report["error"], report["doing"]
     ('IndexError: pop from empty list', "on timer 'next'")
     """
+    if attached := vars(error).get("_node_report"):
+        return {**attached, "doing": doing}
     formatted = traceback.TracebackException.from_exception(error)
     _remove_internal_frames(formatted)
     summary = f"{type(error).__name__}: {error}".removesuffix(": ")
@@ -74,6 +79,11 @@ def report_error(
     return report
 
 
+def attach_report(error: BaseException, call: Callable[..., Any] | None = None, signature: str = "") -> None:
+    """Store the report in an exception that will be reported in another process, where it has no traceback."""
+    vars(error)["_node_report"] = report_error(error, "", call, signature)
+
+
 def _remove_internal_frames(formatted: traceback.TracebackException) -> None:
     formatted.stack = traceback.StackSummary.from_list(list(_user_frames(formatted.stack)))
     for other in (formatted.__cause__, formatted.__context__):
@@ -82,7 +92,7 @@ def _remove_internal_frames(formatted: traceback.TracebackException) -> None:
 
 
 def _is_internal(file: str) -> bool:
-    return is_ours(file) and not file.startswith(_LABS)
+    return is_ours(file) and (not file.startswith(_LABS) or file.startswith(_STUDENT_PROCESS))
 
 
 def _user_frames(frames: Iterable[traceback.FrameSummary]) -> Iterable[traceback.FrameSummary]:

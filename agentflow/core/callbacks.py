@@ -32,7 +32,6 @@ from __future__ import annotations
 import contextlib
 import copy
 import difflib
-import functools
 import math
 import random
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Mapping, Sequence
@@ -59,11 +58,21 @@ from agentflow.core.machine import (
     Woken,
 )
 from agentflow.core.record import word_of
+from agentflow.core.remote_nodes import RemoteNode, remote_of
 from agentflow.core.stable import Stable, remembering, restored
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["ARGUMENTS", "SIGNATURES", "Build", "CallbackMachine", "Context", "callbacks", "signature"]
+__all__ = [
+    "ARGUMENTS",
+    "SIGNATURES",
+    "Build",
+    "CallbackMachine",
+    "Context",
+    "callbacks",
+    "creation_advice",
+    "signature",
+]
 
 ARGUMENTS = {
     "on_start": ("ctx",),
@@ -117,6 +126,9 @@ class CallbackMachine:
     >>> machine.ready()
     [Send(to='b', message={'type': 'PONG', 'n': 1}, after=None, call=0)]
     """
+
+    remote: RemoteNode | None = None
+    """The connection to the node, if this machine stands for one in another process."""
 
     def __init__(self, node: Any, ctx: Context, disk: Stable, guard: Guard = _NO_GUARD) -> None:
         self.node = node
@@ -183,14 +195,13 @@ class CallbackMachine:
         build : callable, optional
             Creates the machine instead of this class.
         """
-        others = tuple(peer for peer in peers if peer != node_id)
-        rng = seed if isinstance(seed, random.Random) else random.Random(f"{seed}/{node_id}/{incarnation}")
+        ctx = _context(context, node_id, peers, seed, incarnation, now)
         if stored:
             node.stable = restored(stored)
         elif "stable" not in vars(node):
             # A class attribute is the initial value of every node, so each gets a copy.
             node.stable = copy.deepcopy(getattr(node, "stable", {}))
-        machine = (build or cls)(node, context(node_id, others, rng, now), Stable(stored or {}), guard)
+        machine = (build or cls)(node, ctx, Stable(stored or {}), guard)
         machine._state.calls = (incarnation - 1) * CALLS_PER_START if calls is None else calls
         recover = getattr(node, "on_recover", None) if incarnation > 1 else None
         if recover is not None:
@@ -201,6 +212,11 @@ class CallbackMachine:
         return machine
 
     @property
+    def kind(self) -> type:
+        """The class of the node."""
+        return type(self.node)
+
+    @property
     def timers(self) -> dict[str, float]:
         """The due time of each pending timer, in the order in which they were set. Change a time to move its timer."""
         return self._state.timers
@@ -208,7 +224,12 @@ class CallbackMachine:
     @property
     def waits_for(self) -> str:
         """A description of the pending timers."""
-        return ", ".join(f"timer {name!r}" for name in self._state.timers)
+        return ", ".join(f"timer {name!r}" for name in self.timers)
+
+    @property
+    def holds_answers(self) -> bool:
+        """Whether replies wait for a write. Otherwise `Persisted` has no effects."""
+        return bool(self._held_answers)
 
     @property
     def is_waiting(self) -> bool:
@@ -327,7 +348,7 @@ class CallbackMachine:
     def due(self, now: float) -> list[tuple[float, str]]:
         """Return `(due time, name)` for each timer that has expired, in firing order."""
         return sorted(
-            ((at, name) for name, at in self._state.timers.items() if at <= now),
+            ((at, name) for name, at in self.timers.items() if at <= now),
             key=lambda each: (each[0], str(each[1])),
         )
 
@@ -354,9 +375,6 @@ class CallbackMachine:
             self.ctx.request = None
         elif self._tasks is not None:
             self._resume(self._tasks, self._tasks.receive, -call, message)
-        elif hasattr(type(self.node), "_relay_reply"):
-            # The node is a proxy, and the callback that waits is in another process.
-            self._call("on_message", functools.partial(self.node._relay_reply, call), message, source)
 
     def _resume(self, tasks: Tasks, run: Callable[..., None], *args: Any) -> None:
         """Call a method of `tasks` that runs coroutines, and report an error for the callback that raised it."""
@@ -438,6 +456,23 @@ class CallbackMachine:
         """Record an error, which makes the host crash the node."""
         self.broken = True
         self._state.effects.append(Note("error", report))
+
+
+def _context(
+    make: Callable[..., Context],
+    node_id: NodeId,
+    peers: Sequence[NodeId],
+    seed: int | str | random.Random,
+    incarnation: int,
+    now: float,
+) -> Context:
+    rng = seed if isinstance(seed, random.Random) else random.Random(f"{seed}/{node_id}/{incarnation}")
+    return make(node_id, tuple(peer for peer in peers if peer != node_id), rng, now)
+
+
+def creation_advice(make: Callable[..., Any]) -> str:
+    """Return what to write in place of a class whose constructor needs arguments."""
+    return f"lambda: {getattr(make, '__name__', 'Node')}(...) instead, because nodes are created without arguments"
 
 
 def signature(callback: str, name: str = "") -> str:
@@ -535,17 +570,17 @@ def callbacks(
         try:
             node = guard.call(make, ())
         except Exception as error:
-            node, report = (
-                _Placeholder(),
-                report_error(
-                    error,
-                    "when it was created",
-                    make,
-                    f"lambda: {getattr(make, '__name__', 'Node')}(...) instead, because nodes are created without arguments",
-                ),
-            )
+            node = _Placeholder()
+            report = report_error(error, "when it was created", make, creation_advice(make))
         if not hasattr(node, "__dict__") or isinstance(node, type):
             raise InvalidConfig(f"{short_repr(node)} cannot be a node; give a class with callbacks")
+        machine: CallbackMachine
+        if remote := remote_of(node):
+            ctx = _context(context, node_id, peers, seed, incarnation, now)
+            machine = remote.machine(
+                make, ctx, stored=stored, incarnation=incarnation, calls=calls, build=build
+            )
+            return machine
         guard.inspect(type(node))
         machine = CallbackMachine.start(
             node,

@@ -73,7 +73,7 @@ class Context:
         now: float,
         weights: Mapping[NodeId, Any] | None = None,
     ) -> None:
-        self._state = ContextState(now, rng, weights or {})
+        self._state = ContextState(now, weights or {})
         self.id = node_id
         self.peers = peers
         self.random = rng
@@ -332,8 +332,6 @@ class ContextState:
     ----------
     now : float
         The node's clock. The model checker watches reads of `ctx.now`, but not of this.
-    random : random.Random
-        The seeded generator that the context was created with.
     weights : mapping
         The weights of the node's edges; those that are missing are 1.
     source : str or None
@@ -348,12 +346,11 @@ class ContextState:
         The waits that were created in this event and not awaited so far, each with the line that created it.
     """
 
-    __slots__ = ("calls", "effects", "now", "random", "source", "timers", "unawaited", "weights")
+    __slots__ = ("calls", "effects", "now", "source", "timers", "unawaited", "weights")
 
-    def __init__(self, now: float, rng: random.Random, weights: Mapping[NodeId, Any]) -> None:
+    def __init__(self, now: float, weights: Mapping[NodeId, Any]) -> None:
         self.now = now
         self.weights = weights
-        self.random = rng
         self.source: NodeId | None = None
         self.timers: dict[str, float] = {}
         self.effects: list[Effect] = []

@@ -6,7 +6,6 @@ Every draw is a fraction in [0, 1). `random()` returns it, and a choice among `n
 
 from __future__ import annotations
 
-import copy
 import random
 from collections import deque
 from typing import Any
@@ -44,14 +43,16 @@ class FixedDraws(ChosenDraws):
         return super().__new__(cls)
 
     def __init__(self, fractions: deque[float], after: random.Random) -> None:
-        self._fractions = fractions
+        self.fractions = fractions
         self.setstate(after.getstate())
 
     def random(self) -> float:
         """Return the next fraction."""
-        return self._fractions.popleft() if self._fractions else super().random()
+        return self.fractions.popleft() if self.fractions else super().random()
 
     _randbelow = ChosenDraws._randbelow  # `Random` replaces it in a subclass that defines `random` alone
 
-    def __deepcopy__(self, memo: dict[int, Any]) -> FixedDraws:
-        return FixedDraws(copy.deepcopy(self._fractions, memo), self)
+    def __reduce__(self) -> tuple[Any, ...]:
+        after = random.Random(0)
+        after.setstate(self.getstate())
+        return FixedDraws, (self.fractions, after)

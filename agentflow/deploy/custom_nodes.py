@@ -134,9 +134,7 @@ class CustomNodes:
         )
         self._watch_shared_state(self.factories[node_id])
         machine = factory(node_id, stored, incarnation, now)
-        self._watch_shared_state(
-            type(machine.node)
-        )  # if the factory is a function, the class is known only now
+        self._watch_shared_state(machine.kind)  # if the factory is a function, the class is known only now
         if self.observer is not None:
             machine.observer = self.observer
             self.observer(machine)

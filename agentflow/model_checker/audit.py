@@ -11,7 +11,7 @@ from __future__ import annotations
 import functools
 import operator
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from types import CodeType, FrameType, ModuleType
 from typing import Any, Final
 
@@ -20,13 +20,13 @@ from agentflow.check.shared_state import SHARING, SharedState, sharing_message
 from agentflow.execution.global_state import python_generator
 from agentflow.model_checker.hash_order import ORDERS, HashOrder, may_depend_on_hashes
 from agentflow.model_checker.instrumented import Instrumented
-from agentflow.model_checker.local_states import Action, Move
+from agentflow.model_checker.local_states import Action, Findings, LocalStates, Move
 from agentflow.model_checker.node_runner import Outcome
 from agentflow.model_checker.problem import Refine, profiled, user_location
 from agentflow.model_checker.space import Space
 from agentflow.simulation.quiet import quietly
 
-__all__ = ["Audit"]
+__all__ = ["Audit", "Rerun"]
 
 _PURE_MODULES: Final = frozenset(
     [
@@ -93,33 +93,47 @@ SMALL: Final = 2_000
 
 
 class Audit:
-    """Reruns the cached transitions of a space, and adds any obstacles to a proof to its observer.
+    """Audits each node of a space in its own process, and adds any obstacles to a proof to the observer.
 
-    Attributes
-    ----------
-    violation : str
-        Set if the nodes communicate through shared state, which invalidates every result of the search.
-    never_ran : tuple of str
-        The handlers and lines that no transition ran; empty unless all transitions were checked.
+    `violation` and `never_ran` are as in `Findings`.
     """
 
     def __init__(self, space: Space) -> None:
-        self._space, self._obstacles = space, space.observer.obstacles
+        self._space = space
         self.violation = ""
-        self._changed: dict[str, str] = {}
-        self._differs = ""
         self.never_ran: tuple[str, ...] = ()
-        self._called: dict[int, CodeType] = {}
-        """By `id`, because hashing a code object is slow."""
-        self._order = HashOrder(self._obstacles)
-        self._code = Instrumented(space.locals.runner.kinds, self._order)
 
     def run(self, is_over: Callable[[], bool]) -> None:
         """Check the transitions until all are done or `is_over()` returns True."""
         space = self._space
+        parts = [remote.audit(is_over) for remote in set(space.locals.remote.values())]
+        parts += filter(None, Rerun(space.locals, space.shared_state).steps(is_over))
+        for part in parts:
+            space.observer.obstacles.update(dict.fromkeys(part.obstacles))
+            self.violation = self.violation or part.violation
+            self.never_ran += part.never_ran
+
+
+class Rerun:
+    """Reruns the cached transitions of the nodes in this process."""
+
+    def __init__(self, local: LocalStates, shared_state: Sequence[SharedState]) -> None:
+        self._local, self._shared_state = local, shared_state
+        self._obstacles = local.runner.observer.obstacles
+        self._changed: dict[str, str] = {}
+        self._differs = ""
+        self._called: dict[int, CodeType] = {}
+        """By `id`, because hashing a code object is slow."""
+        self._order = HashOrder(self._obstacles)
+        self._code = Instrumented(local.runner.kinds, self._order)
+
+    def steps(self, is_over: Callable[[], bool]) -> Iterator[Findings | None]:
+        """Yield None after each transition, and then the findings."""
+        runner, violation = self._local.runner, ""
+        never_ran: tuple[str, ...] = ()
         self._note_changes()
-        again = [SharedState(kind, has_globals=False) for kind in space.locals.runner.kinds]
-        is_small = sum(shared.size for shared in space.shared_state) <= SMALL
+        again = [SharedState(kind, has_globals=False) for kind in runner.kinds]
+        is_small = sum(shared.size for shared in self._shared_state) <= SMALL
         numpy_before, keeps_changing = _numpy_state(), False
         with quietly():
             for state, given, now, moves in self._transitions():
@@ -131,13 +145,14 @@ class Audit:
                 try:
                     self._check(state, given, now, moves)
                 except Refine:  # the callback behaved differently from the first time
-                    space.observer.forget()
+                    runner.observer.forget()
                     self._differs = self._differs or "a callback"
                 if is_small:
                     self._note_changes()
                     keeps_changing = keeps_changing or any(shared.changed() for shared in again)
+                yield None
             else:
-                self.never_ran = self._code.never_ran(set(self._called.values()))
+                never_ran = self._code.never_ran(set(self._called.values()))
         for code in self._code.without_source:
             if id(code) in self._called and may_depend_on_hashes(code):
                 self._obstacles[
@@ -150,12 +165,14 @@ class Audit:
         for name, message in self._changed.items():
             self._obstacles[f"the nodes share and change {name!r}"] = None
             if self._differs or keeps_changing or any(shared.changed() for shared in again):
-                self.violation = f"{SHARING}: {message}"
+                violation = f"{SHARING}: {message}"
         if self._differs and not self._obstacles:
             self._obstacles[f"{self._differs} gave two results from one state"] = None
+        yield Findings(tuple(self._obstacles), violation, never_ran)
 
     def _transitions(self) -> Iterator[tuple[int, int | Action, float, tuple[Move, ...]]]:
-        states = list(enumerate(self._space.locals.known))
+        local = self._local
+        states = [each for each in enumerate(local.known) if local.states[each[0]].node not in local.remote]
         for state, known in (*reversed(states[:EARLIEST]), *states[EARLIEST:]):
             for name, moves in reversed(known.items()):
                 given, now = name[:2] if isinstance(name, tuple) and len(name) == 3 else (name, 0.0)
@@ -163,12 +180,12 @@ class Audit:
                     yield state, given, now, moves
 
     def _note_changes(self) -> None:
-        for shared in self._space.shared_state:
+        for shared in self._shared_state:
             if name := shared.changed():
                 self._changed.setdefault(name, sharing_message(shared, name))
 
     def _check(self, state: int, given: int | Action, now: float, moves: tuple[Move, ...]) -> None:
-        local = self._space.locals
+        local = self._local
         known = [
             Outcome(
                 local.states[move.state],
@@ -190,7 +207,7 @@ class Audit:
 
     def _check_orders(self, state: int, given: int | Action, now: float) -> None:
         """Run a transition with instrumented code; if it iterates over a set, once for each order."""
-        local, order, results = self._space.locals, self._order, []
+        local, order, results = self._local, self._order, []
         order.iterated.clear()
         for permute in ORDERS:
             order.permute, local.runner.set_type = permute, order.set_type

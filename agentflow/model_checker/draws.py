@@ -15,13 +15,13 @@ import operator
 import random
 import zlib
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from agentflow._util.data_repr import data_repr
 from agentflow.core.fixed_draws import ChosenDraws
 from agentflow.model_checker.problem import Observer, user_location
 
-__all__ = ["BranchingRandom", "SymbolicDraw"]
+__all__ = ["BranchingRandom", "SampleKey", "SymbolicDraw"]
 
 MAX_ENUMERATED: Final = 20
 """A draw with at most this many results is tried with all of them."""
@@ -31,6 +31,29 @@ MAX_PATHS: Final = 400
 
 TIES_MATTER: Final = 10_000
 """With at most this many results, two nodes may plausibly draw the same one; with more, a tie is a false alarm."""
+
+
+class SampleKey(NamedTuple):
+    """Selects the samples of one node. A student's process gets it, so it has a checksum in place of the seed.
+
+    Examples
+    --------
+    >>> SampleKey.of("7/a").checksum("1/") == zlib.crc32(b"1/7/a")
+    True
+    """
+
+    length: int = 0
+    mask: int = 0
+
+    @classmethod
+    def of(cls, text: str) -> SampleKey:
+        """Return the key for a text."""
+        data = text.encode()
+        return cls(len(data), zlib.crc32(data) ^ zlib.crc32(bytes(len(data))))
+
+    def checksum(self, prefix: str) -> int:
+        """Return the CRC of the text after a prefix. A CRC is linear, so the two parts can be computed apart."""
+        return zlib.crc32(prefix.encode() + bytes(self.length)) ^ self.mask
 
 
 class BranchingRandom(ChosenDraws):
@@ -56,14 +79,14 @@ class BranchingRandom(ChosenDraws):
         self.results: list[str] = []
         self.is_in_call = False
         self.sampled = 0
-        self._name = ""
+        self._key = SampleKey()
         self._path: list[int] = []
         self._widths: list[int] = []
         self._paths = 1
 
-    def begin(self, path: Sequence[int], name: str, sampled: int) -> None:
-        """Start following `path`, then the first result of each further draw. `name` seeds the samples."""
-        self._path, self._name, self.sampled = list(path), name, sampled
+    def begin(self, path: Sequence[int], key: SampleKey, sampled: int) -> None:
+        """Start following `path`, then the first result of each further draw. `key` seeds the samples."""
+        self._path, self._key, self.sampled = list(path), key, sampled
         self._widths, self._paths, self.fractions, self.results = [], 1, [], []
 
     def next_path(self) -> list[int] | None:
@@ -87,7 +110,7 @@ class BranchingRandom(ChosenDraws):
     def getstate(self) -> Any:
         """Return the state of an ordinary generator, and record an obstacle: the search cannot follow a copy."""
         self.observer.obstacles[f"{user_location()} copies ctx.random"] = None
-        return random.Random(self._name).getstate()
+        return random.Random(self._key.mask).getstate()
 
     def _any(self, highest: float) -> SymbolicDraw:
         self.fractions.append(0.5)
@@ -100,7 +123,7 @@ class BranchingRandom(ChosenDraws):
         return [some, *ends, (some + 0.5) % 1]
 
     def _fraction(self, salt: Any) -> float:
-        return zlib.crc32(f"{salt}/{self._name}".encode()) * 0.6180339887498949 % 1
+        return self._key.checksum(f"{salt}/") * 0.6180339887498949 % 1
 
     def _choose(self, options: Sequence[float]) -> float:
         at = len(self._widths)

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeAlias
 from agentflow._util.slots import slots_of
 from agentflow.core.stable import Remembered
 
-__all__ = ["Freezer", "Frozen", "Tag", "ThawedSet"]
+__all__ = ["Freezer", "Frozen", "Original", "Tag", "ThawedSet"]
 
 Frozen: TypeAlias = Any
 """An integer, string, bytes or None; or a tuple that begins with a builtin type or a `Tag`."""
@@ -53,14 +53,14 @@ class ThawedSet(set[Any]):
     """Base class for the sets that `thaw` may create instead of `set`; they are frozen as plain sets."""
 
 
-class _Original:
+class Original:
     """Holds an object that defines `__deepcopy__`. All instances compare equal, so it does not affect the key."""
 
     def __init__(self, value: Any) -> None:
         self.value = value
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Original)
+        return isinstance(other, Original)
 
     def __hash__(self) -> int:
         return 0
@@ -173,7 +173,7 @@ class Freezer:
         fields = [(name, x if type(x) in _ITSELF else freeze(x)) for name, x in attributes.items()]
         if hasattr(kind, "__deepcopy__"):
             self._obstacles[f"{kind.__name__} defines __deepcopy__, so it may have hidden state"] = None
-            return Tag.SELF_COPYING, self._constant(kind), is_mutable, tuple(fields), _Original(value)
+            return Tag.SELF_COPYING, self._constant(kind), is_mutable, tuple(fields), Original(value)
         held = [(number, _slot(value, slot)) for number, slot in enumerate(slots)]
         filled = [(number, freeze(each)) for number, each in held if each is not _EMPTY]
         return Tag.OBJECT, self._constant(kind), is_mutable, (*fields, *filled)
@@ -252,7 +252,7 @@ class Freezer:
         return map(self._thaw, members) if type(members) is frozenset else self._thaw(members)
 
     def _thaw_object(
-        self, of: Frozen, is_mutable: bool, fields: Frozen, original: _Original | None = None
+        self, of: Frozen, is_mutable: bool, fields: Frozen, original: Original | None = None
     ) -> Any:
         kind = self._constants[of[1]]
         made = object.__new__(kind) if original is None else copy.deepcopy(original.value)

@@ -9,16 +9,18 @@ Invariant: equal numbers mean equal frozen states, or equal messages between the
 from __future__ import annotations
 
 import math
-from typing import Any, Final, NamedTuple, TypeAlias
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from agentflow.check.state import InFlight
 from agentflow.core.machine import Local, Received
+from agentflow.core.remote_nodes import RemoteNode
 from agentflow.ids import NodeId
 from agentflow.model_checker.frozen import Frozen, Tag
-from agentflow.model_checker.node_runner import NodeRunner, NodeState, Outcome
+from agentflow.model_checker.node_runner import NodeRunner, NodeState, Outcome, RunsElsewhere
 from agentflow.model_checker.problem import Problem
 
-__all__ = ["CRASH", "RESTART", "START", "STOP", "Action", "LocalStates", "Move"]
+__all__ = ["CRASH", "RESTART", "START", "STOP", "Action", "Findings", "LocalStates", "Move", "unwrapped"]
 
 Action: TypeAlias = tuple[str, Any]
 """An input other than a message: `("timer", name)`, `("tell", number)`, or one of the following."""
@@ -45,6 +47,44 @@ class Move(NamedTuple):
     drawn: tuple[str, ...] = ()
 
 
+class Findings(NamedTuple):
+    """The result of an audit.
+
+    Attributes
+    ----------
+    obstacles : tuple of str
+        The reasons why a finished search is not a proof.
+    violation : str
+        Set if the nodes communicate through shared state, which invalidates every result of the search.
+    never_ran : tuple of str
+        The handlers and lines that no transition ran; empty unless all transitions were checked.
+    """
+
+    obstacles: tuple[str, ...]
+    violation: str
+    never_ran: tuple[str, ...]
+
+
+class RemoteStates(Protocol):
+    """A `LocalStates` in the process that has the code of some nodes; see `agentflow.core.remote_nodes`."""
+
+    def add(self, node: int, remote: RemoteNode) -> None:
+        """Take over the node with this index."""
+        ...
+
+    def run(self, node_state: NodeState, given: int | Action, now: float) -> list[Outcome]:
+        """Run a node's code for an input."""
+        ...
+
+    def node(self, node_state: NodeState) -> Any:
+        """Return a node in a state, for properties to read."""
+        ...
+
+    def audit(self, is_over: Callable[[], bool]) -> Findings:
+        """Audit the transitions that have run."""
+        ...
+
+
 class LocalStates:
     """All node states and messages seen so far, by number.
 
@@ -63,6 +103,8 @@ class LocalStates:
         For each message, the link on which it keeps its order if links are FIFO.
     notices : set of int
         The messages that are crash notices, which cannot be lost or duplicated.
+    remote : dict
+        By its index, where each node runs that is in another process.
     """
 
     def __init__(self, problem: Problem, runner: NodeRunner) -> None:
@@ -83,6 +125,8 @@ class LocalStates:
         self.notices: set[int] = set()
         self._message_numbers: dict[tuple[NodeId, NodeId, Frozen], int] = {}
         self._depth = 0
+        self._problem = problem
+        self.remote: dict[int, RemoteStates] = {}
         for node in range(len(self.names)):
             self._number(NodeState(node))
 
@@ -100,10 +144,21 @@ class LocalStates:
 
     def run(self, state: int, given: int | Action, now: float) -> list[Outcome]:
         """Run the node's code for an input, bypassing the cache."""
+        node = self.states[state].node
+        if node not in self.remote:
+            try:
+                return self._run_here(state, given, now)
+            except RunsElsewhere as found:
+                begun = next(iter(self.remote.values()), None)
+                self.remote[node] = begun or found.remote.search(self._problem, self)
+                self.remote[node].add(node, found.remote)
+        return self.remote[node].run(self.states[state], given, now)
+
+    def _run_here(self, state: int, given: int | Action, now: float) -> list[Outcome]:
         node_state, runner = self.states[state], self.runner
         if isinstance(given, int):
             in_flight = self.messages[given]
-            event = Received(in_flight.source, in_flight.message, _unwrapped(self.message_keys[given][2])[1])
+            event = Received(in_flight.source, in_flight.message, unwrapped(self.message_keys[given][2])[1])
             return runner.handle(node_state, event, now) if self.is_up(state) else [Outcome(node_state)]
         kind, detail = given
         if kind == "timer":
@@ -126,7 +181,9 @@ class LocalStates:
     def node(self, state: int) -> Any:
         """Return the node object in a state, for properties to read."""
         if state not in self._nodes:
-            self._nodes[state] = self.runner.node_of(self.states[state])
+            node_state = self.states[state]
+            remote = self.remote.get(node_state.node)
+            self._nodes[state] = remote.node(node_state) if remote else self.runner.node_of(node_state)
         return self._nodes[state]
 
     def deadline(self, state: int) -> tuple[float, Any]:
@@ -141,7 +198,7 @@ class LocalStates:
         number = self._message_numbers.setdefault((source, to, frozen), len(self.messages))
         if number == len(self.messages):
             self.message_keys.append((source, to, frozen))
-            self.messages.append(InFlight(source, to, self.runner.freezer.thaw(_unwrapped(frozen)[0])))
+            self.messages.append(InFlight(source, to, self.runner.freezer.thaw(unwrapped(frozen)[0])))
             self.goes_to.append(self.names.index(to))
             self.comes_from.append(self.names.index(source))
             link = self.comes_from[number] * len(self.names) + self.goes_to[number]
@@ -198,6 +255,6 @@ class LocalStates:
         return True
 
 
-def _unwrapped(frozen: Frozen) -> tuple[Frozen, int]:
+def unwrapped(frozen: Frozen) -> tuple[Frozen, int]:
     """Return the frozen content of a message, and its `call`."""
     return frozen[1:] if type(frozen) is tuple and frozen[0] is Tag.CALL else (frozen, 0)

@@ -14,19 +14,20 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from agentflow.core.callback_guard import Guard
 from agentflow.core.callbacks import Build, CallbackMachine, callbacks
 from agentflow.core.context import Context, state_of
 from agentflow.core.machine import Answer, Local, Note, Persist, Persisted, Received, Send, Woken
+from agentflow.core.remote_nodes import RemoteNode
 from agentflow.core.stable import Stable
 from agentflow.core.topology import weights_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.model_checker.draws import BranchingRandom, SymbolicDraw
+from agentflow.model_checker.draws import BranchingRandom, SampleKey, SymbolicDraw
 from agentflow.model_checker.frozen import Freezer, Frozen, Tag
 from agentflow.model_checker.problem import Observer, Problem
-from agentflow.runtime.callback_guard import CallbackGuard
 
-__all__ = ["NodeRunner", "NodeState", "Outcome"]
+__all__ = ["NodeRunner", "NodeState", "Outcome", "RunsElsewhere", "wrapped"]
 
 
 class Timer(NamedTuple):
@@ -153,6 +154,18 @@ class Outcome(NamedTuple):
     drawn: tuple[str, ...] = ()
 
 
+def wrapped(message: Frozen, call: int) -> Frozen:
+    """Return a frozen message together with the `call` of its `Send`."""
+    return (Tag.CALL, message, call) if call else message
+
+
+class RunsElsewhere(Exception):
+    """A factory has returned the mirror of a node in another process, so the runner cannot start it."""
+
+    def __init__(self, remote: RemoteNode) -> None:
+        self.remote = remote
+
+
 class _Context(Context):
     """A `ctx` that reports reads of the clock, and accepts symbolic durations for timers."""
 
@@ -210,7 +223,7 @@ class NodeRunner:
         Is notified when the code uses the time or random numbers.
     shared : mapping
         By `id`, the objects that all nodes can reach.
-    guard : CallbackGuard
+    guard : Guard
         Stops callbacks that do not return.
     build : callable
         Creates a machine from the arguments of `CallbackMachine`.
@@ -223,6 +236,10 @@ class NodeRunner:
         Makes the calls that run callbacks, so that a profiler need not see freezing and thawing.
     kinds : set of type
         The classes of the nodes that have run.
+    sample_keys : list of SampleKey
+        For each node, what selects the samples of its draws.
+    has_waited : bool
+        Whether any callback has been suspended.
     """
 
     def __init__(
@@ -230,7 +247,7 @@ class NodeRunner:
         problem: Problem,
         observer: Observer,
         shared: Mapping[int, Any],
-        guard: CallbackGuard,
+        guard: Guard,
         build: Build = CallbackMachine,
     ) -> None:
         self.names = tuple(problem.nodes)
@@ -238,7 +255,9 @@ class NodeRunner:
         self.set_type: type[set[Any]] = set
         self.call: Callable[..., Any] = operator.call
         self.kinds: set[type] = set()
-        self.observer, self._random, self._seed = observer, BranchingRandom(observer), problem.seed
+        self.observer, self.random = observer, BranchingRandom(observer)
+        self.sample_keys = [SampleKey.of(f"{problem.seed}/{name}") for name in self.names]
+        self.has_waited = False
         links = problem.system.links(problem.topology, self.names)
         self._peers = [tuple(each for each in links[name] if each != name) for name in self.names]
         self._weights = {
@@ -262,10 +281,10 @@ class NodeRunner:
 
     def stop(self, node_state: NodeState, now: float) -> NodeState:
         """Crash a node."""
-        self._random.begin((), "", 0)
+        self.random.begin((), SampleKey(), 0)
         machine, model = self._thawed(node_state, now), self.observer.model
         self.call(machine.on_crash)
-        last = self.freezer.freeze((machine.node,), (machine.ctx, self._random)) if model.crashed else None
+        last = self.freezer.freeze((machine.node,), (machine.ctx, self.random)) if model.crashed else None
         return node_state._replace(value=None, timers=(), has_crashed=bool(model.correct), last=last)
 
     def handle(self, node_state: NodeState, event: Received | Local, now: float) -> list[Outcome]:
@@ -287,11 +306,6 @@ class NodeRunner:
         """Return a new node object in the given state, or as it was at its crash, for properties to read."""
         return self._thawed(node_state._replace(value=node_state.value or node_state.last), now).node
 
-    @property
-    def has_waited(self) -> bool:
-        """Whether any callback has been suspended."""
-        return bool(self._steps)
-
     def _history(self, node_state: NodeState) -> list[_Step]:
         """Return the steps since the node last had no suspended callback, the latest first."""
         steps = []
@@ -301,16 +315,16 @@ class NodeRunner:
         return steps
 
     def _context(self, name: NodeId, peers: tuple[NodeId, ...], rng: Random, now: float) -> Context:
-        return _Context(name, peers, rng, now, self._weights[name], self._random)
+        return _Context(name, peers, rng, now, self._weights[name], self.random)
 
     def _disk(self, node_state: NodeState) -> Stable:
         return copy.deepcopy(self._disks[node_state.disk]) if node_state.disk != (dict,) else Stable({})
 
     def _thawed(self, node_state: NodeState, now: float) -> CallbackMachine:
         """Return a machine in a state, but without its suspended callbacks."""
-        ctx = self._context(self.names[node_state.node], self._peers[node_state.node], self._random, now)
+        ctx = self._context(self.names[node_state.node], self._peers[node_state.node], self.random, now)
         value = node_state.value[1] if _is_waiting(node_state) else node_state.value
-        node, *extra = self.freezer.thaw(value, (ctx, self._random), self.set_type)
+        node, *extra = self.freezer.thaw(value, (ctx, self.random), self.set_type)
         vars(ctx).update(extra)
         state_of(ctx).calls = node_state.calls
         machine = self._build(node, ctx, self._disk(node_state), self._guard)
@@ -328,7 +342,7 @@ class NodeRunner:
             self._run(step, machine)
         if self.set_type is not set:
             # The audit varies the order of thawed sets, and those that the steps created were never thawed.
-            attributes, known = vars(machine.node), (machine.node, machine.ctx, self._random)
+            attributes, known = vars(machine.node), (machine.node, machine.ctx, self.random)
             for name, value in attributes.items():
                 if _has_set(frozen := self.freezer.freeze(value, known)):
                     attributes[name] = self.freezer.thaw(frozen, known, self.set_type)
@@ -338,11 +352,13 @@ class NodeRunner:
         """Run a step on the machine that has the suspended callbacks of its first state, or else on a new one."""
         before, given, now, path = step
         name = self.names[before.node]
-        self._random.begin(path, f"{self._seed}/{name}", before.sampled)
+        self.random.begin(path, self.sample_keys[before.node], before.sampled)
         if isinstance(given, _Start):
             kept = dict(self._disks[before.disk].kept)
             make = self._factories[before.node]
             started: CallbackMachine = self.call(make, name, kept, given.incarnation, now, before.calls)
+            if started.remote is not None:
+                raise RunsElsewhere(started.remote)
             return started
         if machine is None:
             machine = self._thawed(before, now)
@@ -365,7 +381,7 @@ class NodeRunner:
             step = _Step(node_state, given, now, tuple(path))
             machine = self._run(step, self._rebuilt(node_state) if _is_waiting(node_state) else None)
             self.observer.check()
-            path = self._random.next_path()
+            path = self.random.next_path()
             try:
                 outcome = self._outcome(node_state, machine, now)
                 if machine.is_waiting:
@@ -387,6 +403,7 @@ class NodeRunner:
         number = self._step_numbers.setdefault(key, len(self._steps))
         if number == len(self._steps):
             self._steps.append(step)
+            self.has_waited = True
         after = after._replace(value=(Tag.WAITING, after.value, number))
         if after.node in self._last:
             self._last.pop(after.node)[1].drop_waiting()
@@ -405,10 +422,7 @@ class NodeRunner:
             for effect in effects:
                 if type(effect) is Send:
                     if effect.to == name or effect.to in self._peers[node_state.node]:
-                        frozen = freeze(effect.message)
-                        sent.append(
-                            (str(effect.to), (Tag.CALL, frozen, effect.call) if effect.call else frozen)
-                        )
+                        sent.append((str(effect.to), wrapped(freeze(effect.message), effect.call)))
                     else:
                         why = (
                             "which is not its neighbour"
@@ -433,7 +447,7 @@ class NodeRunner:
         self.kinds.add(type(machine.node))
         ctx: Any = machine.ctx
         extra = [(key, value) for key, value in vars(ctx).items() if key not in _OF_CONTEXT]
-        value = None if machine.broken else freeze((machine.node, *extra), (ctx, self._random))
+        value = None if machine.broken else freeze((machine.node, *extra), (ctx, self.random))
         timers = (
             _updated_timers(node_state.timers, machine.timers, ctx._fresh) if machine.timers and value else ()
         )
@@ -443,18 +457,18 @@ class NodeRunner:
             timers,
             disk,
             decided,
-            self._random.sampled,
+            self.random.sampled,
             state_of(ctx).calls,
             node_state.has_crashed,
         )
-        draws = self._random
+        draws = self.random
         return Outcome(
             after, tuple(sent), tuple(answers), violation, tuple(draws.fractions), tuple(draws.results)
         )
 
     def _refusal(self, machine: CallbackMachine, error: Exception) -> InvalidConfig:
         """Return an error that names the attribute that cannot be frozen."""
-        known, what = (machine.node, machine.ctx, self._random), "a message or an attribute"
+        known, what = (machine.node, machine.ctx, self.random), "a message or an attribute"
         for name, value in vars(machine.node).items():
             try:
                 self.freezer.freeze(value, known)

@@ -16,6 +16,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wai
 from types import ModuleType
 from typing import Any, TypeVar
 
+from agentflow.core.remote_nodes import BoundToProcess
 from agentflow.executors.pickling import dumps, unpack
 from agentflow.executors.spawning import sigint_blocked
 
@@ -39,7 +40,11 @@ def in_processes(
     count : int
         The number of processes.
     """
-    sent = dumps(function)
+    try:
+        sent = dumps(function)
+    except BoundToProcess:  # it runs a solution that is being graded
+        yield from ((argument, function(argument)) for argument in arguments)
+        return
     spawning = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(count, mp_context=spawning, initializer=_end_with_parent) as pool:
         waiting: dict[Future[Made], Given] = {}

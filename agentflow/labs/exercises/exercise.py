@@ -11,16 +11,18 @@ import operator
 import os
 import re
 import textwrap
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from agentflow._util.late_annotations import signature_of
 from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises.grader_side import SEEDS, Limits
 from agentflow.labs.exercises.nbgrader import source_notebook
 from agentflow.labs.exercises.runner import Grader, Outcome, Test
 from agentflow.labs.exercises.schedules import Counterexample
+from agentflow.labs.exercises.skeletons import graded_class
 from agentflow.user_files.text import read_text, trimmed
 
 if TYPE_CHECKING:
@@ -65,7 +67,7 @@ class Exercise:
     statement : str
         The task, in Markdown.
     skeleton : str or class
-        The class to complete, or its source.
+        The class to complete, or its source. Several roles are classes nested in it.
     tests : sequence of Test
         The tests, with unique names.
     limits : Limits, optional
@@ -100,16 +102,16 @@ class Exercise:
                 f"an exercise's name may contain only letters, digits, - and _, not {name!r}", field="name"
             )
         source = skeleton if isinstance(skeleton, str) else _source_of(skeleton)
-        found = re.search(r"^class (\w+)", source, re.MULTILINE)
-        if found is None:
-            raise InvalidConfig("the skeleton has no class; write it as students get it", field="skeleton")
+        class_name = graded_class(source)
+        for test in tests:
+            _check_scenario(test)
         names = [test.name for test in tests]
         if not tests or len(set(names)) < len(names):
             raise InvalidConfig(f"tests need unique names, not {names}", field="tests")
         self.name = name
         self.statement = textwrap.dedent(statement).strip()
         self.skeleton = textwrap.dedent(source).strip() + "\n"
-        self.class_name = found[1]
+        self.class_name = class_name
         """The name that the student's class must have in a notebook."""
         self.tests = tuple(tests)
         self.limits = limits or Limits()
@@ -131,6 +133,11 @@ class Exercise:
         Report
             A DataFrame with the columns test, points (earned), passed, seed (of the failure) and hint. In
             a notebook, it also shows diagrams of the failed runs.
+
+        Raises
+        ------
+        InvalidConfig
+            If a test does something that cannot be graded faithfully.
         """
         from agentflow.labs.exercises.report import Report
 
@@ -223,6 +230,28 @@ class Exercise:
 
     def _repr_markdown_(self) -> str:
         return f"{self.statement}\n\n```python\n{self.skeleton}```\n"
+
+
+def _check_scenario(test: Test) -> None:
+    """Raise for a test whose result would not depend on the solution."""
+    try:
+        signature_of(test.scenario).bind("node", "seed")
+    except TypeError as error:
+        raise InvalidConfig(
+            f"the scenario of {test.name!r} cannot be called ({error}); write it as def scenario(node, seed)",
+            field="tests",
+        ) from None
+    if inspect.iscoroutinefunction(test.scenario) or inspect.isgeneratorfunction(test.scenario):
+        raise InvalidConfig(
+            f"the scenario of {test.name!r} would not run, so every solution would pass; make it a plain function, "
+            "without async or yield",
+            field="tests",
+        )
+    if not isinstance(test.seeds, Iterable) or isinstance(test.seeds, Iterator) or not list(test.seeds):
+        raise InvalidConfig(
+            f"{test.name!r} needs seeds for every solution, not {test.seeds!r}; give a range or a list",
+            field="tests",
+        )
 
 
 def _source_of(skeleton: Any) -> str:

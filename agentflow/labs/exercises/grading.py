@@ -7,13 +7,16 @@ Text from a student cannot become a formula in the teacher's spreadsheet.
 from __future__ import annotations
 
 import csv
+import math
 import tempfile
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import msgspec
 
+from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises import reference
 from agentflow.labs.exercises.course import get
 from agentflow.labs.exercises.exercise import Exercise, Part, seeds_in
@@ -27,7 +30,7 @@ from agentflow.observe.tables.cell_text import is_formula
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["COPIED", "Grade", "grade", "grades", "write_grades"]
+__all__ = ["COPIED", "Grade", "grade", "grades", "unscored", "write_grades"]
 
 COPIED: Final = "(resembles the published solution; compare them)"
 COPIED_SHARE: Final = 0.6
@@ -69,12 +72,16 @@ def grade(folder: Any, exercise: str | Exercise, *, seeds: Any = None) -> pd.Dat
     -------
     DataFrame
         The columns student, file, test, points, possible, passed, seed and hint. A submission that cannot be graded
-        also has a row for each test, with the reason as its hint.
+        also has a row for each test, with the reason as its hint. If the test itself cannot be graded faithfully, its
+        points are NaN, and a warning says why.
     """
     import pandas as pd
 
     chosen = exercise if isinstance(exercise, Exercise) else get(exercise)
-    rows = [msgspec.structs.asdict(each) for each in grades(submissions(folder), chosen, seeds_in(seeds))]
+    made = grades(submissions(folder), chosen, seeds_in(seeds))
+    for text in unscored(made):
+        warnings.warn(text, stacklevel=2)
+    rows = [msgspec.structs.asdict(each) for each in made]
     table = pd.DataFrame(rows, columns=list(Grade.__struct_fields__))
     return table.astype({"seed": "Int64"})
 
@@ -96,6 +103,15 @@ def grades(
             made += rows
             on_graded(each, rows)
     return made
+
+
+def unscored(rows: Iterable[Grade]) -> list[str]:
+    """Return a line for each reason why rows have no points at all, with the students that it affects."""
+    students: dict[str, dict[str, None]] = {}
+    for row in rows:
+        if math.isnan(row.points):
+            students.setdefault(row.hint, {})[row.student] = None
+    return [f"{hint}. It is not scored for {', '.join(names)}" for hint, names in students.items()]
 
 
 class _Candidate(msgspec.Struct):
@@ -190,7 +206,16 @@ def _run(candidate: _Candidate, exercise: Exercise, parts: list[Part]) -> list[O
 
     with _scratch() as scratch, Grader(exercise.limits, load, Path(scratch)) as grader:
         note = COPIED if _is_copy(grader.open(), exercise.class_name) else ""
-        return [msgspec.structs.replace(each, note=note) for each in exercise.outcomes(grader, parts)]
+        return [msgspec.structs.replace(_outcome(exercise, grader, part), note=note) for part in parts]
+
+
+def _outcome(exercise: Exercise, grader: Grader, part: Part) -> Outcome:
+    name, test, _ = part
+    try:
+        return exercise.outcomes(grader, [part])[0]
+    except InvalidConfig as error:
+        # Whether a test gets that far depends on the solution, and no student may end the grading of the others.
+        return Outcome(name, test.points, math.nan, hint=str(error))
 
 
 def _is_copy(process: StudentProcess, name: str) -> bool:
@@ -206,7 +231,7 @@ def _scratch() -> tempfile.TemporaryDirectory[str]:
 
 
 def _points(outcomes: list[Outcome]) -> float:
-    return sum(each.points for each in outcomes)
+    return sum(each.points for each in outcomes if each.passed)
 
 
 def _row(handed_in: Submission, outcome: Outcome) -> Grade:

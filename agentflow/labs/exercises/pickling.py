@@ -1,262 +1,339 @@
 """Pickles values between the student process and the grader.
 
-Unpickling in the grader never runs student code. A class that exists only in the student process becomes
-a shadow class with the same name and attributes but no methods, and turns back into the original when it
-is sent back.
+Unpickling in the grader never runs student code. A class crosses as a number, which the grader resolves to a mirror (see
+`mirrors`). Its instances cross as their attributes and items, and are rebuilt without a call of their constructor.
 """
 
 from __future__ import annotations
 
-import collections
+import copyreg
 import datetime
 import decimal
 import fractions
 import functools
 import io
 import pickle
+import sys
 import types
 import uuid
 from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
-from typing import Any, Final
+from typing import Any, Final, NoReturn, get_args
 
+import msgspec
+
+from agentflow._util.slots import slot_values
 from agentflow.core.context import Context
+from agentflow.core.machine import Event
 from agentflow.core.stable import Remembered
 
 __all__ = [
-    "Opaque",
-    "Shadow",
-    "contains_opaque",
-    "dumps_in_grader",
-    "dumps_in_student",
-    "loads_in_grader",
-    "loads_in_student",
+    "CONTAINERS",
+    "EVENTS",
+    "Exports",
+    "attributes_of",
+    "by_number",
+    "data_class",
+    "dumps",
+    "flat",
+    "is_data_class",
+    "loads",
+    "reduce_instance",
+    "refill",
 ]
 
-_KNOWN: Final = {
-    (kind.__module__, kind.__qualname__): kind
-    for kind in (
-        *(
-            bool,
-            bytearray,
-            bytes,
-            complex,
-            dict,
-            float,
-            frozenset,
-            int,
-            list,
-            object,
-            range,
-            set,
-            slice,
-            str,
-            tuple,
-        ),
-        *(Counter, OrderedDict, defaultdict, deque, decimal.Decimal, fractions.Fraction, uuid.UUID),
-        *(datetime.date, datetime.datetime, datetime.time, datetime.timedelta, datetime.timezone),
-    )
+CONTAINERS: Final = (OrderedDict, dict, list, set, deque)
+_IMMUTABLE: Final[dict[Any, Callable[[Any], Any]]] = {
+    tuple: lambda value: tuple(tuple.__iter__(value)),
+    frozenset: frozenset,
+    str: str.__str__,
+    bytes: bytes.__bytes__,
+    int: int.__int__,
+    float: float.__float__,
 }
-"""The classes that are unpickled as themselves in the grader."""
+"""For each immutable base class, how to read its value without calling a method of the subclass."""
 
-_CODE: Final = (type, types.FunctionType, types.BuiltinFunctionType, types.MethodType, types.ModuleType)
-
-
-# --- in the student's process -----------------------------------------------------------------------------
-
-_sent: list[Any] = []
-"""The classes and functions that were sent to the grader, which refers to them by index."""
-
-_numbers: dict[int, int] = {}
-
-
-class _StudentPickler(pickle.Pickler):
-    def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, Enum):
-            return type(value), (value.value,)
-        if type(value) is Remembered:
-            return dict, (dict(value),)
-        if isinstance(value, Context):  # a node may store its ctx, which the grader does not need
-            return _shadow, (_number(Context), "ctx", "thing", ())
-        if not isinstance(value, _CODE) or (_place(value) in _KNOWN and isinstance(value, type)):
-            return NotImplemented
-        return _shadow, (_number(value), getattr(value, "__name__", "thing"), *_form(value))
+_DATA: Final = frozenset(
+    {
+        *(*CONTAINERS, *_IMMUTABLE, bool, bytearray, complex, object, range, slice, types.SimpleNamespace),
+        *(Counter, defaultdict, decimal.Decimal, fractions.Fraction, uuid.UUID),
+        *(datetime.date, datetime.datetime, datetime.time, datetime.timedelta, datetime.timezone),
+    }
+)
+_RECORD_MODULES: Final = ("agentflow.core.", "agentflow.model_checker.", "agentflow.errors")
+"""The modules whose records, enums and exceptions are data: events, effects and the states of a search."""
 
 
-def _number(value: Any) -> int:
-    if id(value) not in _numbers:
-        _numbers[id(value)] = len(_sent)
-        _sent.append(value)
-    return _numbers[id(value)]
+@functools.lru_cache(maxsize=1024)
+def is_data_class(kind: type) -> bool:
+    """Return whether a class is unpickled as itself in the grader."""
+    if kind.__module__ == "builtins" and issubclass(kind, BaseException):
+        return getattr(sys.modules["builtins"], kind.__name__, None) is kind
+    is_record = issubclass(kind, msgspec.Struct | Enum | tuple | str | BaseException)
+    return kind in _DATA or (is_record and str(kind.__module__).startswith(_RECORD_MODULES))
 
 
-def _place(value: Any) -> tuple[Any, Any]:
-    return getattr(value, "__module__", None), getattr(value, "__qualname__", None)
-
-
-def _form(value: Any) -> tuple[str, tuple[Any, ...]]:
-    """Return the kind of shadow that the grader should create for a class, and its fields or members."""
-    if not isinstance(value, type):
-        return "thing", ()
-    if issubclass(value, Enum):
-        plain = next((base for base in (str, int) if issubclass(value, base)), None)
-        return "enum", (plain and plain.__name__, *((each.name, each.value) for each in value))
-    if issubclass(value, tuple) and hasattr(value, "_fields"):
-        return "fields", tuple(value._fields)
-    base = next(
-        (base for base in (dict, list, set, tuple, str, int, float) if issubclass(value, base)), object
-    )
-    return base.__name__, tuple(getattr(value, "__struct_fields__", ()))
-
-
-def _original(number: int) -> Any:
-    return _sent[number]
-
-
-def dumps_in_student(value: Any) -> bytes:
-    """Pickle a value for the grader."""
-    buffer = io.BytesIO()
-    _StudentPickler(buffer, protocol=5).dump(value)
-    return buffer.getvalue()
-
-
-def loads_in_student(data: bytes) -> Any:
-    """Unpickle a value from the grader."""
-    return pickle.loads(data)
-
-
-# --- in the grader's process ------------------------------------------------------------------------------
-
-
-class Opaque:
-    """A reference to a function, module or other non-data object in the student process."""
-
-    def __init__(self, number: int, name: str) -> None:
-        self.number = number
-        self.name = name
-
-    def __call__(self, *_: Any) -> Any:
-        """Raise, because the object can be called only in the student process."""
-        raise LookupError(f"{self.name} is only in the student's process")
-
-    def __deepcopy__(self, _: Any) -> Opaque:
-        return self
-
-    def __repr__(self) -> str:
-        return f"<{self.name}>"
-
-
-class Shadow:
-    """The attributes of an instance whose class exists only in the student process."""
-
-    _number: int
-    _fields_in_order: tuple[str, ...] = ()
-
-    def __init__(self, *args: Any) -> None:
-        # Called only for a class whose objects are pickled as a call.
-        vars(self).update(zip(self._fields_in_order, args, strict=False))
-        vars(self)["_args"] = args
-
-    def __setstate__(self, state: Any) -> None:
-        named = state if isinstance(state, tuple) and len(state) == 2 else (state, None)
-        if all(each is None or isinstance(each, dict) for each in named):
-            for each in named:
-                vars(self).update(each or {})
-        else:
-            vars(self)["_state"] = state
-
-    def __reduce_ex__(self, protocol: Any) -> Any:
-        state = dict(vars(self))
-        args = state.pop("_args", None)
-        if args is not None:
-            return type(self), args
-        made = super().__reduce_ex__(protocol)
-        return (*made[:2], state.get("_state", made[2]), *made[3:])
-
-    def __eq__(self, other: object) -> bool:
-        return type(other) is type(self) and vars(other) == vars(self)
-
-    def __hash__(self) -> int:
-        return hash((type(self).__name__, repr(self)))
-
-    def __repr__(self) -> str:
-        said = ", ".join(
-            f"{name}={value!r}" for name, value in vars(self).items() if not name.startswith("_")
-        )
-        return f"{type(self).__name__}({said})"
-
-
-@functools.lru_cache(maxsize=4096)
-def _shadow(number: int, name: str, kind: str, form: tuple[Any, ...]) -> Any:
-    """Create the grader's stand-in for a class or function."""
-    if kind == "thing":
-        return Opaque(number, name)
-    made: Any
-    if kind == "enum":
-        functional: Any = Enum
-        made = functional(name, form[1:], type={"str": str, "int": int}.get(form[0]))
-    elif kind == "fields":
-        with_names: Any = collections.namedtuple
-        made = with_names(name, form)
-    elif kind == "object":
-        made = type(name, (Shadow,), {"_fields_in_order": form})
-    else:
-        made = type(name, (_KNOWN["builtins", kind],), {})
-    made._student_id = number
-    return made
-
-
-class _GraderUnpickler(pickle.Unpickler):
-    def find_class(self, module: str, name: str) -> Any:
-        """Allow only the classes that are known to be plain data."""
-        if (module, name) == (__name__, "_shadow"):
-            return _shadow
-        if (module, name) in _KNOWN:
-            return _KNOWN[module, name]
+@functools.lru_cache(maxsize=1024)
+def data_class(module: str, name: str) -> type:
+    """Look up a class that the student process has named, without importing anything."""
+    found = getattr(sys.modules.get(module), "__dict__", {}).get(name)
+    if not (isinstance(found, type) and is_data_class(found)):
         raise pickle.UnpicklingError(f"{module}.{name} is not data")
+    return found
 
 
-class _GraderPickler(pickle.Pickler):
-    has_opaque = False
-
-    def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, Opaque):
-            self.has_opaque = True
-            return _original, (value.number,)
-        if isinstance(value, type) and "_student_id" in vars(value):
-            return _original, (vars(value)["_student_id"],)
-        if isinstance(value, Enum) and "_student_id" in vars(type(value)):
-            return type(value), (value.value,)
-        return NotImplemented
+EVENTS: Final = {each.__name__: each for each in get_args(Event)}
 
 
-def dumps_in_grader(value: Any) -> bytes:
-    """Pickle a value for the student process."""
-    buffer = io.BytesIO()
-    _GraderPickler(buffer, protocol=5).dump(value)
-    return buffer.getvalue()
+def flat(record: msgspec.Struct) -> tuple[Any, ...]:
+    """Return the class name and fields of an event or effect. A tuple is pickled ten times faster."""
+    return type(record).__name__, *msgspec.structs.astuple(record)
 
 
-def contains_opaque(value: Any) -> bool:
-    """Return whether a value contains an `Opaque`, whose state is known only in the student process."""
-    writer = _GraderPickler(io.BytesIO(), protocol=5)
-    writer.dump(value)
-    return writer.has_opaque
+# --- instances --------------------------------------------------------------------------------------------
 
 
-def loads_in_grader(data: bytes) -> Any:
-    """Unpickle a value from the student process, without running any of its code.
+def attributes_of(value: Any) -> dict[str, Any]:
+    """Return the attributes of an object, including those in slots."""
+    has_slots = hasattr(type(value), "__slots__") or issubclass(type(value), defaultdict)
+    attributes: dict[str, Any] = vars(value) if type(value).__dictoffset__ else {}
+    return slot_values(value) | attributes if has_slots else attributes
+
+
+@functools.lru_cache(maxsize=1024)
+def _base_of(kind: type) -> Any:
+    """Return the built-in class that holds the content of an instance; None if C code keeps other state in it."""
+    for base in (*CONTAINERS, *_IMMUTABLE, BaseException, msgspec.Struct, Enum)[::-1]:
+        if issubclass(kind, base):
+            return OrderedDict if issubclass(kind, OrderedDict) else base
+    try:
+        object.__new__(kind)
+    except TypeError:
+        return None
+    return object
+
+
+def reduce_instance(value: Any) -> tuple[Any, ...] | None:
+    """Reduce an object to its class, content and attributes; return None if these are not all of its state."""
+    kind: Any = type(value)
+    base = _base_of(kind)
+    if base is None:
+        return None
+    if base is Enum:
+        return kind, (value._value_,)
+    if base is msgspec.Struct:
+        return _blank, (kind, msgspec.structs.asdict(value))
+    content = _IMMUTABLE[base](value) if base in _IMMUTABLE else None
+    return _blank, (kind, content), _state_of(value), None, None, _fill
+
+
+def _state_of(value: Any) -> tuple[dict[str, Any], Any]:
+    kind: Any = type(value)
+    base = _base_of(kind)
+    items: Any = None
+    if base is BaseException:
+        items = value.args
+    elif base is deque:
+        items = (list(deque.__iter__(value)), value.maxlen)
+    elif base in CONTAINERS:
+        items = list(base.items(value) if issubclass(base, dict) else base.__iter__(value))
+    return dict(attributes_of(value)), items
+
+
+def _blank(kind: Any, content: Any) -> Any:
+    base = _base_of(kind)
+    if base is msgspec.Struct:
+        return kind(**content)
+    if base is BaseException:
+        base = next(each for each in kind.__mro__ if each.__module__ == "builtins")
+    return base.__new__(kind, content) if base in _IMMUTABLE else base.__new__(kind)
+
+
+def _fill(value: Any, state: tuple[dict[str, Any], Any]) -> None:
+    attributes, items = state
+    kind: Any = type(value)
+    base = _base_of(kind)
+    if kind.__dictoffset__:
+        vars(value).clear()
+    for name, each in attributes.items():
+        slot = getattr(kind, name, None)
+        if type(slot) is types.MemberDescriptorType:
+            slot.__set__(value, each)
+        else:
+            vars(value)[name] = each
+    if base is BaseException:
+        value.args = items
+    elif base is deque:
+        deque.__init__(value, *items)
+    elif base in (list, set):
+        base.__init__(value, items)
+    elif base in CONTAINERS:
+        base.clear(value)
+        for key, each in items:
+            base.__setitem__(value, key, each)
+
+
+def refill(old: Any, new: Any) -> Any:
+    """Give a mutable object the state of another of its class, and return it; for other values, return `new`.
 
     Examples
     --------
-    >>> loads_in_grader(dumps_in_student({"votes": {"a", "b"}})) == {"votes": {"a", "b"}}
-    True
+    >>> log = [1]
+    >>> refill(log, [1, 2]) is log, log, refill((1,), (2,))
+    (True, [1, 2], (2,))
+    """
+    kind: Any = type(old)
+    base = _base_of(kind)
+    is_mutable = base in CONTAINERS or (base is object and kind not in _DATA)
+    if kind is not type(new) or not is_mutable:
+        return new
+    _fill(old, _state_of(new))
+    return old
+
+
+def _array(items: Any, dtype: str, shape: tuple[int, ...]) -> Any:
+    import numpy as np
+
+    return np.array(items, dtype).reshape(shape)[()]
+
+
+def _view(items: dict[Any, Any], name: str) -> Any:
+    return {"dict_keys": items.keys, "dict_values": items.values, "dict_items": items.items}[name]()
+
+
+def _method(function: Any, owner: Any) -> Any:
+    return types.MethodType(function, owner)
+
+
+_BUILDERS: Final = {each.__name__: each for each in (_blank, _fill, _array, _view, _method)}
+_VIEWS: Final = (type({}.keys()), type({}.values()), type({}.items()))
+
+
+# --- references -------------------------------------------------------------------------------------------
+
+
+def by_number(number: int, *details: Any) -> NoReturn:
+    """Mark a reference to one of the `Exports` in a pickle; `loads` resolves it."""
+    raise pickle.UnpicklingError(f"object {number} can be read only with its student process")
+
+
+def _known(position: int) -> NoReturn:
+    """Mark a reference to one of the `known` objects of `dumps`; `loads` resolves it."""
+    raise pickle.UnpicklingError(f"known object {position} was not given")
+
+
+_BY_NAME: Final = frozenset(map(id, (*_BUILDERS.values(), by_number, _known, vars(copyreg)["__newobj__"])))
+
+
+class Exports:
+    """The classes of the student process, and its objects that are not data, which the grader refers to by number.
+
+    Attributes
+    ----------
+    reducers : dict
+        Other ways to reduce the instances of some classes.
+    """
+
+    def __init__(self) -> None:
+        self.objects: list[Any] = []
+        self.reducers: dict[type, Callable[[Any], tuple[Any, ...]]] = {
+            Remembered: lambda value: (dict, (), None, None, iter(dict.items(value))),
+            Context: self._reference,
+            **dict.fromkeys(_VIEWS, lambda value: (_view, (dict(value.mapping), type(value).__name__))),
+        }
+        self._numbers: dict[int, int] = {}
+
+    def number(self, value: Any) -> int:
+        """Return the number of an object, assigning one if it is new."""
+        if id(value) not in self._numbers:
+            self._numbers[id(value)] = len(self.objects)
+            self.objects.append(value)
+        return self._numbers[id(value)]
+
+    def dumps(self, value: Any, known: Sequence[Any] = ()) -> bytes:
+        """Pickle a value for the grader."""
+        return dumps(value, self._reduce, known)
+
+    def loads(self, data: bytes, known: Sequence[Any] = ()) -> Any:
+        """Unpickle a value from the grader."""
+        return loads(data, self.objects.__getitem__, known, is_trusted=True)
+
+    def _reduce(self, value: Any) -> tuple[Any, ...]:
+        # Not `isinstance`, which would count as a use of a symbolic draw.
+        kind = type(value)
+        if issubclass(kind, type):
+            return by_number, (self.number(value),)
+        for base in kind.__mro__:
+            if base in self.reducers:
+                return self.reducers[base](value)
+        if kind.__module__ == "numpy" and hasattr(kind, "tolist") and value.dtype.kind in "biufcU":
+            return _array, (value.tolist(), value.dtype.str, value.shape)
+        return reduce_instance(value) or self._reference(value)
+
+    def _reference(self, value: Any) -> tuple[Any, ...]:
+        return by_number, (self.number(value), self.number(type(value)), str(getattr(value, "__name__", "")))
+
+
+# --- pickles ----------------------------------------------------------------------------------------------
+
+
+class _Pickler(pickle.Pickler):
+    reduce: Callable[[Any], Any]
+    known: Mapping[int, int]
+
+    def reducer_override(self, value: Any) -> Any:
+        kind: Any = type(value)
+        if id(value) in self.known:
+            return _known, (self.known[id(value)],)
+        if id(value) in _BY_NAME or is_data_class(value if issubclass(kind, type) else kind):
+            # The constructor of an exception may take other arguments than its `args`.
+            return reduce_instance(value) if issubclass(kind, BaseException) else NotImplemented
+        if kind is types.MethodType:
+            return _method, (value.__func__, value.__self__)
+        return self.reduce(value)
+
+
+def dumps(value: Any, reduce: Callable[[Any], Any], known: Sequence[Any] = ()) -> bytes:
+    """Pickle a value, with `reduce` for what is not plain data. `loads` takes replacements for the `known` objects."""
+    buffer = io.BytesIO()
+    pickler = _Pickler(buffer, protocol=5)
+    pickler.reduce, pickler.known = reduce, {id(each): at for at, each in enumerate(known)}
+    pickler.dump(value)
+    return buffer.getvalue()
+
+
+class _Unpickler(pickle.Unpickler):
+    resolve: Callable[..., Any]
+    known: Sequence[Any]
+    is_trusted: bool
+
+    def find_class(self, module: str, name: str) -> Any:
+        if module != __name__:
+            return super().find_class(module, name) if self.is_trusted else data_class(module, name)
+        if name == by_number.__name__:
+            return self.resolve
+        return self.known.__getitem__ if name == _known.__name__ else _BUILDERS[name]
+
+    def persistent_load(self, number: Any) -> Any:
+        return self.resolve(number)
+
+
+def loads(
+    data: bytes, resolve: Callable[..., Any], known: Sequence[Any] = (), *, is_trusted: bool = False
+) -> Any:
+    """Unpickle a value, with `resolve` for the references in it. Unless it is trusted, it can name no other code.
+
+    Examples
+    --------
     >>> import os
-    >>> loads_in_grader(dumps_in_student([os.getcwd]))
-    [<getcwd>]
-    >>> loads_in_grader(pickle.dumps(os.getcwd))
+    >>> loads(Exports().dumps({"votes": {"a"}, "later": os.getcwd}), lambda number, kind, name: name)
+    {'votes': {'a'}, 'later': 'getcwd'}
+    >>> loads(pickle.dumps(os.getcwd), str)
     Traceback (most recent call last):
     ...
     _pickle.UnpicklingError: posix.getcwd is not data
     """
-    return _GraderUnpickler(io.BytesIO(data)).load()
+    unpickler = _Unpickler(io.BytesIO(data))
+    unpickler.resolve, unpickler.known, unpickler.is_trusted = resolve, known, is_trusted
+    return unpickler.load()

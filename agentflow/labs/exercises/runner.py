@@ -1,6 +1,6 @@
 """Runs an exercise's tests on a student's class.
 
-Every test ends in an `Outcome`, whatever the student's code or the test itself does.
+Every test ends in an `Outcome`, whatever the student's code does. A test that cannot be graded faithfully raises.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ from typing import Any, Self
 import msgspec
 
 from agentflow.check import judge_running
-from agentflow.errors import AgentflowError
-from agentflow.labs.exercises.grader_side import Limits, MissingAttribute, Stopped, StudentProcess, refusal
+from agentflow.errors import AgentflowError, InvalidConfig
+from agentflow.labs.exercises.class_outline import has_callbacks
+from agentflow.labs.exercises.grader_side import Limits, Stopped, StudentProcess, Ungradable
+from agentflow.labs.exercises.mirrors import is_mirror
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
 from agentflow.labs.exercises.schedules import Counterexample, Schedule
 from agentflow.labs.exercises.testbed import Testbed
@@ -34,7 +36,7 @@ class Test(msgspec.Struct, frozen=True):
         The claim that it tests, such as "two proposers agree".
     scenario : callable
         Takes the class and a seed. It may return a finished `Simulation`, which is then checked, or the
-        result of `explore` or `workload`. It may also assert; the assertion's message becomes the hint.
+        result of `explore`, `sweep` or `workload`. It may also assert; the assertion's message becomes the hint.
     properties : sequence
         Properties to check on the simulation (see `agentflow.always`). An exception in a node always
         fails the test.
@@ -155,6 +157,11 @@ class Grader:
         """Run a test with each seed, and stop at the first failure.
 
         `solution` names the module with our own solution, whose classes earn no points.
+
+        Raises
+        ------
+        InvalidConfig
+            If the test would not run as it does with the class in this process.
         """
         began = False
         for seed in seeds:
@@ -165,15 +172,16 @@ class Grader:
             except Stopped as error:
                 return Outcome(name, test.points, 0.0, seed, f"the class cannot be used: {error}")
             if not began:
-                process.until, began = time.monotonic() + self._limits.seconds, True
-            process.printed.clear()
+                process.prepare(test.scenario, test.properties)
+                process.connection.until, began = time.monotonic() + self._limits.seconds, True
+            process.connection.printed.clear()
             failure = self._try(test, process, seed)
             if failure is not None:
                 message = failure.message
                 end = "" if message.endswith((".", "?", "!")) else "."
                 advice = test.hint if failure.advice is None else failure.advice
                 hint = f"{message}{end} {advice}" if advice else message
-                printed = "".join(process.printed)
+                printed = "".join(process.connection.printed)
                 return Outcome(
                     name,
                     test.points,
@@ -197,35 +205,38 @@ class Grader:
         except Stopped as error:
             self._end()
             return _Failure(str(error), _sim_in(error), overview=_raft_in(error), advice="")
+        except Ungradable as error:
+            self._end()
+            raise InvalidConfig(
+                f"for the teacher: the test {test.name!r} cannot be graded, because {error}", field="tests"
+            ) from error
 
     @staticmethod
     def _run(test: Test, process: StudentProcess, seed: int) -> _Failure | None:
         try:
             return _check_result(test.scenario(process.node, seed), test)
         except Exception as error:
-            failure, raft = _failure_of(error, process), _raft_in(error)
+            failure, raft = _failure_of(error), _raft_in(error)
             if raft is not None and raft.advice:
                 failure.advice = raft.advice
             return msgspec.structs.replace(failure, overview=raft)
 
 
-def _failure_of(error: Exception, process: StudentProcess) -> _Failure:
+def _failure_of(error: Exception) -> _Failure:
     """Explain an exception that a scenario raised."""
     sim = _sim_in(error)
     raised = None if sim is None else judge_running(sim.trace, sim.trace.at)
     if raised is not None and raised.is_violated:  # the root cause of whatever the test noticed
         return _Failure(_first_line(raised.explanation), sim, raised.explanation, advice="")
     for each in (error, error.__cause__):
-        if isinstance(each, MissingAttribute) and each.name and process.defines(each.name):
-            return _Failure(
-                refusal(f"use the method, property or class attribute {each.name!r}"), sim, advice=""
+        if isinstance(each, AttributeError) and is_mirror(each.obj):
+            owner = (
+                "the node"
+                if has_callbacks(type(each.obj))
+                else getattr(each.obj, "__name__", type(each.obj).__name__)
             )
-    # Python raises this when a base class is a bound method, as `StudentProcess.node` is.
-    if isinstance(error, TypeError) and str(error) == "method expected 2 arguments, got 3":
-        return _Failure(refusal("subclass the class"), sim, advice="")
-    if isinstance(error.__cause__, MissingAttribute):  # a property read the attribute
-        return _Failure(str(error.__cause__), sim)
-    if isinstance(error, AssertionError | AgentflowError | MissingAttribute):
+            return _Failure(f"{owner} has no attribute {each.name!r}, and this test looks at it", sim)
+    if isinstance(error, AssertionError | AgentflowError):
         return _Failure(_first_line(str(error)) or "an assertion of the test does not hold", sim, str(error))
     # Either the class lacks something that the test expects, or the test has a bug.
     text = f"the test could not continue: {type(error).__name__}: {error}"
@@ -233,10 +244,12 @@ def _failure_of(error: Exception, process: StudentProcess) -> _Failure:
 
 
 def _check_result(made: Any, test: Test) -> _Failure | None:
-    """Check the simulation, exploration or workload that a scenario returned."""
+    """Check the simulation, exploration, sweep or workload that a scenario returned."""
     if isinstance(made, Simulation):
         verdict = made.check(*test.properties, decisions=test.decisions)
         return None if verdict else _Failure(_first_line(verdict.explanation), made, verdict.explanation)
+    if hasattr(made, "columns"):
+        return _check_sweep(made, test)
     if made is None or bool(made):
         return None
     if isinstance(made, WorkloadResult):  # its last messages are only the final reads, so they are not drawn
@@ -244,6 +257,22 @@ def _check_result(made: Any, test: Test) -> _Failure | None:
     return _Failure(
         _first_line(str(getattr(made, "explanation", made))), getattr(made, "sim", None), str(made)
     )
+
+
+def _check_sweep(table: Any, test: Test) -> _Failure | None:
+    if not {"seed", "verdict", "explanation"} <= set(table.columns):
+        raise Ungradable(
+            "it returns a table that is not a sweep's; return the whole sweep, or assert what must hold"
+        )
+    if test.properties or test.decisions is not None:
+        raise Ungradable(
+            "a finished sweep cannot be checked again; give properties= and decisions= to the sweep"
+        )
+    for row in table[table.verdict != "ok"].itertuples():
+        return _Failure(
+            f"with seed {row.seed} of the sweep, {_first_line(row.explanation)}", None, row.explanation
+        )
+    return None
 
 
 def _first_line(text: str) -> str:

@@ -6,17 +6,16 @@ therefore works with any solution's message format, and depends only on the seed
 
 from __future__ import annotations
 
-import functools
-import inspect
 import itertools
 import math
 import random
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from agentflow.check.properties import Property
-from agentflow.core.context import Context, state_of
 from agentflow.core.record import Record
+from agentflow.labs.exercises.mirrors import apply
+from agentflow.labs.exercises.student_clock import with_unwatched_clock
 from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.explore import explore
 from agentflow.simulation.simulation import Simulation, world_of
@@ -135,7 +134,7 @@ def every_order(
     A violation counts only if a simulation reproduces it: the search replays a node's events, and a node
     that reads the real clock behaves differently each time.
     """
-    _confirm(explore(dict.fromkeys(names, node), do, [holds], seed=seed, **bounds), holds)
+    _confirm(explore(dict.fromkeys(names, untimed(node)), do, [holds], seed=seed, **bounds), holds)
 
 
 def stage(holds: Property, states: int, **arguments: Any) -> Exploration:
@@ -146,36 +145,11 @@ def stage(holds: Property, states: int, **arguments: Any) -> Exploration:
 
 
 def untimed(node: Any) -> Any:
-    """Return a node class whose reads of `ctx.now` a search does not notice, as with a class in a student process.
+    """Return a node class whose reads of `ctx.now` a search does not notice.
 
     A search that notices them fires timers only when they are due, and refuses to switch off nodes or timers.
     """
-    if not isinstance(node, type):  # a factory of proxies
-        return node
-
-    def wrap(handler: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(handler)
-        def wrapper(*args: Any, **kwargs: Any) -> Any:
-            return handler(
-                *(_UntimedContext(each) if isinstance(each, Context) else each for each in args), **kwargs
-            )
-
-        return wrapper
-
-    methods = inspect.getmembers_static(node, inspect.isfunction)
-    return type(
-        node.__name__, (node,), {name: wrap(each) for name, each in methods if name.startswith("on_")}
-    )
-
-
-class _UntimedContext:
-    def __init__(self, ctx: Context) -> None:
-        self._ctx = ctx
-
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):  # copy and pickle look for their hooks before `_ctx` is set
-            raise AttributeError(name)
-        return getattr(state_of(self._ctx) if name == "now" else self._ctx, name)
+    return apply(with_unwatched_clock, node)
 
 
 def _confirm(found: Exploration, holds: Property) -> None:

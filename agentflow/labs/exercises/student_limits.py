@@ -8,25 +8,22 @@ from __future__ import annotations
 
 import contextlib
 import io
-import linecache
-import os
 import signal
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any, Final
 
+from agentflow.core.callback_guard import Guard
 from agentflow.runtime.class_warnings import NO_INPUT, no_waiting
 
-__all__ = ["Output", "Stopped", "limit_memory", "limited", "set_limits"]
+__all__ = ["LimitGuard", "Output", "Stopped", "limit_memory", "limited", "set_limits"]
 
 _STARTS_PROCESSES: Final = frozenset(
     {"os.exec", "os.fork", "os.forkpty", "os.posix_spawn", "os.spawn", "os.system", "subprocess.Popen"}
 )
-_INTERNAL_FILES: Final = (__file__, os.path.dirname(os.__file__))
-"""The paths whose frames are skipped when looking for the student's line."""
 
 
 class _State:
@@ -35,26 +32,19 @@ class _State:
     seconds = 0.0
     """The CPU limit of the running student code; 0 while none is running."""
     may_sleep = False
-    line = ""
 
 
 class Stopped(Exception):
     """The student's code exceeded a limit or made a forbidden call."""
 
-    def __init__(self, words: str) -> None:
-        super().__init__(words)
-        frame: FrameType | None = sys._getframe(1)
-        while frame is not None and frame.f_code.co_filename.startswith(_INTERNAL_FILES):
-            frame = frame.f_back
-        if frame is not None:
-            name, number = frame.f_code.co_name, frame.f_lineno
-            text = linecache.getline(frame.f_code.co_filename, number, frame.f_globals).strip()
-            _State.line = f"{name}, line {number}: {text}"
 
+class LimitGuard(Guard):
+    """Gives each callback the whole CPU limit, however many one request runs."""
 
-def stopped_at() -> str:
-    """Return the line at which the student's code was last stopped."""
-    return _State.line
+    def call(self, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
+        """Return `function(*args)`."""
+        _alarm(_State.seconds)
+        return function(*args)
 
 
 class Output(io.TextIOBase):

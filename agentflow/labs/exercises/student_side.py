@@ -6,8 +6,8 @@ and the time.
 
 from __future__ import annotations
 
-import functools
 import os
+import pickle
 import random
 import sys
 from collections.abc import Callable
@@ -15,13 +15,12 @@ from pathlib import Path
 from types import FunctionType
 from typing import Any, BinaryIO
 
+import msgspec
+
 from agentflow.check.shared_state import SharedState
-from agentflow.core.callbacks import CallbackMachine, callbacks
-from agentflow.core.context import Context, state_of
-from agentflow.core.machine import Answer, Local, Note, Received, Send
-from agentflow.core.stable import Stable, written
-from agentflow.labs.exercises.pickling import dumps_in_student, loads_in_student
-from agentflow.labs.exercises.student_limits import Output, limit_memory, limited, set_limits, stopped_at
+from agentflow.labs.exercises.class_outline import constants_of, fingerprint, outline_of
+from agentflow.labs.exercises.student_limits import Output, limit_memory, limited, set_limits
+from agentflow.labs.exercises.student_node import Solution, StudentNode
 
 __all__ = ["bytecode_of", "serve"]
 
@@ -58,13 +57,15 @@ class Nodes:
         self.output = Output(output)
         self.make: Callable[[], Any] = dict
         self.shared_state = SharedState(dict)
-        self.machines: dict[int, CallbackMachine] = {}
+        self.common = Solution()
+        self._exports, self._objects = self.common.exports, self.common.objects
+        self._defined: list[tuple[str, SharedState]] = []
 
     # --- the class ----------------------------------------------------------------------------------------
 
     def take(self, pickled: bytes) -> None:
         """Load the class from its pickle."""
-        self.make = loads_in_student(pickled)
+        self.make = pickle.loads(pickled)
         self.shared_state = SharedState(self.make)
 
     def look(self, cells: list[str], name: str, file: str, seconds: float) -> str:
@@ -81,126 +82,89 @@ class Nodes:
         """Return the modules that define the class, the classes nested in it, and their bases."""
         return [each.__module__ for each in _classes_in(self.make)]
 
-    def defines(self, name: str) -> bool:
-        """Return whether one of those classes defines a name."""
-        return any(name in vars(each) for each in _classes_in(self.make))
-
     def bytecode(self) -> list[bytes]:
         """Return the bytecode of their methods."""
         return bytecode_of(self.make)
 
-    def shared(self) -> str:
-        """Return the name of a variable that all nodes share and one of them changed, and reset it."""
+    def shared(self) -> tuple[str, str]:
+        """Name a variable that all nodes share and one has changed, and an object of the test that has; reset both."""
         self.output.forget()
-        name = self.shared_state.changed()
+        name, borrowed = self.shared_state.changed(), ""
         self.shared_state.restore()
-        return name
+        for what, state in (*self._defined, *self.common.borrowed):
+            if state.has_changed():
+                borrowed = what or repr(state.changed())
+                state.restore()
+        self.common.borrowed.clear()
+        return name, borrowed
 
-    # --- events ---------------------------------------------------------------------------------
+    # --- mirrors ------------------------------------------------------------------------------------------
 
-    def advance(self, number: int, events: list[bytes]) -> Any:
-        """Replay pickled events on a node, starting it with the first if it is new; return the result of the last."""
-        done = None
-        for event in events:
-            handle: Callable[..., Any] = self._call if number in self.machines else self._begin
-            random.seed(event)  # keeps a node deterministic even if it uses the global generator
-            done = handle(number, *loads_in_student(event))
-            if number not in self.machines:  # it raised
-                break
-        return done
+    def solution(self) -> bytes:
+        """Return the class."""
+        return self._exports.dumps((None, self.make))
 
-    def _begin(
-        self,
-        number: int,
-        part: str,
-        name: str,
-        peers: tuple[str, ...],
-        weights: dict[str, Any],
-        calls: int,
-        incarnation: int,
-        now: float,
-        rng_state: Any,
-        stable: dict[Any, Any],
-    ) -> Any:
-        """Start or restart a node, of the class or of its nested class `part`."""
-        make = getattr(self.make, part) if part else self.make
-        rng = random.Random()
-        rng.setstate(rng_state)
-        stored: dict[Any, Any] = {}
-        if stable:
-            written(stored, Stable({}).changes(stable))
-        context = functools.partial(Context, weights=weights)
+    def outline(self, number: int) -> bytes:
+        """Describe a class, in JSON."""
+        return msgspec.json.encode(outline_of(self._exports.objects[number], self._exports.number))
+
+    def constants(self, number: int) -> bytes:
+        """Return the constants of a class."""
+        return self._exports.dumps((None, constants_of(self._exports.objects[number])))
+
+    def find(self, module: str, name: str, mark: str) -> int | None:
+        """Return the number of a class of the teacher's, if the solution has it already."""
+        for each in (*self.shared_state.objects.values(), getattr(sys.modules.get(module), name, None)):
+            if isinstance(each, type) and each.__name__ == name and fingerprint(each) == mark:
+                return self._exports.number(each)
+        return None
+
+    def define(self, pickled: bytes, is_watched: bool) -> int:
+        """Load a class or function of a test, and return its number."""
         with limited(self.seconds):
-            machine = callbacks(make, (name, *peers), rng, context=context)(
-                name, stored, incarnation, now, calls
-            )
-        self.machines[number] = machine
-        return self._done(number)
+            code = self._exports.loads(pickled)
+        if is_watched:
+            self._defined.append(("", SharedState(code, without=self.shared_state.objects)))
+        return self._exports.number(code)
 
-    def _call(
-        self,
-        number: int,
-        kind: str,
-        args: tuple[Any, ...],
-        known: tuple[float, tuple[str, ...], dict[str, float]] | None,
-    ) -> Any:
-        """Call a callback of a node.
+    # --- nodes and searches -------------------------------------------------------------------------------
 
-        `known` holds the time, the peers and the timers. It is None for a crash.
-        """
-        machine = self.machines[number]
-        now = machine.ctx.now
-        if known is not None:
-            now, machine.ctx.peers, state_of(machine.ctx).timers = known
+    def advance(self, number: int, steps: list[bytes]) -> tuple[Any, ...]:
+        """Run steps on a node, which the first creates if it is new; return the last result, and the attributes."""
+        if number not in self._objects:
+            self._objects[number] = StudentNode(self.common)
+        node = self._objects[number]
         with limited(self.seconds):
-            if kind == "message":
-                machine.handle(Received(*args), now)
-            elif kind == "local":
-                machine.handle(Local(*args), now)
-            elif kind == "timer":
-                machine.fire(args[0], now)
-            else:
-                machine.on_crash()
-        return self._done(number)
+            results = [_attempt(step, node.run, step) for step in steps]
+            return self._exports.dumps(results[-1], node.known), *node.report()
+
+    def begin_search(self, number: int, setting: bytes) -> None:
+        """Create a search."""
+        from agentflow.labs.exercises.student_search import StudentSearch
+
+        self._objects[number] = StudentSearch(self.common, *self._exports.loads(setting))
+
+    def search(self, number: int, call: bytes) -> bytes:
+        """Call a method of a search."""
+        with limited(self.seconds):
+            name, *args = self._exports.loads(call)
+            return self._exports.dumps(_attempt(call, getattr(self._objects[number], name), *args))
 
     def forget(self, numbers: list[int]) -> None:
-        """Free nodes that the grader has no reference to."""
-        for number in numbers:
-            if number in self.machines:
-                self._drop(self.machines.pop(number))
+        """Free the nodes and searches that the grader has no reference to."""
+        with limited(self.seconds):
+            for number in numbers:
+                if isinstance(gone := self._objects.pop(number, None), StudentNode):
+                    gone.close()
 
-    def _drop(self, machine: CallbackMachine) -> None:
-        """Discard a node's suspended callbacks, whose `finally` blocks are the student's code."""
-        if machine.is_waiting:
-            with limited(self.seconds):
-                machine.drop_waiting()
 
-    def _done(self, number: int) -> Any:
-        """Return the node's effects, timers, attributes, failure, output and last call, and whether it waits."""
-        machine = self.machines[number]
-        state = state_of(machine.ctx)
-        effects, state.effects = state.effects, []
-        encoded: list[tuple[Any, ...]] = []
-        for effect in effects:
-            if type(effect) is Send:
-                encoded.append(("send", effect.to, effect.message, None, effect.call))
-            elif type(effect) is Answer:
-                encoded.append(("answer", effect.token, effect.result))
-            elif type(effect) is Note:
-                if effect.kind == "error" and effect.payload["error"].startswith("Stopped: "):
-                    effect.payload["line"] = stopped_at()
-                encoded.append(("note", effect.kind, effect.payload))
-        if machine.broken:
-            self._drop(self.machines.pop(number))
-        return (
-            encoded,
-            state.timers,
-            {} if machine.broken else vars(machine.node),
-            machine.broken,
-            self.output.take(),
-            state.calls,
-            machine.is_waiting,
-        )
+def _attempt(request: bytes, function: Callable[..., Any], *args: Any) -> tuple[BaseException | None, Any]:
+    """Return the exception or the result of a call."""
+    random.seed(request)  # keeps a node deterministic even if it uses the global generator
+    try:
+        return None, function(*args)
+    except BaseException as error:  # the grader raises it again
+        return error, None
 
 
 # --- the protocol ---------------------------------------------------------------------------
@@ -220,35 +184,16 @@ def serve() -> None:
     limit_memory(settings["megabytes"])
     while (asked := _read_request(inlet)) is not None:
         what, *args = asked
+        failure, answer, nodes.common.work_s = "", None, 0.0
         try:
-            answer = ("", getattr(nodes, what)(*args))
-            data = _encode_response(answer)
+            answer = getattr(nodes, what)(*args)
         except BaseException as error:  # SystemExit too
-            data = dumps_in_student((f"{type(error).__name__}: {error}", None))
+            failure = f"{type(error).__name__}: {error}"
+        data = pickle.dumps((failure, answer, nodes.output.take(), nodes.common.work_s))
         outlet.write(len(data).to_bytes(4, "big") + data)
         outlet.flush()
 
 
 def _read_request(inlet: BinaryIO) -> Any:
     size = inlet.read(4)
-    return loads_in_student(inlet.read(int.from_bytes(size, "big"))) if size else None
-
-
-def _encode_response(answer: tuple[str, Any]) -> bytes:
-    """Serialize a reply. An attribute that cannot be serialized is replaced by the name of its type."""
-    try:
-        return dumps_in_student(answer)
-    except Exception:
-        if not isinstance(answer[1], tuple):
-            raise
-        encoded, timers, attributes, *rest = answer[1]
-        shown = {name: value if _is_data(value) else repr(type(value)) for name, value in attributes.items()}
-        return dumps_in_student(("", (encoded, timers, shown, *rest)))
-
-
-def _is_data(value: Any) -> bool:
-    try:
-        dumps_in_student(value)
-    except Exception:
-        return False
-    return True
+    return pickle.loads(inlet.read(int.from_bytes(size, "big"))) if size else None

@@ -21,6 +21,13 @@ def answers(node, seed):
     return sim
 
 
+TWO_ROLES = """
+class Sender:
+    def on_local(self, msg, ctx): ...
+class Receiver:
+    def on_message(self, msg, source, ctx):
+        raise NotImplementedError
+"""
 TESTS = [Test("one seed", answers, seeds=[1]), Test("several seeds", answers, points=2, seeds=[1, 2])]
 ECHO = Exercise(name="echo", statement="Answer.", skeleton=Echo, tests=TESTS)
 
@@ -87,6 +94,10 @@ def test_a_test_that_is_wrong_itself_fails_in_words():
     [
         ({"name": "week 1/echo"}, "letters, digits, - and _"),
         ({"skeleton": "x = 1"}, "the skeleton has no class"),
+        ({"skeleton": TWO_ROLES}, "nest Sender and Receiver in one class"),
+        ({"tests": [Test("t", lambda seed: None)]}, r"def scenario\(node, seed\)"),
+        ({"tests": [Test("t", lambda node, seed: (yield))]}, "every solution would pass"),
+        ({"tests": [Test("t", answers, seeds=iter([1]))]}, "give a range or a list"),
         ({"tests": []}, "tests need unique names"),
         ({"tests": [TESTS[0], TESTS[0]]}, "tests need unique names"),
     ],

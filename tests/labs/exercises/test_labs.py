@@ -304,9 +304,7 @@ def test_the_grades_flag_a_renamed_copy_of_our_solution(tmp_path):
 
 
 def hint_of(scenario):
-    node = class_of(
-        "class N:\n    def on_start(self, ctx): self.hash = hash('a')\n    def value(self): ...", "N"
-    )
+    node = class_of("class N:\n    def on_start(self, ctx): self.hash = hash('a')", "N")
     tests = [exercises.Test("only", lambda node, seed: scenario(node))]
     return (
         exercises.Exercise(name="n", statement="Start.", skeleton="class N: ...", tests=tests)
@@ -317,25 +315,6 @@ def hint_of(scenario):
 
 def started(node):
     return af.Simulation(seed=0, nodes={"a": node}).run_for(1).node("a")
-
-
-def subclass(node):
-    class Child(node):
-        pass
-
-
-@pytest.mark.parametrize(
-    "scenario",
-    [
-        lambda node: started(node).value(),
-        lambda node: setattr(started(node), "hash", 1),
-        lambda node: started(lambda: node(3)),
-        subclass,
-    ],
-    ids=["method", "assignment", "argument", "subclass"],
-)
-def test_a_scenario_that_needs_the_object_itself_gets_a_hint_for_the_teacher(scenario):
-    assert hint_of(scenario).startswith("for the teacher")
 
 
 def test_hashes_are_the_same_in_every_check(monkeypatch):

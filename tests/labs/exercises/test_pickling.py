@@ -1,19 +1,17 @@
 """What a student's process says is read as data, and none of its code runs."""
 
+import copy
+import os
 import pickle
-from collections import namedtuple
+from collections import OrderedDict, defaultdict, deque, namedtuple
 from dataclasses import dataclass, field
-from enum import Enum, StrEnum
+from enum import Enum, Flag, IntEnum, StrEnum
 
 import msgspec
 import pytest
 
-from agentflow.labs.exercises.pickling import (
-    dumps_in_grader,
-    dumps_in_student,
-    loads_in_grader,
-    loads_in_student,
-)
+from agentflow.labs.exercises.grader_side import Limits, StudentProcess
+from agentflow.labs.exercises.pickling import loads
 
 Ballot = namedtuple("Ballot", "number name")
 
@@ -32,53 +30,128 @@ class Vote:
     kinds: set = field(default_factory=set)
 
 
-class Entry(msgspec.Struct):
-    term: int
-
-
 class Log(list):
     pass
 
 
-@pytest.mark.parametrize(
-    "value",
-    [
-        Vote(Ballot(3, "a"), {Kind.ASK}),
-        {Ballot(1, "b"): [Urgent.NOW]},
-        Entry(7),
-        Log([1, 2]),
-        {"seen": {(1, "a")}, "of": frozenset("ab")},
-    ],
-)
-def test_a_value_comes_back_to_the_student_as_it_was(value):
-    seen = loads_in_grader(dumps_in_student(value))
-    back = loads_in_student(dumps_in_grader(seen))
-    assert back == value
-    assert type(back) is type(value)
+class Level(IntEnum):
+    LOW = 1
 
 
-def test_a_test_reads_attributes_of_a_class_that_only_the_student_has():
-    seen = loads_in_grader(dumps_in_student(Vote(Ballot(3, "a"), {Kind.ASK})))
-    assert (seen.ballot.number, seen.ballot, [each.value for each in seen.kinds]) == (3, (3, "a"), ["ask"])
-    assert type(seen) is not Vote
-    assert repr(seen).startswith("Vote(ballot=Ballot(")
-    assert seen == loads_in_grader(dumps_in_student(Vote(Ballot(3, "a"), {Kind.ASK})))
-    assert loads_in_grader(dumps_in_student(Entry(7))).term == 7
+class Rights(Flag):
+    READ, WRITE = 1, 2
 
 
-def test_code_becomes_a_thing_that_cannot_be_called():
-    seen = loads_in_grader(dumps_in_student({"later": print}))
-    with pytest.raises(LookupError, match="print is only in the student's process"):
-        seen["later"]()
+class Colour(str, Enum):  # noqa: UP042 - students write this
+    RED = "red"
+
+
+@dataclass(frozen=True, order=True, slots=True)
+class Stamp:
+    time: int
+    note: str = field(default="", compare=False)
+
+
+class Clock:
+    __slots__ = ("times",)
+
+    def __init__(self, **times):
+        self.times = times
+
+    def __eq__(self, other):
+        return self.times == other.times
+
+    def __hash__(self):
+        return len(self.times)
+
+    def __repr__(self):
+        return f"<clock {self.times}>"
+
+    def tick(self, name):
+        self.times[name] += 1
+
+
+class Full(LookupError):
+    def __init__(self, size, limit):
+        super().__init__(f"{size} of {limit}")
 
 
 class Attack:
     def __reduce__(self):
-        return eval, ("1 / 0",)
+        return os.getpid, ()
+
+
+VALUES = [
+    Vote(Ballot(3, "a"), {Kind.ASK}),
+    {Ballot(1, "b"): [Urgent.NOW, Level.LOW, Colour.RED, Rights.READ | Rights.WRITE]},
+    Log([1, 2]),
+    {"seen": {(1, "a")}, "of": frozenset("a")},
+    {Stamp(1, "x"): deque([1], maxlen=2)},
+    {Clock(a=1)},
+    defaultdict(list, a=[OrderedDict(b=1)]),
+]
+
+
+class Solution:
+    values, Stamp, Clock, Full = VALUES, Stamp, Clock, Full
+
+    @staticmethod
+    def has(position, value):
+        return value == VALUES[position] and repr(value) == repr(VALUES[position])
+
+    @staticmethod
+    def code():
+        return os.getpid, Attack()
+
+    @staticmethod
+    def entry():
+        return msgspec.defstruct("Entry", ["term"])(7)
+
+    @staticmethod
+    def fill():
+        raise Full(3, 2)
+
+
+@pytest.fixture(scope="module")
+def solution():
+    process = StudentProcess(Limits())
+    try:
+        process.take(Solution)
+        yield process.node
+    finally:
+        process.close()
+
+
+@pytest.mark.parametrize("position", range(len(VALUES)))
+def test_a_value_looks_the_same_in_the_grader_and_comes_back_as_it_was(position, solution):
+    seen = solution.values[position]
+    assert (repr(seen), str(seen)) == (repr(VALUES[position]), str(VALUES[position]))
+    assert copy.deepcopy(seen) == seen
+    assert solution.has(position, seen)
+
+
+def test_a_test_reads_attributes_of_a_class_that_only_the_student_has(solution):
+    seen = solution.values[0]
+    assert (seen.ballot.number, seen.ballot, [each.value for each in seen.kinds]) == (3, (3, "a"), ["ask"])
+    assert type(seen) is not Vote
+    assert solution.entry().term == 7
+
+
+def test_a_mirror_compares_changes_and_raises_as_its_class_does(solution):
+    assert solution.Stamp(1, "x") == solution.Stamp(1, "y") < solution.Stamp(2)
+    clock = solution.Clock(a=1)
+    clock.tick("a")
+    assert clock.times == {"a": 2}
+    with pytest.raises(solution.Full, match="3 of 2"):
+        solution.fill()
+
+
+def test_code_runs_only_in_the_students_process(solution):
+    getpid, attack = solution.code()
+    assert getpid() != os.getpid()
+    assert type(attack).__name__ == "Attack"
 
 
 def test_a_pickle_that_calls_something_is_refused():
-    with pytest.raises(pickle.UnpicklingError, match="eval is not data"):
-        loads_in_grader(pickle.dumps(Attack()))
-    with pytest.raises(LookupError):
-        loads_in_grader(dumps_in_student(Attack()))
+    with pytest.raises(pickle.UnpicklingError, match="getpid is not data"):
+        loads(pickle.dumps(Attack()), str)

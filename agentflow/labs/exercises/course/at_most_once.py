@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from agentflow.labs.exercises.exercise import Exercise, Test
-from agentflow.labs.exercises.grader_side import nested
-from agentflow.labs.exercises.schedules import stage
+from agentflow.labs.exercises.schedules import stage, untimed
 from agentflow.labs.exercises.testbed import LIMITS, LINEARIZABLE, Testbed, has_replies
 
 STATEMENT = """
@@ -69,8 +68,8 @@ CLIENTS = ("c1", "c2", "c3")
 
 
 def _nodes(node: Any, clients: int = 3, servers: int = 1) -> dict[str, Any]:
-    named = dict.fromkeys(CLIENTS[:clients], nested(node, "Client"))
-    return named | dict.fromkeys(("s1", "s2")[:servers], nested(node, "Server"))
+    named = dict.fromkeys(CLIENTS[:clients], node.Client)
+    return named | dict.fromkeys(("s1", "s2")[:servers], node.Server)
 
 
 def _basics(node: Any, seed: int) -> None:
@@ -153,7 +152,8 @@ def _every_order(node: Any, seed: int) -> None:
     def has_stale_call(state: Any) -> bool:
         return has_replies(1)(state) and any(each.source == "c1" for each in state.messages)
 
-    nodes, first = _nodes(node, clients=2), [("c1", ("append", 0, "x"))]
+    nodes = {name: untimed(each) for name, each in _nodes(node, clients=2).items()}
+    first = [("c1", ("append", 0, "x"))]
     found = stage(
         LINEARIZABLE, 300, nodes=nodes, do=first, goal=has_stale_call, timeouts=1, duplicate=1, seed=seed
     )

@@ -6,7 +6,6 @@ from typing import Any
 
 from agentflow.core.record import Record
 from agentflow.labs.exercises.exercise import Exercise, Test
-from agentflow.labs.exercises.grader_side import nested
 from agentflow.labs.exercises.schedules import stage, untimed
 from agentflow.labs.exercises.testbed import LIMITS, LINEARIZABLE, STOPPED, Testbed, has_replies
 
@@ -73,8 +72,8 @@ CLIENTS = ("c1", "c2")
 
 
 def _nodes(node: Any, servers: int) -> dict[str, Any]:
-    named = {f"s{number}": nested(node, "Server") for number in range(1, servers + 1)}
-    return {"v": nested(node, "ViewService"), **named, **dict.fromkeys(CLIENTS, nested(node, "Client"))}
+    named = {f"s{number}": node.Server for number in range(1, servers + 1)}
+    return {"v": node.ViewService, **named, **dict.fromkeys(CLIENTS, node.Client)}
 
 
 class _Service(Testbed):

@@ -9,7 +9,6 @@ from typing import Any
 from agentflow._util.text import short_repr
 from agentflow.core.record import Record
 from agentflow.labs.exercises.exercise import Exercise, Test
-from agentflow.labs.exercises.grader_side import nested
 from agentflow.labs.exercises.testbed import LIMITS, STOPPED, Testbed
 
 STATEMENT = """
@@ -94,8 +93,8 @@ class _Cluster(Testbed):
 
     def __init__(self, node: Any, seed: int, groups: int = 2) -> None:
         self.groups = [f"g{number}" for number in range(1, groups + 1)]
-        nodes = dict.fromkeys(_members(*self.groups), nested(node, "Server"))
-        nodes |= {"controller": nested(node, "Controller"), **dict.fromkeys(CLIENTS, nested(node, "Client"))}
+        nodes = dict.fromkeys(_members(*self.groups), node.Server)
+        nodes |= {"controller": node.Controller, **dict.fromkeys(CLIENTS, node.Client)}
         super().__init__(seed, nodes, map(_members, self.groups))
         self.owners = _configure(self, "join", "g1")
         self.each_shard("c1", "append")
@@ -130,7 +129,7 @@ def _configure(bed: Testbed, *request: Any) -> list[str]:
 
 
 def _balance(node: Any, seed: int) -> None:
-    bed = Testbed(seed, {"controller": nested(node, "Controller")})
+    bed = Testbed(seed, {"controller": node.Controller})
     joined, owners = ["g1"], _configure(bed, "join", "g1")
     for _ in range(40):
         before, group = owners, f"g{bed.rng.randint(1, 8)}"

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from agentflow.labs.exercises.exercise import Exercise, Test
-from agentflow.labs.exercises.grader_side import nested
 from agentflow.labs.exercises.testbed import LIMITS, STOPPED, Testbed
 
 STATEMENT = """
@@ -77,7 +76,7 @@ CLIENTS = ("c1", "c2", "c3")
 def _store(node: Any, seed: int, size: int = 3) -> tuple[Testbed, list[str]]:
     """Return a testbed whose clients have found the leader, and its servers, the leader first."""
     servers = [f"s{number}" for number in range(1, size + 1)]
-    nodes = dict.fromkeys(servers, nested(node, "Server")) | dict.fromkeys(CLIENTS, nested(node, "Client"))
+    nodes = dict.fromkeys(servers, node.Server) | dict.fromkeys(CLIENTS, node.Client)
     bed = Testbed(seed, nodes, [servers])
     for client in CLIENTS:
         bed.call(client, "append", 0)
