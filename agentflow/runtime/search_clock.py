@@ -16,6 +16,11 @@ __all__ = ["SearchClock", "cpu_time", "running_clock"]
 
 cpu_time: Final[Callable[[], float]] = getattr(time, "thread_time", time.monotonic)
 
+REMOTE_MARGIN: Final = 1.5
+"""How much more time a search with remote nodes gets. Each switch of process leaves the CPU's caches cold, which cost
+the library's algorithms up to a third of their random orders.
+"""
+
 running_clock: Final[ContextVar[SearchClock | None]] = ContextVar("agentflow.search_clock", default=None)
 
 
@@ -42,7 +47,7 @@ class SearchClock:
         """Read the clock."""
         if self._correction is not None:
             # Remote nodes cannot be sent to other processes, so this one does the work of them all.
-            return (cpu_time() - self._cpu_began + self._correction) / self._processes
+            return (cpu_time() - self._cpu_began + self._correction) / (REMOTE_MARGIN * self._processes)
         return self.wall_s if self._is_wall else cpu_time() - self._cpu_began
 
     @property

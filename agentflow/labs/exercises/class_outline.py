@@ -160,9 +160,10 @@ def _own(kind: type) -> dict[str, Any]:
 def _is_written(name: str, member: Any) -> bool:
     if name in _OF_THE_MIRROR or name == "_abc_impl" or isinstance(member, types.MemberDescriptorType):
         return False
-    if inspect.isfunction(member):
-        code = getattr(inspect.unwrap(member), "__code__", member.__code__)
-        if code.co_qualname.startswith(("__create_fn__", "namedtuple.", "Enum.", "Flag.")):
+    if isinstance(member, types.FunctionType | classmethod):
+        wrapper: Any = member
+        code = getattr(inspect.unwrap(wrapper), "__code__", None)
+        if code and code.co_qualname.startswith(("__create_fn__", "namedtuple.", "Enum.", "Flag.")):
             return False
     if name.startswith("_") and name.endswith("_"):
         return name.startswith("__") and callable(member) and hasattr(type(member), "__get__")

@@ -7,6 +7,7 @@ constructor, methods and properties run in the student process. The mirror of a 
 
 from __future__ import annotations
 
+import abc
 import collections
 import copy
 import dataclasses
@@ -70,6 +71,7 @@ class Mirrors:
         self._teacher_code = TeacherCode(connection, teachers, package, self._number_of)
         self._outlines: dict[int, Outline] = {}
         self._classes: dict[int, Any] = {}
+        self._references: dict[int, Any] = {}
         self.links = Links(connection, self._reduce, self._resolve)
 
     def __reduce__(self) -> NoReturn:
@@ -113,9 +115,10 @@ class Mirrors:
     def _resolve(self, number: int, kind: int | None = None, name: str = "") -> Any:
         """Return the class with a number or, given the number of its class, a reference to an object."""
         if kind is not None:
-            made = object.__new__(self._mirror(kind, is_reference=True))
-            vars(made).update({_NUMBER: number, "__name__": name})
-            return made
+            if number not in self._references:
+                made = self._references[number] = object.__new__(self._mirror(kind, is_reference=True))
+                vars(made).update({_NUMBER: number, "__name__": name})
+            return self._references[number]
         if number in self._teacher_code.sent:
             return self._teacher_code.sent[number]
         own = self._teacher_code.classes.get(self._outline(number).fingerprint)
@@ -143,6 +146,8 @@ class Mirrors:
             bases = [*filter(is_mirror, bases), own]  # for `isinstance` with the teacher's base class
         members = self.links.request("constants", number) if outline.form in ENUMS else {}
         made = self._classes[number] = _empty_class(outline, tuple(bases), members)
+        if isinstance(own, abc.ABCMeta):
+            own.register(made)
         namespace = {name: self._member(made, name, outline) for name in outline.members}
         namespace |= {"__module__": _MODULE, "__mirrors__": self, _NUMBER: number}
         if outline.form in ENUMS:  # a member's own attributes, which its `__init__` sets

@@ -17,6 +17,7 @@ from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.context import ATOMS, Context
 from agentflow.core.fixed_draws import FixedDraws
 from agentflow.core.machine import Answer, Effect, Event, Note, Persist, Persisted, Send
+from agentflow.core.references import other_references
 from agentflow.labs.exercises.connection import Connection, Stopped, Ungradable
 from agentflow.labs.exercises.pickling import dumps, flat, loads, refill
 from agentflow.labs.exercises.remote_search import RemoteSearch
@@ -59,7 +60,10 @@ class Links:
         try:
             return loads(data, self._resolve, known)
         except Exception as error:  # the bytes are the student's, so anything may be wrong with them
-            raise Stopped(f"a value of the nodes cannot be read: {type(error).__name__}: {error}") from error
+            raise Ungradable(
+                f"a value of the solution cannot be copied ({type(error).__name__}: {error}); run the test with "
+                "exercise.replay"
+            ) from error
 
     def result(self, data: bytes, known: Sequence[Any] = ()) -> Any:
         """Return the result of the student's code, or raise its exception."""
@@ -233,7 +237,10 @@ class NodeLink:
     def _show(self, node: Any, same: Sequence[str]) -> None:
         """Update the mirror. The attributes in `same` are the objects that they were, and a test may hold on to them."""
         shown, new = vars(node), self.links.loads(self.attributes, (node, *self._known))
-        new.update({name: refill(shown[name], new[name]) for name in same if name in shown})
+        for name in same:
+            # Copying the items costs as much as unpickling them, and few tests keep an attribute.
+            if name in shown and other_references(box := [shown.pop(name)]):
+                new[name] = refill(box[0], new[name])
         shown.clear()
         shown.update(new)
         if not self._known:  # the properties of a search only read

@@ -27,6 +27,7 @@ from agentflow._util.slots import slot_values
 from agentflow.core.context import Context
 from agentflow.core.machine import Event
 from agentflow.core.stable import Remembered
+from agentflow.errors.user_code import is_library_module
 
 __all__ = [
     "CONTAINERS",
@@ -206,7 +207,11 @@ def _method(function: Any, owner: Any) -> Any:
     return types.MethodType(function, owner)
 
 
-_BUILDERS: Final = {each.__name__: each for each in (_blank, _fill, _array, _view, _method)}
+def _singleton(name: str) -> Any:
+    return {"NotImplemented": NotImplemented, "Ellipsis": ...}[name]
+
+
+_BUILDERS: Final = {each.__name__: each for each in (_blank, _fill, _array, _view, _method, _singleton)}
 _VIEWS: Final = (type({}.keys()), type({}.values()), type({}.items()))
 
 
@@ -255,13 +260,27 @@ class Exports:
         """Pickle a value for the grader."""
         return dumps(value, self._reduce, known)
 
+    def dumps_attributes(self, attributes: dict[str, Any], known: Sequence[Any]) -> bytes:
+        """Pickle a node's attributes. One that is nested too deeply, as a long linked list is, crosses as a text."""
+        try:
+            return self.dumps(attributes, known)
+        except RecursionError:
+            return self.dumps({name: self._shallow(each, known) for name, each in attributes.items()}, known)
+
+    def _shallow(self, value: Any, known: Sequence[Any]) -> Any:
+        try:
+            self.dumps([[[value]]], known)  # deeper than it will be
+        except RecursionError:
+            return f"<a {type(value).__name__} that is nested too deeply to copy>"
+        return value
+
     def loads(self, data: bytes, known: Sequence[Any] = ()) -> Any:
         """Unpickle a value from the grader."""
         return loads(data, self.objects.__getitem__, known, is_trusted=True)
 
     def _reduce(self, value: Any) -> tuple[Any, ...]:
         # Not `isinstance`, which would count as a use of a symbolic draw.
-        kind = type(value)
+        kind: Any = type(value)
         if issubclass(kind, type):
             return by_number, (self.number(value),)
         for base in kind.__mro__:
@@ -269,10 +288,18 @@ class Exports:
                 return self.reducers[base](value)
         if kind.__module__ == "numpy" and hasattr(kind, "tolist") and value.dtype.kind in "biufcU":
             return _array, (value.tolist(), value.dtype.str, value.shape)
-        return reduce_instance(value) or self._reference(value)
+        reduced = None if kind is object or _is_library_handle(kind) else reduce_instance(value)
+        return reduced or self._reference(value)
 
     def _reference(self, value: Any) -> tuple[Any, ...]:
         return by_number, (self.number(value), self.number(type(value)), str(getattr(value, "__name__", "")))
+
+
+@functools.lru_cache(maxsize=1024)
+def _is_library_handle(kind: Any) -> bool:
+    """Return whether a library does not copy its objects by their attributes. Those of a logger lead to all others."""
+    has_own_pickle = kind.__reduce__ is not object.__reduce__
+    return has_own_pickle and _base_of(kind) is object and is_library_module(str(kind.__module__))
 
 
 # --- pickles ----------------------------------------------------------------------------------------------
@@ -286,9 +313,13 @@ class _Pickler(pickle.Pickler):
         kind: Any = type(value)
         if id(value) in self.known:
             return _known, (self.known[id(value)],)
+        if kind is object:  # a sentinel, of which only the identity matters
+            return self.reduce(value)
         if id(value) in _BY_NAME or is_data_class(value if issubclass(kind, type) else kind):
             # The constructor of an exception may take other arguments than its `args`.
             return reduce_instance(value) if issubclass(kind, BaseException) else NotImplemented
+        if value is NotImplemented or value is ...:
+            return _singleton, (repr(value),)
         if kind is types.MethodType:
             return _method, (value.__func__, value.__self__)
         return self.reduce(value)

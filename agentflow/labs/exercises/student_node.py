@@ -79,7 +79,7 @@ class StudentNode:
         before, now = self._reported, dict(attributes_of(self.node))
         self._reported = now
         same = [name for name, each in now.items() if type(each) not in ATOMS and before.get(name) is each]
-        return self._solution.exports.dumps(now, self.known), same
+        return self._solution.exports.dumps_attributes(now, self.known), same
 
     def close(self) -> None:
         """Discard the suspended callbacks, whose `finally` blocks are the student's code."""

@@ -106,7 +106,7 @@ class StudentSearch:
     def attributes(self, state: int) -> tuple[type, bytes]:
         """Return the class of a node in a state, and the pickle of its attributes."""
         known = self.view(state)
-        return type(known[0]), self._solution.exports.dumps(attributes_of(known[0]), known)
+        return type(known[0]), self._solution.exports.dumps_attributes(attributes_of(known[0]), known)
 
     def audit(self, must_end: bool) -> Findings | None:
         """Audit some more moves; return the findings after the last, or if the time is up."""

@@ -1,5 +1,6 @@
 """A scenario observes the same with the class in a student process as with the class itself."""
 
+import abc
 import copy
 import dataclasses
 import enum
@@ -262,6 +263,11 @@ class Layer:
         return self.above.copies
 
 
+class Role(abc.ABC):
+    @abc.abstractmethod
+    def on_start(self, ctx): ...
+
+
 class Transfer:
     WINDOW = 2
 
@@ -297,7 +303,7 @@ class Transfer:
         def numbers(self):
             return (each.number for each in self.acks)
 
-    class Receiver:
+    class Receiver(Role):
         def on_start(self, ctx):
             self.seen = deque(maxlen=Transfer.WINDOW)
 
@@ -317,6 +323,7 @@ def reads_attributes(node):
     sim = sent(node.Sender, node.Receiver, topology={"s": {"r": 7}, "r": {"s": 7}})
     sender, receiver = sim.node("s"), sim.node("r")
     assert (sender.phase, node.Sender.phase) == (Phase.DONE, Phase.IDLE)
+    assert isinstance(receiver, Role)
     assert sender.acks == [node.Ack(1)]
     assert receiver.seen[0].packet == Packet(1)
     return [

@@ -59,7 +59,7 @@ class Clock:
         self.times = times
 
     def __eq__(self, other):
-        return self.times == other.times
+        return self.times == other.times if isinstance(other, Clock) else NotImplemented
 
     def __hash__(self):
         return len(self.times)
@@ -94,6 +94,11 @@ VALUES = [
 
 class Solution:
     values, Stamp, Clock, Full = VALUES, Stamp, Clock, Full
+    NOTHING = object()
+
+    @classmethod
+    def nothing(cls):
+        return cls.NOTHING
 
     @staticmethod
     def has(position, value):
@@ -142,6 +147,9 @@ def test_a_mirror_compares_changes_and_raises_as_its_class_does(solution):
     clock = solution.Clock(a=1)
     clock.tick("a")
     assert clock.times == {"a": 2}
+    assert clock != 2
+    assert solution.values[0].ballot._replace(number=4) == (4, "a")
+    assert solution.nothing() is solution.NOTHING
     with pytest.raises(solution.Full, match="3 of 2"):
         solution.fill()
 

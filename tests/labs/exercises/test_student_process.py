@@ -94,6 +94,9 @@ class SharesAList(Echo):
 class HoldsWhatIsNoData(Echo):
     def do(self, ctx):
         self.lock, self.later, self.rest = threading.Lock(), lambda: 1, (each for each in "ab")
+        self.chain = None
+        for _ in range(20_000):
+            self.chain = [self.chain]
         print("noise")
         os.write(1, b"noise")
 
@@ -169,6 +172,10 @@ class Peeks(Echo):
         self.environment = [name for name in os.environ if name.startswith("AGENTFLOW")]
 
 
+def has_found_nothing(state):
+    return getattr(state["a"], "found", None) == [False, False, False, []]
+
+
 def test_a_student_finds_neither_seeds_nor_tests_in_its_process(monkeypatch):
     for name in [name for name in os.environ if name.startswith("AGENTFLOW")]:
         monkeypatch.delenv(name)
@@ -179,6 +186,8 @@ def test_a_student_finds_neither_seeds_nor_tests_in_its_process(monkeypatch):
         sim = answers(process.node, SECRET)
         assert sim.node("a").found == [False, False, False, []]
         assert sim.node("a").environment == []
+        seen = af.explore({"a": process.node}, [("a", "hi")], seed=SECRET, goal=has_found_nothing)
+        assert seen.reached
     finally:
         process.close()
 
