@@ -35,8 +35,8 @@ _NUMBER: Final = "__number__"
 """The attribute that has the number of a mirrored class, or of an object that is not data."""
 
 
-class MirrorType(type):
-    """The class of mirrors, and of a test's subclasses of them."""
+class MirrorType(abc.ABCMeta):
+    """The class of mirrors, and of a test's subclasses of them. A mirror may derive from the teacher's abstract class."""
 
     __mirrors__: Mirrors
 
@@ -86,7 +86,7 @@ class Mirrors:
     def _number_of(self, value: Any) -> int | None:
         """Return the number of a class or object that the student process has exported."""
         if value is MirrorType:
-            return 0  # `type`, its first export
+            return 0  # `ABCMeta`, its first export
         has_number = is_mirror(value if isinstance(value, type) else type(value))
         return getattr(value, "__dict__", {}).get(_NUMBER) if has_number else None
 
@@ -142,12 +142,10 @@ class Mirrors:
         own = self._teacher_code.classes.get(outline.fingerprint)
         if is_reference:
             bases = [each for each in bases if is_mirror(each)]
-        elif type(own) is type and not hasattr(own, "__del__"):
+        elif type(own) in (type, abc.ABCMeta) and not hasattr(own, "__del__"):
             bases = [*filter(is_mirror, bases), own]  # for `isinstance` with the teacher's base class
         members = self.links.request("constants", number) if outline.form in ENUMS else {}
         made = self._classes[number] = _empty_class(outline, tuple(bases), members)
-        if isinstance(own, abc.ABCMeta):
-            own.register(made)
         namespace = {name: self._member(made, name, outline) for name in outline.members}
         namespace |= {"__module__": _MODULE, "__mirrors__": self, _NUMBER: number}
         if outline.form in ENUMS:  # a member's own attributes, which its `__init__` sets
@@ -205,6 +203,7 @@ def _empty_class(outline: Outline, bases: tuple[Any, ...], members: dict[str, An
         named: Any = collections.namedtuple
         bases = (named(name, list(fields), rename=True, module=_MODULE),)
     made = MirrorType(name, bases, {"__module__": _MODULE})
+    made.__abstractmethods__ = frozenset()  # the student process checks them
     if outline.form != "dataclass":
         return made
     declared = [(each, Any, dataclasses.field(**flags)) for each, flags in fields.items()]

@@ -299,7 +299,7 @@ class _RemoteMachine(CallbackMachine):
         return kind
 
     @property
-    def node(self) -> Any:  # type: ignore[override]
+    def node(self) -> Any:
         self._flush()
         self._node = self.remote.mirror()  # kept, so that no change to it is lost
         return self._node

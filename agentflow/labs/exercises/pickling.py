@@ -212,7 +212,7 @@ def _singleton(name: str) -> Any:
 
 
 _BUILDERS: Final = {each.__name__: each for each in (_blank, _fill, _array, _view, _method, _singleton)}
-_VIEWS: Final = (type({}.keys()), type({}.values()), type({}.items()))
+_VIEWS: Final[tuple[type, ...]] = (type({}.keys()), type({}.values()), type({}.items()))
 
 
 # --- references -------------------------------------------------------------------------------------------

@@ -54,7 +54,7 @@ class RemoteSearch:
         """Run the node's code for an input."""
         local, observer = self._local, self._local.runner.observer
         with self._overhead:
-            content = None
+            content: Any = None
             if isinstance(given, int):
                 source, to, frozen = local.message_keys[given]
                 content = (source, to, local.messages[given].message, unwrapped(frozen)[1])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import abc
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -35,7 +36,7 @@ class Solution:
 
     def __init__(self) -> None:
         self.exports, self.guard = Exports(), LimitGuard()
-        self.exports.number(type)  # the class of a test's subclasses
+        self.exports.number(abc.ABCMeta)  # the class of a test's subclasses
         self.objects: dict[int, Any] = {}
         self.borrowed: list[tuple[str, SharedState]] = []
         self.work_s = 0.0

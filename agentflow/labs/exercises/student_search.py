@@ -39,8 +39,8 @@ class StudentSearch:
     ) -> None:
         self._solution = solution
         self._recipes: dict[int, list[bytes]] = {}
-        self._tells: Any = {}
-        """By number, the requests that the grader has made so far."""
+        self._tells: list[Any] = []
+        """By number, the requests that the grader has made so far, and None for the others."""
         nodes = {name: functools.partial(self._create, node) for node, name in enumerate(names)}
         self._problem = Problem(nodes, self._tells, topology=topology, system=system)
         self._shared: dict[int, Any] = {}
@@ -79,6 +79,7 @@ class StudentSearch:
             source, to, message, call = content
             given = local.message(source, to, wrapped(local.runner.freezer.freeze(message), call))
         elif content is not None:
+            self._tells += [None] * (given[1] + 1 - len(self._tells))
             self._tells[given[1]] = content
         moves = [self._encoded(move) for move in self._solution.timed(local.moves, state, given, now)]
         seen = getattr(observer.clock, "seen", {})
