@@ -51,7 +51,7 @@ def run_grade(folder: Path, *, exercise: str, out: Path | None, seeds: Path | No
     for note in _notes(made, ignored):
         console.print(escape(note), highlight=False, soft_wrap=True)
     if as_json:
-        print(json.dumps(msgspec.to_builtins(made)))
+        print(json.dumps(json.loads(msgspec.json.encode(made))))  # msgspec writes NaN as null
     elif out is not None:
         console.print(f"{len(made)} rows in {escape(str(out))}", highlight=False)
     if reasons := unscored(made):

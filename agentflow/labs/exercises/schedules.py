@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from agentflow.check.properties import Property
 from agentflow.core.record import Record
+from agentflow.errors import Refused
 from agentflow.labs.exercises.mirrors import apply
 from agentflow.labs.exercises.student_clock import with_unwatched_clock
 from agentflow.model_checker.exploration import Exploration
@@ -139,7 +140,14 @@ def every_order(
 
 def stage(holds: Property, states: int, **arguments: Any) -> Exploration:
     """Run one stage of a search, limited by a number of states and not by time; fail as `every_order` does."""
-    found = explore(properties=[holds], states=states, seconds=math.inf, **arguments)
+    try:
+        found = explore(properties=[holds], states=states, seconds=math.inf, **arguments)
+    except Refused as error:
+        # A search cannot continue if the solution first needs the value of a draw in this stage. That is no mistake.
+        if not str(error).startswith("start:"):
+            raise
+        earlier: Exploration = arguments["start"]
+        return earlier
     _confirm(found, holds)
     return found
 

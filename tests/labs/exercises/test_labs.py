@@ -356,3 +356,19 @@ def test_grading_uses_each_students_own_raft(tmp_path):
     (tmp_path / "bob.py").write_text(source_of(wrong, "store"))
     points = exercises.grade(tmp_path, "store").groupby("student")[["points", "possible"]].sum()
     assert points.points["ada"] == points.possible["ada"] > points.points["bob"] > 0
+
+
+def test_a_solution_that_first_needs_a_drawn_number_in_a_later_stage_keeps_its_points():
+    base = solution("primary_backup")
+
+    class Draws(base):
+        class Client(base.Client):
+            def on_start(self, ctx):
+                self.patience = ctx.random.uniform(1, 2)
+                return super().on_start(ctx)
+
+            def on_local(self, msg, ctx):
+                self.is_lucky = ctx.random.random() < 2
+                return super().on_local(msg, ctx)
+
+    assert exercises.check("primary_backup", Draws, test="other orders of events").hint[0] == ""
