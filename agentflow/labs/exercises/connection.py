@@ -35,6 +35,9 @@ WALL_TIME_FACTOR: Final = 5
 SEARCH_TIME_FACTOR: Final = 30
 """How many times its `seconds` a search may take before the time counts toward the test's limit."""
 
+WORK_SHARE: Final = 0.5
+"""The part of the student process's CPU time that a search is charged. Both processes number the states and messages."""
+
 _BOOTSTRAP: Final = (
     "import json, sys; sys.path[:] = json.loads(sys.argv.pop()); "
     "from agentflow.labs.exercises.student_side import serve; serve()"
@@ -172,7 +175,7 @@ class Connection:
         if printed:
             self.printed.append(str(printed))
         if clock is not None:
-            clock.correct(max(0.0, min(time.monotonic() - began, work_s)))
+            clock.correct(WORK_SHARE * max(0.0, min(time.monotonic() - began, work_s)))
         if error:
             raise Stopped(f"the process of the nodes failed: {error}")
         return answer
