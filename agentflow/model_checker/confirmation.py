@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from agentflow.check.properties import complaint_of
 from agentflow.check.shared_state import SHARING
+from agentflow.core.system_model import CRASH_NOTICE
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.model_checker.audit import Audit
 from agentflow.model_checker.counterexample import Diverged
@@ -47,8 +48,9 @@ def _is_misaddressed(space: Space, sim: Simulation) -> bool:
     """Return whether a message was sent on no link, which `check` sees only once it is due."""
     links = space.problem.system.links(space.problem.topology, space.names)
     return any(
-        each.kind == "send" and each.destination not in (each.source, *links[each.source])
+        each.destination not in (each.source, *links[each.source])
         for each in sim.trace
+        if each.kind == "send" and each.type != CRASH_NOTICE  # the failure detector needs no link
     )
 
 

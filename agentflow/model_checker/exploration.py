@@ -286,9 +286,8 @@ class Exploration(Viewable):
 def _is_true(prune: Property, state: State) -> bool:
     try:
         return complaint_of(prune, state) == ""
-    except (
-        InvalidConfig
-    ):  # the search never asks it about a state with a violation, so it need not cope with one
+    except InvalidConfig:
+        # The search never asks it about a state with a violation, so it need not cope with one.
         return False
 
 

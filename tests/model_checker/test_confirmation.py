@@ -164,6 +164,23 @@ def test_a_simulator_that_disagrees_with_the_search_is_reported_as_our_bug(node,
         af.explore(dict.fromkeys("abc", node), [("a", 1)], **options)
 
 
+def test_a_crash_notice_to_a_distant_node_confirms_no_violation(monkeypatch):
+    class Fails:
+        is_told = False
+
+        def on_local(self, msg, ctx):
+            self.is_told = True
+
+        def on_peer_crash(self, peer, ctx):
+            assert not (self.is_told and peer == "c")
+
+    monkeypatch.setattr(af.Simulation, "tell", lambda *_: None)
+    with pytest.raises(af.AgentflowError, match="bug in agentflow"):
+        af.explore(
+            dict.fromkeys("abc", Fails), [("a", 1)], topology="line", crash=1, failure_detector="perfect"
+        )
+
+
 class Renames(Quiet):
     def on_local(self, msg, ctx):
         ctx.set_timer(str(random.random()), 1)

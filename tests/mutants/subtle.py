@@ -460,7 +460,7 @@ mutant(
     "delivers over a cut wire what was sent before",
     (
         "agentflow.runtime.dispatch",
-        "if network.severed and (reason := network.blocked(source, to)):",
+        "if network.severed and item.type != CRASH_NOTICE and (reason := network.blocked(source, to)):",
         "if False and (reason := ''):",
     ),
     killers=["tests/runtime/test_host.py::test_what_is_on_the_wire_when_it_is_cut_is_lost"],
