@@ -121,6 +121,7 @@ TOLD = {
         r"ok: list-append \(serializable\)",
     ],
     "13_broadcast_ladder": ["no violation in all"],
+    "14_spanning_tree": [r"the nodes: (\d+), networkx: \1\n<Verdict ok", r"twice the nodes send 3\.\d times"],
 }
 """What the texts speak of, as the cells print it: a lesson whose numbers have changed is no lesson."""
 
@@ -228,6 +229,11 @@ CLAIMS = {
         "def uniform_agreement": r"a delivered 'hi', but b did not.*a was killed.*delivers hi",
         "def fifo_order": r"b delivered 'bye' before 'hi'.*delivers bye",
         "def row": r"cast( +refuted){3}.*cast +proved( +refuted){2}.*cast( +proved){2} +refuted.*cast( +proved){3}",
+    },
+    "14_spanning_tree": {
+        "sim.film(": "12 nodes and 24 edges.*outside.*JOIN",
+        "class Hasty": "the tree weighs 4, and the lightest 3",
+        "TREE = ": r"Prim +Hasty.*towns +3.0 +0.0.*triangle +2.0 +0.0",
     },
 }
 """What the text says of single cells: a part of the cell's code, and a pattern for its output and its picture's words."""
