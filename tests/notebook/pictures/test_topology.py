@@ -11,6 +11,7 @@ import xml.etree.ElementTree as ET
 import networkx as nx
 import numpy as np
 import pytest
+from polling import until
 
 import agentflow as af
 from agentflow.core.topology import SHAPES, neighbours, vertex_name
@@ -315,7 +316,7 @@ def test_no_value_is_shown_where_the_replay_differs():
 def test_a_cluster_shows_its_present_and_its_replay_the_past():
     with af.Cluster(nodes=Tree, topology=nx.path_graph(3)) as cluster:
         cluster.tell("0", "go")
-        assert Seen(cluster.plot.topology(**LOOK).svg()).nodes["0"] == ("up", "0")
+        until(lambda: Seen(cluster.plot.topology(**LOOK).svg()).nodes["2"] == ("up", "2"))
         with pytest.raises(af.InvalidConfig, match=r"Simulation\.replay"):
             cluster.film(**LOOK)
     assert len(Seen(cluster.film().svg()).edges) == 2
