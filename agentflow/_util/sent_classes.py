@@ -11,6 +11,8 @@ Invariant: a task's inputs are instances of the classes sent with its call, whic
 
 from __future__ import annotations
 
+import enum
+import functools
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping
@@ -137,6 +139,8 @@ def reduce_class(cls: type, reduced: tuple[Any, ...], version_of: Callable[[type
             attributes.pop("__slotnames__", None)  # a cache that pickling an instance adds
         case _:  # this version has another layout, and tracks the class itself
             return reduced
+    if issubclass(cls, enum.Enum) and (members := _member_attributes(cls)):
+        set_state = functools.partial(_set_enum_state, set_state, members)
     identity = _identities.get(cls)
     is_original = identity is None
     if identity is None:
@@ -151,6 +155,24 @@ def reduce_class(cls: type, reduced: tuple[Any, ...], version_of: Callable[[type
         None,
         _fill_class,
     )
+
+
+def _member_attributes(cls: type[enum.Enum]) -> list[tuple[str, str, Any]]:
+    """Return what an enum's `__init__` has set on its members. cloudpickle sends only their values."""
+    return [
+        (each.name, name, value)
+        for each in cls
+        for name, value in vars(each).items()
+        if not (name.startswith("_") and name.endswith("_"))
+    ]
+
+
+def _set_enum_state(
+    set_state: Callable[[type, Any], Any], members: list[tuple[str, str, Any]], cls: Any, state: Any
+) -> None:
+    set_state(cls, state)
+    for member, name, value in members:
+        vars(cls[member])[name] = value
 
 
 def _find_class(make: Callable[..., type], args: tuple[Any, ...], definition: str, version: bytes) -> type:

@@ -111,6 +111,7 @@ EXTENDED = {
     "labs/algorithms/test_textbook.py",
     "labs/exercises/test_course.py",
     "labs/exercises/test_glomers.py",
+    "labs/exercises/test_graded_as_it_runs.py",
     "labs/exercises/test_grading.py",
     "labs/exercises/test_labs.py",
     "labs/exercises/test_nbgrader.py",

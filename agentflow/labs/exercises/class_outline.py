@@ -24,29 +24,9 @@ ENUMS: Final[dict[str, Any]] = {
 _OF_THE_MIRROR: Final = frozenset(
     f"__{name}__"
     for name in (
-        *(
-            "new",
-            "init",
-            "post_init",
-            "del",
-            "init_subclass",
-            "subclasshook",
-            "class_getitem",
-            "set_name",
-            "dir",
-        ),
-        *(
-            "getattribute",
-            "setattr",
-            "delattr",
-            "get",
-            "set",
-            "delete",
-            "copy",
-            "deepcopy",
-            "annotate",
-            "annotate_func",
-        ),
+        *("new", "init", "post_init", "del", "init_subclass", "subclasshook", "class_getitem", "set_name"),
+        *("dir", "getattribute", "setattr", "delattr", "get", "set", "delete"),
+        *("copy", "deepcopy", "annotate", "annotate_func"),
         *("reduce", "reduce_ex", "getstate", "setstate", "getnewargs", "getnewargs_ex", "replace"),
     )
 )

@@ -165,9 +165,8 @@ class Mirrors:
         def forward(target: Any, /, *args: Any, **kwargs: Any) -> Any:
             if name == "__getattr__" and args[0].startswith("__"):  # `copy` asks this of an empty object
                 raise AttributeError(args[0])
-            if (
-                name in ("__repr__", "__str__") and self._connection.is_closed
-            ):  # a report draws its runs later
+            # A report draws its runs after the process has ended.
+            if name in ("__repr__", "__str__") and self._connection.is_closed:
                 return _described(target)
             return self.links.use(target, kind, name, None if binding == "property" else args, kwargs)
 

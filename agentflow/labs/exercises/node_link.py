@@ -206,9 +206,8 @@ class NodeLink:
         self, node: Any, kind: type, name: str, args: tuple[Any, ...] | None, kwargs: dict[str, Any]
     ) -> Any:
         """Call a method of the node, or read a property."""
-        vars(
-            node
-        )  # tells a search that records the reads of properties that this may depend on every attribute
+        # A search records what properties read, and this tells it that the result may depend on every attribute.
+        vars(node)
         is_cached = self._known and not kwargs and all(type(each) in ATOMS for each in args or ())
         key = (kind, name, repr(args)) if is_cached else None
         if key in self._answers:

@@ -173,9 +173,8 @@ class StudentNode:
             attach_report(error)
             raise
         finally:
-            if (
-                machine.broken and last == "on_crash"
-            ):  # a report keeps the run, but later tests need the memory
+            # A report keeps the run, but later tests need the memory.
+            if machine.broken and last == "on_crash":
                 vars(self.node).clear()
                 self._reported = {}
         return (

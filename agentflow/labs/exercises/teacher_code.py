@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 import cloudpickle
+import msgspec
 
 from agentflow.check.properties import Property
 from agentflow.check.shared_state import SharedState
@@ -31,6 +32,13 @@ _PRIVATE: Final = ("agentflow.simulation.", "agentflow.check.properties", "agent
 def by_value(code: Any) -> Iterator[None]:
     """Make cloudpickle copy what the module of a class or function defines, and not import it."""
     name = getattr(code, "__module__", None) or "__main__"
+    for each in (code, *SharedState(code).objects.values()):
+        is_struct = isinstance(each, type) and issubclass(each, msgspec.Struct)
+        if is_struct and each.__module__ in (name, "__main__") and not hasattr(each, "__mirrors__"):
+            raise Unpicklable(
+                f"{each.__name__} is a msgspec.Struct, which would lose its fields on the way to the solution's "
+                "process; make it a dataclass, or import it from a module of its own"
+            )
     with contextlib.ExitStack() as stack:
         if name in sys.modules and name not in ("__main__", *cloudpickle.list_registry_pickle_by_value()):
             cloudpickle.register_pickle_by_value(sys.modules[name])

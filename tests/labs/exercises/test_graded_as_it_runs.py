@@ -8,6 +8,7 @@ import functools
 import math
 from collections import deque, namedtuple
 
+import msgspec
 import numpy as np
 import pytest
 
@@ -467,6 +468,33 @@ def test_what_cannot_be_graded_faithfully_is_an_error_for_the_teacher(scenario, 
     exercise = Exercise(name="x", statement="", skeleton=Transfer, tests=[Test("t", scenario)])
     with pytest.raises(InvalidConfig, match=f"for the teacher: the test 't' .*{words}"):
         exercise.check(Transfer)
+
+
+def test_the_members_of_an_enum_keep_their_attributes(grader):
+    class Phase(enum.Enum):
+        PREPARE = (1, "promise")
+
+        def __init__(self, number, answer):
+            self.answer = answer
+
+    class Acceptor:
+        def on_local(self, msg, ctx):
+            ctx.reply(Phase.PREPARE.answer)
+
+    assert same(grader, Acceptor, lambda node: af.Simulation(nodes={"a": node}).ask("a", 0)) == "promise"
+
+
+def test_a_solution_that_would_not_arrive_whole_is_refused_and_not_scored():
+    class Ballot(msgspec.Struct):
+        number: int
+
+    class Proposer:
+        def on_start(self, ctx):
+            self.ballot = Ballot(1)
+
+    test = Test("t", lambda node, seed: af.Simulation(nodes={"a": node}))
+    with pytest.raises(af.Unpicklable, match=r"Ballot is a msgspec\.Struct.*make it a dataclass"):
+        Exercise(name="x", statement="", skeleton="class Node: ...", tests=[test]).check(Proposer)
 
 
 SUBMISSION = """
