@@ -93,7 +93,12 @@ def message_type(sent: Record) -> str:
     --------
     >>> message_type(Record(0, 0.0, "a", "send", type="tuple", payload=("TEST", 3)))
     'TEST'
+    >>> message_type(Record(0, 0.0, "a", "send", type="NoneType", call=-1))
+    'reply'
     """
+    kind = type(sent.payload)
+    if sent.call < 0 and kind.__module__ == "builtins" and sent.type == kind.__name__:
+        return "reply"  # the result of a call is often a bare value, whose class would say nothing
     head = sent.payload[0] if sent.type in ("tuple", "list") and sent.payload else sent.payload
     return head.partition(" ")[0] if isinstance(head, str) else message_name(sent.type)
 
