@@ -15,6 +15,7 @@ from agentflow.core.control.commands import DrainWorker, MarkUnhealthy, RemoveWo
 from agentflow.core.control.placement import new_worker_state
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.messages import sendable
+from agentflow.core.topology import naming_hint
 from agentflow.deploy.backend import Backend
 from agentflow.deploy.checks import checked_spec, checked_type, following, slots_of
 from agentflow.deploy.custom_nodes import as_defined_now
@@ -50,7 +51,11 @@ class Membership:
         node_id = getattr(node, "id", node)
         if not isinstance(node_id, str):
             # None is usually `cluster.leader` during an election.
-            hint = "; without a leader, wait until the masters have elected one" if node is None else ""
+            hint = (
+                "; without a leader, wait until the masters have elected one"
+                if node is None
+                else naming_hint(node)
+            )
             raise NoSuchNode(f"name a node by its id or its handle, not by {node!r}{hint}", node=node)
         return self._backend.deployment.check_node(node_id)
 

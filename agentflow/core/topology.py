@@ -21,6 +21,7 @@ __all__ = [
     "checked_topology",
     "grid_columns",
     "named_nodes",
+    "naming_hint",
     "neighbours",
     "vertex_name",
     "weights_of",
@@ -133,6 +134,12 @@ def vertex_name(node: Any) -> NodeId:
     return ",".join(map(str, node)) if isinstance(node, tuple) else str(node)
 
 
+def naming_hint(node: Any) -> str:
+    """Return the end of an error for a vertex of a graph that was given in place of its name, or else ""."""
+    is_vertex = isinstance(node, int | tuple)
+    return f"; names are strings, so write {vertex_name(node)!r} for the vertex {node!r}" if is_vertex else ""
+
+
 def named_nodes(nodes: Any, topology: Topology = "complete") -> dict[NodeId, Callable[[], Any]]:
     """Return the node classes by name. The names come from the mapping or the graph, or are `n1`, `n2` and so on.
 
@@ -169,8 +176,9 @@ def named_nodes(nodes: Any, topology: Topology = "complete") -> dict[NodeId, Cal
         )
     if known is not None and set(known) != set(found):
         odd = sorted(set(known) ^ set(found), key=str)
+        hint = next(filter(None, map(naming_hint, odd)), "")
         raise InvalidConfig(
-            f"nodes= and topology= must name the same nodes; only one of them has {', '.join(map(str, odd))}",
+            f"nodes= and topology= must name the same nodes; only one of them has {', '.join(map(repr if hint else str, odd))}{hint}",
             field="topology",
         )
     return found

@@ -15,7 +15,7 @@ from agentflow.check.decisions import checked_decisions, decision_properties
 from agentflow.check.properties import Property, property_of
 from agentflow.check.state import State
 from agentflow.core.system_model import checked_system, listed_names
-from agentflow.core.topology import checked_topology
+from agentflow.core.topology import checked_topology, naming_hint
 from agentflow.deploy.checks import checked_seed
 from agentflow.deploy.custom_nodes import checked_nodes
 from agentflow.errors import InvalidConfig
@@ -386,8 +386,9 @@ def _user(given: Any, nodes: Mapping[NodeId, Any]) -> _Request | list[_Request]:
 
 def _request(given: Any, nodes: Mapping[NodeId, Any]) -> _Request:
     if not isinstance(given, tuple | list) or len(given) != 2 or not isinstance(given[0], str):
+        hint = naming_hint(given[0]) if isinstance(given, tuple) and len(given) == 2 else ""
         raise InvalidConfig(
-            f"do takes pairs of a node and a request for it, or lists of such pairs, not {given!r}",
+            f"do takes pairs of a node and a request for it, or lists of such pairs, not {given!r}{hint}",
             field="do",
         )
     if given[0] not in nodes:

@@ -89,3 +89,16 @@ def test_a_topology_does_not_excuse_an_eventually_that_never_becomes_true():
     assert sim.check(never_true).is_violated
     sim.cut("n1", "n2")
     assert "the network is cut" in sim.run_for(5).check(never_true).explanation
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda graph: af.Simulation(nodes=Flood, topology=graph).tell((0, 0), "go"),
+        lambda graph: af.Simulation(nodes=dict.fromkeys(graph, Flood), topology=graph),
+        lambda graph: af.explore(Flood, [((0, 0), "go")], topology=graph),
+    ],
+)
+def test_a_vertex_in_place_of_a_name_is_refused_with_its_name(use):
+    with pytest.raises(af.AgentflowError, match=r"write '0,0' for the vertex \(0, 0\)"):
+        use(networkx.grid_2d_graph(2, 2))
