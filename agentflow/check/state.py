@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.suggestions import SuggestsNames, suggestion_table
+from agentflow.core.topology import naming_hint, vertex_name
 from agentflow.ids import NodeId
 
 __all__ = ["Asked", "InFlight", "State", "is_about_down_node"]
@@ -110,6 +111,9 @@ class State(Mapping[NodeId, Any], SuggestsNames):
         try:
             return self._nodes[node_id]
         except KeyError:
+            if (hint := naming_hint(node_id)) and vertex_name(node_id) in (*self._nodes, *self.down):
+                # With a KeyError, `0 in state` would be False, and a property would hold without reading a node.
+                raise TypeError(f"no node is called {node_id!r}{hint}") from None
             others = (
                 ", ".join(self._nodes) or "none; nodes start when time first moves, so run_for(0) starts them"
             )

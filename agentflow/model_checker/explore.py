@@ -371,7 +371,7 @@ def _symmetric_nodes(
     elif off.names.intersection(names):
         why = "off= distinguishes them"
     elif links != "complete":
-        why = "the topology distinguishes them"
+        why = "it needs topology='complete', because another topology may distinguish them"
     if why:
         raise InvalidConfig(f"symmetric={given!r}: {why}", field="symmetric")
     return names

@@ -97,6 +97,7 @@ def test_a_topology_does_not_excuse_an_eventually_that_never_becomes_true():
         lambda graph: af.Simulation(nodes=Flood, topology=graph).tell((0, 0), "go"),
         lambda graph: af.Simulation(nodes=dict.fromkeys(graph, Flood), topology=graph),
         lambda graph: af.explore(Flood, [((0, 0), "go")], topology=graph),
+        lambda graph: af.explore(Flood, topology=graph, never=lambda state: (0, 0) in state),
     ],
 )
 def test_a_vertex_in_place_of_a_name_is_refused_with_its_name(use):
