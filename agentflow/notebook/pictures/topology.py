@@ -57,8 +57,8 @@ def usual_width(graph: Graph) -> float:
 
 def describe(run: GraphRun) -> str:
     """Describe the graph in a few words."""
-    edges = set(map(frozenset, run.graph.links))
-    return f"{run.title or 'a run'}, {plural(len(run.graph.nodes), 'node')} and {plural(len(edges), 'edge')}"
+    edges = len(run.graph.links) // (1 if run.graph.is_directed else 2)
+    return f"{run.title or 'a run'}, {plural(len(run.graph.nodes), 'node')} and {plural(edges, 'edge')}"
 
 
 def still(run: GraphRun, frame: Frame, width: float | None = None, note: str = "") -> Picture:
@@ -86,6 +86,7 @@ class Stage:
         self._classes = message_classes(self._types.values())
         self._links = set(graph.links)
         self._edges = [(a, b) for a, b in graph.links if a < b or (b, a) not in self._links]
+        self._arcs = graph.links if graph.is_directed else ()
         self._notes = list(run.notes)
         if count > COMPLETE_NODES and len(graph.links) == count * (count - 1):
             self._edges = []
@@ -178,9 +179,9 @@ class Stage:
         return svg.path(data, cls, width) if data else ""
 
     def edges(self) -> str:
-        """Draw the edges, with an arrowhead on those that have only one direction."""
-        one_way = (self._between(a, b) for a, b in self._edges if (b, a) not in self._links)
-        heads = "".join(svg.arrowhead(end, 8 * svg.unit(start - end), "m") for start, end in one_way)
+        """Draw the edges, with an arrowhead for each link if the graph is directed."""
+        arcs = (self._between(*link) for link in self._arcs)
+        heads = "".join(svg.arrowhead(end, 8 * svg.unit(start - end), "m") for start, end in arcs)
         is_dense = len(self._edges) > DENSE_EDGES
         return self._lines(self._edges, "wire" if is_dense else "down", 0.5 if is_dense else 0.8) + heads
 
@@ -296,6 +297,8 @@ class Stage:
         if nodes:
             nodes.insert(0, Entry("", f"{run.state_name}:"))
         others = [Entry(svg.line(-8, 0, 8, 0, "ink", 3.5), run.edges_name)] if run.edges_name else []
+        if others and self._arcs:  # a mark may point against its link
+            others.append(Entry(svg.line(-8, 0, 8, 0, "down") + svg.arrowhead(8, -8, "m"), "link"))
         statuses = {look.status for look in looks}
         others += [Entry(mark(kind, 0, 0), status) for status, kind in BADGES.items() if status in statuses]
         if "stopped" in statuses:
@@ -306,6 +309,8 @@ class Stage:
             others.append(Entry(svg.line(-9, 0, 9, 0, "badline dash", 1.8), "partition"))
         violated = sorted({look.violated for look in looks} - {""})
         others += [Entry(mark("violation", 0, 0), f"violated: {name}") for name in violated]
+        if violated:
+            others.append(Entry("", "(at the last event, not its cause)"))
         shown = {self._types[hop.sent_seq] for hop in hops}
         types = {cls: name for name, cls in self._classes.items() if name in shown}
         if len(types) < len(shown):

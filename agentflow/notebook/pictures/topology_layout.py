@@ -41,7 +41,7 @@ class Layout(NamedTuple):
 
 @functools.lru_cache(maxsize=16)
 def layout(graph: Graph, width: float) -> Layout:
-    """Lay out a graph. Nodes with given positions move only if they are too close.
+    """Lay out a graph. Nodes with given positions move only if they are too close to a node or an edge.
 
     Examples
     --------
@@ -64,8 +64,9 @@ def layout(graph: Graph, width: float) -> Layout:
     gap = min(
         52.0 if regular else 70.0, (0.5 if regular else 0.66) * math.sqrt(room.real * room.imag / count)
     )
-    # In a dense graph, there is no place that is clear of all edges.
-    avoided = [] if regular or len(edges) > 3 * count else edges
+    # Given positions may be in a row. In a dense graph, there is no place that is clear of all edges.
+    may_hide_edges = not regular or (keeps_shape and bool(graph.positions))
+    avoided = edges if may_hide_edges and len(edges) <= 3 * count else []
     points = _spread(points, room, gap, avoided)
     places = [
         complex(round(each.real + MARGIN, 1), round(each.imag - points.imag.min() + MARGIN, 1))

@@ -41,6 +41,11 @@ class Graph(NamedTuple):
     positions: tuple[Point, ...] = ()
     byzantine: tuple[NodeId, ...] = ()
 
+    @property
+    def is_directed(self) -> bool:
+        """Whether some link has none in the other direction."""
+        return set(self.links) != {(b, a) for a, b in self.links}
+
 
 class Look(NamedTuple):
     """What a picture shows of a node. `marked` has the other ends of the edges that it marks."""

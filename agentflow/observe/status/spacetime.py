@@ -24,6 +24,8 @@ from agentflow.observe.tables.elections import reigns_of
 
 __all__ = ["Change", "Cut", "Hop", "Incident", "Phase", "SpaceTime", "Stretch", "spacetime"]
 
+FEW_NODES: Final = 12
+
 
 class Hop(msgspec.Struct, frozen=True):
     """One message from sender to receiver. `ended` is None while it is in flight.
@@ -172,7 +174,7 @@ def spacetime(
     *,
     by: str = "time",
     label: Callable[[Record], str | None] | None = None,
-    changes: Iterable[Change] = (),
+    changes: Sequence[Change] = (),
 ) -> SpaceTime:
     """Build the space-time diagram of an interval of a trace.
 
@@ -187,7 +189,7 @@ def spacetime(
     start, end : float, optional
         The interval, in seconds. By default the whole trace.
     nodes : iterable of str, optional
-        The nodes to show, in order. By default all that sent or received a message.
+        The nodes to show, in order. By default all that sent or received a message; with `changes`, all if they are few.
     kinds : str or iterable of str, optional
         The message families or types to show. By default all but heartbeats; `"all"` includes those.
     wires : mapping, optional
@@ -199,7 +201,7 @@ def spacetime(
         Whether the axis is time, or event order with equal spacing.
     label : callable, optional
         Returns the label for a `send` record, or None for the default label.
-    changes : iterable of Change
+    changes : sequence of Change
         The changes of the nodes' selected state.
 
     Examples
@@ -234,7 +236,7 @@ def spacetime(
         begin = max(begin, shown[0].sent)
     elif is_cut:
         finish = min(finish, max(hop.ended or hop.sent for hop in shown))
-    rows = only if only is not None else _rows(lines, shown)
+    rows = only if only is not None else _rows(lines, shown, has_states=bool(changes))
     inside = frozenset(rows)
     marks = [m for m in lines.marks if begin <= m.time <= finish and (not m.node or m.node in inside)]
     if len(marks) > most:
@@ -381,10 +383,12 @@ def _chosen(
     return shown, dict(hidden), thinned, is_cut
 
 
-def _rows(lines: NodeLines, hops: Sequence[Hop]) -> list[NodeId]:
+def _rows(lines: NodeLines, hops: Sequence[Hop], *, has_states: bool) -> list[NodeId]:
     """Order the nodes: clients first, then masters, then the rest, each group in order of starting."""
     busy = {hop.source for hop in hops} | {hop.destination for hop in hops}
     busy |= {mark.node for mark in lines.marks}
+    if has_states and not lines.roles and len(lines.order) <= FEW_NODES:
+        busy.update(lines.order)  # the node that nothing reaches may be the point of the diagram
     asking = {
         hop.source for hop in hops if hop.message_label.family == "client" and not hop.message_label.answer
     }

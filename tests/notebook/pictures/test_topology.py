@@ -85,7 +85,12 @@ class Seen:
         paths = [each for each in shapes if each.tag == "path"]
         self.edges = self.lines(each for each in paths if each.get("class") in ("down", "wire"))
         self.cuts = self.lines(each for each in paths if each.get("class") == "badline none dash")
-        self.heads = sorted(self.ends(each)[0] for each in paths if each.get("class") == "m")
+        in_legend = [
+            child for each in shapes if each.find("line") is not None and len(each) == 2 for child in each
+        ]
+        self.heads = sorted(
+            self.ends(each)[0] for each in paths if each.get("class") == "m" and each not in in_legend
+        )
         for each in shapes:
             if " → " in each.findtext("title", ""):
                 self.marks.add((self.ends(each[1])[0], self.ends(each[2])[0]))
@@ -141,7 +146,7 @@ def test_edges_colours_and_marks_are_those_of_the_run(graph, read):
         seen = Seen(picture.svg())
         assert (seen.nodes, seen.marks) == expected(sim.state_at(at))
         assert seen.edges == {frozenset(map(vertex_name, edge)) for edge in graph.edges}
-        assert seen.heads == sorted(str(b) for a, b in graph.edges if not graph.has_edge(b, a))
+        assert seen.heads == sorted(str(b) for _, b in graph.edges if graph.is_directed())
         assert seen.nearest > 2 * seen.radius > 20
         assert set(seen.nodes) <= set(seen.texts)
         colours |= {(value, seen.fills[name]) for name, (_, value) in seen.nodes.items()}
@@ -350,3 +355,19 @@ def test_an_axis_has_the_texts_and_colours_of_the_still_and_saves_as_pdf(tmp_pat
     assert [each.get_text() for each in ax.texts] == [text or "" for text in seen.texts[2:]]
     assert set(seen.fills.values()) - {None} <= {to_hex(each.get_facecolor()) for each in ax.patches}
     ax.figure.savefig(tmp_path / "tree.pdf")
+
+
+def test_a_node_hides_no_edge_when_positions_are_in_a_row():
+    graph = nx.cycle_graph(3)
+    nx.set_node_attributes(graph, {each: (each, 0) for each in graph}, "pos")
+    seen = Seen(grown(graph).plot.topology().svg())
+    assert abs(seen.discs["1"][1] - seen.discs["0"][1]) > 18
+
+
+def test_a_directed_graph_counts_each_direction():
+    assert "3 nodes and 3 edges" in repr(grown(nx.DiGraph([(0, 1), (1, 0), (1, 2)])).plot.topology())
+
+
+def test_a_diagram_of_states_has_a_line_for_the_node_that_nothing_reaches():
+    sim = grown(nx.DiGraph([("root", "near"), ("far", "near")]))
+    assert ">far<" in sim.diagram(state="depth").svg()
