@@ -19,6 +19,7 @@ from typing import Any, overload
 import msgspec
 
 from agentflow._util import numeric, validate
+from agentflow._util.numeric import to_builtin
 from agentflow.check.property_results import Ambiguous, asserts_a_tuple, interpret, is_asserting
 from agentflow.check.state import State, is_about_down_node
 from agentflow.errors import InvalidConfig
@@ -297,7 +298,7 @@ def _validity(state: State) -> bool:
 
 def _within(value: Any, message: Any) -> bool:
     """Return whether a value occurs in a message, at any depth."""
-    if type(value) is type(message) and value == message:
+    if type(to_builtin(value)) is type(to_builtin(message)) and value == message:
         return True
     if isinstance(message, dict):
         return any(_within(value, item) for item in message.values())

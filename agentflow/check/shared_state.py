@@ -58,8 +58,8 @@ class SharedState:
 
     Parameters
     ----------
-    make : callable
-        The class, or a function that makes a node.
+    make : object
+        The class, a function that makes a node, or something else that nodes can reach.
     has_globals : bool
         Whether to watch the global variables and closures of its functions too.
     without : container of int
@@ -83,9 +83,7 @@ class SharedState:
     ('', [])
     """
 
-    def __init__(
-        self, make: Callable[[], Any], *, has_globals: bool = True, without: Container[int] = ()
-    ) -> None:
+    def __init__(self, make: Any, *, has_globals: bool = True, without: Container[int] = ()) -> None:
         self.make = make
         self.objects: dict[int, Any] = {}
         self._watched: list[_Watched] = []
@@ -238,6 +236,8 @@ def _attributes(owner: Any) -> dict[str, Any]:
     found = dict(getattr(owner, "__dict__", ()))
     if not isinstance(owner, type | types.ModuleType | types.FunctionType):
         found |= slot_values(owner)
+    elif isinstance(owner, enum.EnumType):
+        found.pop("_value2member_map_", None)  # where a `Flag` caches the combinations of its members
     return found
 
 
@@ -292,11 +292,21 @@ def _write_global(namespace: dict[str, Any], name: str, first: list[Any]) -> Non
         namespace[name] = first[0]
 
 
+@functools.lru_cache(maxsize=256)
+def _cached_properties(kind: type) -> set[str]:
+    members = (item for base in kind.__mro__ for item in vars(base).items())
+    return {name for name, each in members if isinstance(each, functools.cached_property)}
+
+
 def _signature(value: Any) -> bytes:
     """Summarize a library's object, such as an array, a counter or a generator, to see whether it changes."""
     if isinstance(value, types.GeneratorType):
         frame = value.gi_frame
         return repr(frame and (frame.f_lasti, frame.f_locals)).encode()
+    if cached := _cached_properties(value.__class__):
+        # Such an object changes when it is only read, as a networkx graph does.
+        own = {key: each for key, each in _attributes(value).items() if key not in cached and key[:2] != "__"}
+        value = own or value
     # If it cannot be pickled, its repr is all that can be seen.
     with (
         warnings.catch_warnings(action="ignore", category=DeprecationWarning),

@@ -573,7 +573,9 @@ def callbacks(
             node = _Placeholder()
             report = report_error(error, "when it was created", make, creation_advice(make))
         if not hasattr(node, "__dict__") or isinstance(node, type):
-            raise InvalidConfig(f"{short_repr(node)} cannot be a node; give a class with callbacks")
+            raise InvalidConfig(
+                f"{short_repr(node)} cannot be a node; give a class with callbacks, and without slots"
+            )
         machine: CallbackMachine
         if remote := remote_of(node):
             ctx = _context(context, node_id, peers, seed, incarnation, now)

@@ -13,7 +13,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from agentflow._util.late_annotations import signature_of
-from agentflow.labs.exercises.pickling import is_data_class
+from agentflow.labs.exercises.pickling import is_data_base
 
 __all__ = ["ENUMS", "Outline", "constants_of", "fingerprint", "has_callbacks", "outline_of"]
 
@@ -87,7 +87,7 @@ def outline_of(kind: Any, number: Callable[[type], int]) -> Outline:
     made = Outline(
         kind.__name__,
         fingerprint(kind),
-        [(each.__module__, each.__name__) if is_data_class(each) else number(each) for each in bases],
+        [(each.__module__, each.__name__) if is_data_base(each) else number(each) for each in bases],
     )
     config = None
     if issubclass(kind, enum.Enum):

@@ -146,6 +146,10 @@ class Exercise:
                 f"check() takes the class itself, not {node!r}: every start of a node creates a new object",
                 field="node",
             )
+        if isinstance(node, type) and not node.__dictoffset__:  # its copy would have a `__dict__`, and pass
+            raise InvalidConfig(
+                f"{node.__name__} cannot be a node, because it has slots; remove them", field="node"
+            )
         chosen = self._chosen(test)
         with Grader(self.limits, lambda process: process.take(node)) as grader:
             return Report.of(self.outcomes(grader, self.parts(chosen, seeds=seeds, hidden=seeds_in(None))))

@@ -20,7 +20,7 @@ from agentflow.labs.exercises.connection import (
     Ungradable,
 )
 from agentflow.labs.exercises.mirrors import Mirrors
-from agentflow.labs.exercises.teacher_code import by_value, classes_used_by, package_of
+from agentflow.labs.exercises.teacher_code import by_value, classes_used_by, package_of, watch_modules
 
 __all__ = ["SEEDS", "Limits", "Stopped", "StudentProcess", "Ungradable"]
 
@@ -50,6 +50,7 @@ class StudentProcess:
     def prepare(self, scenario: Any, properties: Iterable[Any]) -> None:
         """Begin a test. Instances of the classes that it shares with the solution keep these classes."""
         self._mirrors = Mirrors(self.connection, classes_used_by(scenario, properties), package_of(scenario))
+        self._mirrors.links.modules = watch_modules(self._request("imported"))
 
     def take(self, make: Any) -> None:
         """Send a class to the process."""
@@ -64,21 +65,25 @@ class StudentProcess:
         wrong: str = self._request("look", list(cells), name, str(file), each, timeout=self.limits.seconds)
         return wrong
 
-    def shared(self) -> str:
-        """Return the name of a shared variable that nodes have changed since the last call, or "".
+    def isolate(self) -> None:
+        """Until the next call of `shared`, let no step of a node see what another has written to a shared variable."""
+        self._request("isolate")
+
+    def shared(self) -> tuple[str, bool]:
+        """Return a shared variable that nodes have changed since the last call, or "", and whether it may be harmless.
 
         Raises
         ------
         Ungradable
             If they have changed their copy of an object of the test.
         """
-        name, borrowed = self._request("shared")
+        name, is_global, borrowed = self._request("shared")
         if borrowed and not name:
             raise Ungradable(
                 f"the nodes change {borrowed}, but they have only a copy of it; give each node its own, and read the "
                 "node's attributes"
             )
-        return str(name)
+        return str(name), bool(is_global)
 
     def modules(self) -> list[str]:
         """Return the modules that define the class, the classes nested in it, and their bases."""

@@ -8,23 +8,28 @@ from __future__ import annotations
 
 import csv
 import math
+import shutil
 import tempfile
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import msgspec
 
 from agentflow.errors import InvalidConfig
+from agentflow.errors.user_code import is_user_source
 from agentflow.labs.exercises import reference
 from agentflow.labs.exercises.course import get
 from agentflow.labs.exercises.exercise import Exercise, Part, seeds_in
 from agentflow.labs.exercises.grader_side import Stopped, StudentProcess
 from agentflow.labs.exercises.runner import Grader, Outcome
+from agentflow.labs.exercises.skeletons import imported_by
 from agentflow.labs.exercises.student_files import copy_files, files_in, unpack
 from agentflow.labs.exercises.student_side import bytecode_of
 from agentflow.labs.exercises.submissions import Submission, cells_of, needed_files, submissions
+from agentflow.labs.exercises.teacher_code import package_of
 from agentflow.observe.tables.cell_text import is_formula
 
 if TYPE_CHECKING:
@@ -205,8 +210,22 @@ def _run(candidate: _Candidate, exercise: Exercise, parts: list[Part]) -> list[O
             raise Stopped(missing)
 
     with _scratch() as scratch, Grader(exercise.limits, load, Path(scratch)) as grader:
+        _hand_out(exercise, Path(scratch))
         note = COPIED if _is_copy(grader.open(), exercise.class_name) else ""
         return [msgspec.structs.replace(_outcome(exercise, grader, part), note=note) for part in parts]
+
+
+def _hand_out(exercise: Exercise, folder: Path) -> None:
+    """Copy the teacher's modules that the skeleton imports, unless they have tests. Solutions cannot import the others."""
+    hidden = {"__main__", *(package_of(test.scenario) for test in exercise.tests)}
+    for name in imported_by(exercise.skeleton) - hidden:
+        spec = find_spec(name)
+        if spec is None or spec.origin is None or not is_user_source(spec.origin):
+            continue
+        if spec.submodule_search_locations:
+            shutil.copytree(Path(spec.origin).parent, folder / name)
+        else:
+            shutil.copy(spec.origin, folder)
 
 
 def _outcome(exercise: Exercise, grader: Grader, part: Part) -> Outcome:

@@ -72,7 +72,7 @@ class Mirrors:
         self._outlines: dict[int, Outline] = {}
         self._classes: dict[int, Any] = {}
         self._references: dict[int, Any] = {}
-        self.links = Links(connection, self._reduce, self._resolve)
+        self.links = Links(connection, self._reduce, self._resolve, self._teacher_code.originals)
 
     def __reduce__(self) -> NoReturn:
         raise BoundToProcess("a solution that is being graded cannot be sent to another process")

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import math
 import pickle
+import types
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from agentflow.check.shared_state import SharedState
@@ -33,11 +34,17 @@ class Links:
     """Calls code in one student process, and knows the link of each mirrored node."""
 
     def __init__(
-        self, connection: Connection, reduce: Callable[[Any], Any], resolve: Callable[..., Any]
+        self,
+        connection: Connection,
+        reduce: Callable[[Any], Any],
+        resolve: Callable[..., Any],
+        sent: Mapping[int, SharedState],
     ) -> None:
         self.connection = connection
         self.by_mirror: dict[int, NodeLink] = {}
-        self._reduce, self._resolve = reduce, resolve
+        self.modules: list[SharedState] = []
+        """The teacher's modules of which the student process has its own copy."""
+        self._reduce, self._resolve, self._sent = reduce, resolve, sent
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Links:
         return self
@@ -94,11 +101,13 @@ class Links:
         with self.connection.overhead:
             link = NodeLink(self, [*(args or ()), *kwargs.values()])
             result, changed = link.run(step, target, args, kwargs, *member)
-            if link.is_node:
-                link.kind = result
-                return link.mirror()
             _write_back([target, *link.arguments], changed)
-            return result
+            if not link.is_node:
+                return result
+            link.kind, given = result, (target, *link.arguments)
+            link.originals = [self._sent[id(each)] for each in given if id(each) in self._sent]
+            link.originals += [SharedState(link.arguments[at]) for at in link.kept()]
+            return link.mirror()
 
     def view(self, kind: type, step: tuple[Any, ...], attributes: bytes, known: Sequence[Any]) -> Any:
         """Return the mirror of a node in a search. `step` creates its object if a property calls a method."""
@@ -106,6 +115,12 @@ class Links:
         link.kind, link.attributes = kind, attributes
         link.checkpoint = _Checkpoint(None, self.connection, None, pickle.dumps(step))
         return link.mirror()
+
+
+def _describe_change(state: SharedState) -> str:
+    if callable(state.make) or isinstance(state.make, types.ModuleType):
+        return repr(state.changed())
+    return f"a {type(state.make).__name__} that it has passed"
 
 
 def _write_back(arguments: Sequence[Any], changed: dict[int, Any]) -> None:
@@ -154,12 +169,15 @@ class NodeLink:
         The mirror of its class.
     attributes : bytes
         The pickle of its attributes.
+    originals : list of SharedState
+        The test's objects of which it has a copy.
     """
 
     def __init__(self, links: Links, arguments: Sequence[Any], known: Sequence[Any] = ()) -> None:
         self.links, self.arguments = links, arguments
         self.kind: Any = object
         self.attributes = b""
+        self.originals: list[SharedState] = []
         self.checkpoint: _Checkpoint | None = None
         self._known = known
         self._mirror: Callable[[], Any] = lambda: None
@@ -172,6 +190,7 @@ class NodeLink:
         self._send_edits()
         clone = NodeLink(self.links, self.arguments, self._known)
         clone.kind, clone.attributes, clone.checkpoint = self.kind, self.attributes, self.checkpoint
+        clone.originals = self.originals
         return clone
 
     @property
@@ -191,16 +210,31 @@ class NodeLink:
                 self._show(node, ())
         return node
 
+    def kept(self) -> list[int]:
+        """Return the positions of the mutable arguments that the node still refers to."""
+        mutable = [at for at, each in enumerate(self.arguments) if type(each) not in ATOMS]
+        return mutable and self.run("kept", mutable)
+
     def history(self) -> list[bytes]:
         """Return the steps that create the node as it is."""
+        self._check_originals()
         self._send_edits()
         return [] if self.checkpoint is None else self.checkpoint.history()
 
     def run(self, *step: Any) -> Any:
         """Run a step of `student_node.StudentNode`, and return its result."""
         with self.links.connection.overhead:
+            self._check_originals()
             self._send_edits()
             return self._run(step)
+
+    def _check_originals(self) -> None:
+        for each in (*self.links.modules, *self.originals):
+            if each.has_changed():
+                raise Ungradable(
+                    f"it changes {_describe_change(each)}, of which the nodes have only an earlier copy; assign to an "
+                    "attribute of a node instead, as in sim.node('a').lying = True"
+                )
 
     def use(
         self, node: Any, kind: type, name: str, args: tuple[Any, ...] | None, kwargs: dict[str, Any]

@@ -13,6 +13,7 @@ import fractions
 import functools
 import io
 import pickle
+import random
 import sys
 import types
 import uuid
@@ -35,10 +36,11 @@ __all__ = [
     "Exports",
     "attributes_of",
     "by_number",
+    "can_refill",
     "data_class",
     "dumps",
     "flat",
-    "is_data_class",
+    "is_data_base",
     "loads",
     "reduce_instance",
     "refill",
@@ -58,7 +60,7 @@ _IMMUTABLE: Final[dict[Any, Callable[[Any], Any]]] = {
 _DATA: Final = frozenset(
     {
         *(*CONTAINERS, *_IMMUTABLE, bool, bytearray, complex, object, range, slice, types.SimpleNamespace),
-        *(Counter, defaultdict, decimal.Decimal, fractions.Fraction, uuid.UUID),
+        *(Counter, defaultdict, decimal.Decimal, fractions.Fraction, random.Random, uuid.UUID),
         *(datetime.date, datetime.datetime, datetime.time, datetime.timedelta, datetime.timezone),
     }
 )
@@ -113,6 +115,11 @@ def _base_of(kind: type) -> Any:
     except TypeError:
         return None
     return object
+
+
+def is_data_base(kind: type) -> bool:
+    """Return whether a mirror can derive from the class itself. It cannot if C code keeps the state, as in `Random`."""
+    return is_data_class(kind) and _base_of(kind) is not None
 
 
 def reduce_instance(value: Any) -> tuple[Any, ...] | None:
@@ -175,6 +182,12 @@ def _fill(value: Any, state: tuple[dict[str, Any], Any]) -> None:
             base.__setitem__(value, key, each)
 
 
+def can_refill(kind: type) -> bool:
+    """Return whether `refill` changes the instances of a class in place."""
+    base = _base_of(kind)
+    return base in CONTAINERS or kind is random.Random or (base is object and kind not in _DATA)
+
+
 def refill(old: Any, new: Any) -> Any:
     """Give a mutable object the state of another of its class, and return it; for other values, return `new`.
 
@@ -184,12 +197,12 @@ def refill(old: Any, new: Any) -> Any:
     >>> refill(log, [1, 2]) is log, log, refill((1,), (2,))
     (True, [1, 2], (2,))
     """
-    kind: Any = type(old)
-    base = _base_of(kind)
-    is_mutable = base in CONTAINERS or (base is object and kind not in _DATA)
-    if kind is not type(new) or not is_mutable:
+    if type(old) is not type(new) or not can_refill(type(old)):
         return new
-    _fill(old, _state_of(new))
+    if type(old) is random.Random:
+        old.setstate(new.getstate())
+    else:
+        _fill(old, _state_of(new))
     return old
 
 

@@ -197,10 +197,19 @@ class Grader:
 
     def _try(self, test: Test, process: StudentProcess, seed: int) -> _Failure | None:
         try:
+            began = time.monotonic()
             failure = self._run(test, process, seed)
-            if name := process.shared():
+            name, may_be_harmless = process.shared()
+            if name and may_be_harmless and failure is None:
+                # A global may be a cache, or count for debugging. Then the nodes also pass without what is written to it.
+                process.connection.until += time.monotonic() - began
+                process.isolate()
+                failure = self._run(test, process, seed)
+                if not process.shared()[0] and failure is None:
+                    return None
+            if name:
                 text = f"all nodes share one {name!r}, which is impossible on separate machines: create it in on_start"
-                return _Failure(text, failure and failure.sim, advice="")
+                return _Failure(text, failure and failure.sim, failure.message if failure else "", advice="")
             return failure
         except Stopped as error:
             self._end()
@@ -300,4 +309,9 @@ def _raft_in(error: BaseException) -> RaftMonitor | None:
 def _locals_in(error: BaseException) -> Iterator[Any]:
     """Yield the local variables of a traceback, innermost first, because a scenario may have several runs."""
     for frame, _ in reversed(list(traceback.walk_tb(error.__traceback__))):
-        yield from frame.f_locals.values()
+        # An object whose constructor has raised is not whole.
+        yield from (
+            each
+            for name, each in frame.f_locals.items()
+            if (name, frame.f_code.co_name) != ("self", "__init__")
+        )

@@ -1,4 +1,4 @@
-"""Finds the class of a skeleton that is graded. A skeleton has gaps, so it need not be valid Python."""
+"""Finds the graded class and the imports of a skeleton. A skeleton has gaps, so it need not be valid Python."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["graded_class"]
+__all__ = ["graded_class", "imported_by"]
 
 _CLASS: Final = re.compile(r"^class (\w+)(.*(?:\n(?![A-Za-z@_]).*)*)", re.MULTILINE)
 _GAP: Final = re.compile(r"raise NotImplementedError|(?:^|:)\s*\.\.\.\s*(?:#.*)?$", re.MULTILINE)
@@ -41,6 +41,20 @@ def graded_class(skeleton: str) -> str:
         f"node.{to_complete[0]} in the scenarios",
         field="skeleton",
     )
+
+
+def imported_by(skeleton: str) -> set[str]:
+    r"""Return the top-level modules that a skeleton imports.
+
+    Examples
+    --------
+    >>> sorted(imported_by("import enum as e, course.links\nfrom messages import Token, Ack"))
+    ['course', 'enum', 'messages']
+    """
+    lists = re.findall(
+        r"^\s*(?:import|from(?= \S+ import)) ([\w., ]+?)(?: import.*|\s*#.*)?$", skeleton, re.MULTILINE
+    )
+    return {name for each in lists for name in re.findall(r"(?:^|,)\s*(\w+)", each)}
 
 
 def _uses(body: str, name: str) -> bool:

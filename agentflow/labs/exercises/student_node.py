@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import abc
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from agentflow.check.shared_state import SharedState
@@ -14,7 +14,7 @@ from agentflow.core.context import ATOMS, Context, state_of
 from agentflow.core.fixed_draws import FixedDraws
 from agentflow.errors.user_code import is_library_module
 from agentflow.labs.exercises.class_outline import has_callbacks
-from agentflow.labs.exercises.pickling import CONTAINERS, EVENTS, Exports, attributes_of, flat, refill
+from agentflow.labs.exercises.pickling import EVENTS, Exports, attributes_of, can_refill, flat, refill
 from agentflow.labs.exercises.student_limits import LimitGuard
 from agentflow.runtime.search_clock import cpu_time
 
@@ -48,6 +48,17 @@ class Solution:
             return function(*args)
         finally:
             self.work_s += cpu_time() - began
+
+
+def _is_opaque(value: Any) -> bool:
+    """Return whether a value is a library's, such as a NumPy generator, and a change to it cannot be sent back."""
+    kind = type(value)
+    return (
+        kind not in ATOMS
+        and not callable(value)
+        and is_library_module(kind.__module__)
+        and not can_refill(kind)
+    )
 
 
 class StudentNode:
@@ -111,10 +122,12 @@ class StudentNode:
         """Return the result, or the class of a new node; and by position, the target and arguments that have changed."""
         dumps, given = self._solution.exports.dumps, [target, *args, *kwargs.values()]
         before = {at: dumps(each, self.known) for at, each in enumerate(given) if type(each) not in ATOMS}
+        handles = [SharedState(each) for each in given[1:] if _is_opaque(each)]
         result = self._solution.guard.call(lambda: function(*args, **kwargs), ())
+        self._borrow(each for each in handles if each.has_changed())
         if self.node is None and has_callbacks(type(result)):
             self.node, self.known, self._arguments = result, (result,), given[1:]
-            return type(result), {}
+            result = type(result)
         return result, {at: given[at] for at, was in before.items() if dumps(given[at], self.known) != was}
 
     def view(self, search: int, state: int) -> None:
@@ -135,12 +148,15 @@ class StudentNode:
 
     def watch(self, positions: list[int]) -> None:
         """Notice changes to the arguments that the test still refers to."""
-        for value in (self._arguments[at] for at in positions):
-            # A library's object, such as a graph, changes its caches when it is only read.
-            if isinstance(value, CONTAINERS) or not is_library_module(type(value).__module__):
-                self._solution.borrowed.append(
-                    (f"a {type(value).__name__} that it passes", SharedState(value))
-                )
+        self._borrow(SharedState(self._arguments[at]) for at in positions)
+
+    def _borrow(self, states: Iterable[SharedState]) -> None:
+        self._solution.borrowed += [(f"a {type(each.make).__name__} that it passes", each) for each in states]
+
+    def kept(self, positions: list[int]) -> list[int]:
+        """Return the positions of those arguments that the node has stored, and not only read."""
+        reachable = SharedState(attributes_of(self.node)).objects
+        return [at for at in positions if id(self._arguments[at]) in reachable]
 
     def turn(
         self,

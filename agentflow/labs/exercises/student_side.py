@@ -55,8 +55,7 @@ class Nodes:
     def __init__(self, seconds: float, output: int) -> None:
         self.seconds = seconds
         self.output = Output(output)
-        self.make: Callable[[], Any] = dict
-        self.shared_state = SharedState(dict)
+        self._load(dict)
         self.common = Solution()
         self._exports, self._objects = self.common.exports, self.common.objects
         self._defined: list[tuple[str, SharedState]] = []
@@ -65,8 +64,7 @@ class Nodes:
 
     def take(self, pickled: bytes) -> None:
         """Load the class from its pickle."""
-        self.make = pickle.loads(pickled)
-        self.shared_state = SharedState(self.make)
+        self._load(pickle.loads(pickled))
 
     def look(self, cells: list[str], name: str, file: str, seconds: float) -> str:
         """Load the class from the cells of a file; return the reason if they do not define it."""
@@ -74,9 +72,17 @@ class Nodes:
 
         found, wrong = class_in(cells, name, Path(file), seconds, self.output)
         if found is not None:
-            self.make = found
-            self.shared_state = SharedState(found)
+            self._load(found)
         return wrong
+
+    def _load(self, make: Callable[[], Any]) -> None:
+        self.make = make
+        self.shared_state, self._class_state = SharedState(make), SharedState(make, has_globals=False)
+        self._is_isolated = False
+
+    def imported(self) -> list[str]:
+        """Return the names of the modules in this process."""
+        return list(sys.modules)
 
     def modules(self) -> list[str]:
         """Return the modules that define the class, the classes nested in it, and their bases."""
@@ -86,17 +92,26 @@ class Nodes:
         """Return the bytecode of their methods."""
         return bytecode_of(self.make)
 
-    def shared(self) -> tuple[str, str]:
-        """Name a variable that all nodes share and one has changed, and an object of the test that has; reset both."""
+    def isolate(self) -> None:
+        """Until the next call of `shared`, undo the changes to shared variables after each step."""
+        self._is_isolated = True
+
+    def shared(self) -> tuple[str, bool, str]:
+        """Reset the shared state, and report its changes.
+
+        Return a variable that all nodes share and one has changed, whether only globals that can be reset have changed,
+        and an object of the test that has.
+        """
         self.output.forget()
         name, borrowed = self.shared_state.changed(), ""
+        self._is_isolated, is_global = False, not self._class_state.has_changed()
         self.shared_state.restore()
         for what, state in (*self._defined, *self.common.borrowed):
             if state.has_changed():
                 borrowed = what or repr(state.changed())
                 state.restore()
         self.common.borrowed.clear()
-        return name, borrowed
+        return name, is_global and not self.shared_state.has_changed(), borrowed
 
     # --- mirrors ------------------------------------------------------------------------------------------
 
@@ -135,7 +150,7 @@ class Nodes:
             self._objects[number] = StudentNode(self.common)
         node = self._objects[number]
         with limited(self.seconds):
-            results = [_attempt(step, node.run, step) for step in steps]
+            results = [self._attempt(step, node.run, step) for step in steps]
             return self._exports.dumps(results[-1], node.known), *node.report()
 
     def begin_search(self, number: int, setting: bytes) -> None:
@@ -148,7 +163,7 @@ class Nodes:
         """Call a method of a search."""
         with limited(self.seconds):
             name, *args = self._exports.loads(call)
-            return self._exports.dumps(_attempt(call, getattr(self._objects[number], name), *args))
+            return self._exports.dumps(self._attempt(call, getattr(self._objects[number], name), *args))
 
     def forget(self, numbers: list[int]) -> None:
         """Free the nodes and searches that the grader has no reference to."""
@@ -157,14 +172,18 @@ class Nodes:
                 if isinstance(gone := self._objects.pop(number, None), StudentNode):
                     gone.close()
 
-
-def _attempt(request: bytes, function: Callable[..., Any], *args: Any) -> tuple[BaseException | None, Any]:
-    """Return the exception or the result of a call."""
-    random.seed(request)  # keeps a node deterministic even if it uses the global generator
-    try:
-        return None, function(*args)
-    except BaseException as error:  # the grader raises it again
-        return error, None
+    def _attempt(
+        self, request: bytes, function: Callable[..., Any], *args: Any
+    ) -> tuple[BaseException | None, Any]:
+        """Return the exception or the result of a call."""
+        random.seed(request)  # keeps a node deterministic even if it uses the global generator
+        try:
+            return None, function(*args)
+        except BaseException as error:  # the grader raises it again
+            return error, None
+        finally:
+            if self._is_isolated:
+                self.shared_state.restore()
 
 
 # --- the protocol ---------------------------------------------------------------------------

@@ -17,12 +17,12 @@ import msgspec
 from agentflow.check.properties import Property
 from agentflow.check.shared_state import SharedState
 from agentflow.errors import Unpicklable
-from agentflow.errors.user_code import is_library_module
+from agentflow.errors.user_code import is_library_module, is_user_source
 from agentflow.executors.packing import pack
 from agentflow.labs.exercises.class_outline import fingerprint
 from agentflow.labs.exercises.connection import Connection, Ungradable
 
-__all__ = ["TeacherCode", "by_value", "classes_used_by", "package_of"]
+__all__ = ["TeacherCode", "by_value", "classes_used_by", "package_of", "watch_modules"]
 
 _PRIVATE: Final = ("agentflow.simulation.", "agentflow.check.properties", "agentflow.labs.exercises.")
 """The modules whose objects hold seeds, tests and checkers."""
@@ -79,6 +79,20 @@ def classes_used_by(scenario: Any, properties: Iterable[Any]) -> dict[str, type]
     }
 
 
+def watch_modules(imported: Iterable[str]) -> list[SharedState]:
+    """Watch the modules of this process that a student process has too, unless they are a library's."""
+    modules: list[Any] = [
+        sys.modules.get(name)
+        for name in imported
+        if name.partition(".")[0] not in ("agentflow", "__main__", "__mp_main__")
+    ]
+    return [
+        SharedState(each)
+        for each in modules
+        if is_user_source(getattr(each, "__dict__", {}).get("__file__") or "")
+    ]
+
+
 class TeacherCode:
     """Sends classes and functions to one student process, each once.
 
@@ -88,6 +102,8 @@ class TeacherCode:
         By fingerprint, the classes whose instances return to the grader as they are, and not as mirrors.
     sent : dict
         By number, the classes that were sent.
+    originals : dict
+        By the `id` of a class or function that was sent, what it referred to at that time.
     """
 
     def __init__(
@@ -99,6 +115,7 @@ class TeacherCode:
     ) -> None:
         self.classes = dict(classes)
         self.sent: dict[int, type] = {}
+        self.originals: dict[int, SharedState] = {}
         self.globals_ref: dict[int, dict[str, Any]] = {}
         self._connection, self._package, self._exported = connection, package, exported
         self._numbers: dict[Any, int | None] = {}
@@ -132,6 +149,8 @@ class TeacherCode:
         except Unpicklable as error:
             raise Ungradable(str(error)) from error
         number: int = self._connection.request("define", pickled, _is_teachers(code, self._package))
+        if _is_teachers(code, self._package):
+            self.originals[id(code)] = SharedState(code)
         if isinstance(code, type):
             self.sent[number] = code
         return number

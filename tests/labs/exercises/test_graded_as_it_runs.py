@@ -6,9 +6,12 @@ import dataclasses
 import enum
 import functools
 import math
+import random
+import sys
 from collections import deque, namedtuple
 
 import msgspec
+import networkx as nx
 import numpy as np
 import pytest
 
@@ -438,6 +441,33 @@ def spies_through_a_subclass(node, seed):
     assert log
 
 
+def switches_a_traitor_on(node, seed):
+    lying = False
+
+    class Liar(node.Receiver):
+        def on_local(self, msg, ctx):
+            ctx.reply(lying)
+
+    sim = af.Simulation(nodes={"a": Liar}).run_for(1)
+    lying = True
+    assert sim.ask("a", 0)
+
+
+def changes_an_argument_later(node, seed):
+    log = ["first"]
+    sim = af.Simulation(nodes={"a": lambda: node.Sender(1, log)}).run_for(1)
+    log.append("later")
+    sim.kill("a")
+
+
+def lends_a_generator(node, seed):
+    class Drawing(node.Receiver):
+        def __init__(self, rng):
+            self.number = rng.random()
+
+    Drawing(np.random.default_rng(seed))
+
+
 def wraps_the_solution(node, seed):
     class Wrapper:
         def on_start(self, ctx):
@@ -459,6 +489,9 @@ def shows_the_simulation(node, seed):
     [
         (spies_through_an_argument, "the nodes change a list that it passes"),
         (spies_through_a_subclass, "the nodes change 'log'"),
+        (switches_a_traitor_on, "it changes 'lying'"),
+        (changes_an_argument_later, "it changes a list that it has passed"),
+        (lends_a_generator, "the nodes change a Generator"),
         (wraps_the_solution, "make that node a subclass"),
         (changes_the_class, "it assigns to Transfer.WINDOW"),
         (shows_the_simulation, "it would send a Simulation"),
@@ -495,6 +528,101 @@ def test_a_solution_that_would_not_arrive_whole_is_refused_and_not_scored():
     test = Test("t", lambda node, seed: af.Simulation(nodes={"a": node}))
     with pytest.raises(af.Unpicklable, match=r"Ballot is a msgspec\.Struct.*make it a dataclass"):
         Exercise(name="x", statement="", skeleton="class Node: ...", tests=[test]).check(Proposer)
+
+
+def reply_of(node):
+    sim = af.Simulation(nodes=dict.fromkeys("ab", node), seed=1)
+    return sim.ask("a", 1), sim.ask("b", 2)
+
+
+def test_constants_with_caches_and_counters_for_debugging_are_not_sharing(grader):
+    graph, flags, squares, calls = nx.path_graph(4), enum.Flag("Flags", "SYN ACK"), {}, []
+
+    class Node:
+        def on_local(self, msg, ctx):
+            calls.append(msg)
+            ctx.reply(graph.degree[msg] + (flags.SYN | flags.ACK).value + squares.setdefault(msg, msg**2))
+
+    def scenario(node, seed):
+        assert reply_of(node) == (6, 9)
+
+    grader.open().take(Node)
+    assert grader.outcome(Test("t", scenario), [0, 1], "t").hint == ""
+
+
+@pytest.mark.parametrize("board", [[0], np.zeros(1), nx.empty_graph(1)], ids=lambda each: type(each).__name__)
+def test_nodes_that_pass_only_through_a_global_fail(board, grader):
+    class Node:
+        def on_local(self, msg, ctx):
+            cell = board.graph if isinstance(board, nx.Graph) else board
+            if ctx.id == "a":
+                cell[0] = msg
+            ctx.reply(int(cell[0]))
+
+    def scenario(node, seed):
+        assert reply_of(node) == (1, 1)
+
+    grader.open().take(Node)
+    assert "all nodes share one 'board'" in grader.outcome(Test("t", scenario), [0], "t").hint
+
+
+class Draws:
+    def __init__(self, rng=None):
+        self.number = rng and rng.random()
+
+    def on_start(self, ctx):
+        self.rng = ctx.random
+
+    def on_local(self, msg, ctx):
+        self.number = self.rng.randrange(3)
+        ctx.reply(self.number)
+
+
+def test_a_generator_that_is_passed_advances_and_a_node_may_keep_its_own(grader):
+    def scenario(node):
+        rng = random.Random(1)
+        found = af.explore({"a": node}, [("a", 0)], never=lambda state: state["a"].number == 2, **UNTIMED)
+        return node(rng).number, node(rng).number, rng.random(), reply_of(node), bool(found)
+
+    assert same(grader, Draws, scenario)[-1] is False
+
+
+def test_a_number_of_numpy_is_the_number_that_was_proposed(grader):
+    class Node:
+        def on_local(self, msg, ctx):
+            ctx.decide(np.min([msg]))
+
+    assert same(grader, Node, lambda node: bool(af.explore({"a": node}, [("a", 1)], **UNTIMED)))
+
+
+def test_a_simulation_that_cannot_be_created_and_a_node_with_slots_are_explained():
+    test = Test("t", lambda node, seed: af.Simulation(nodes={"a": node()}))
+    exercise = Exercise(name="x", statement="", skeleton="class Node: ...", tests=[test])
+    assert "give the class itself" in exercise.check(Leader).hint[0]
+    with pytest.raises(InvalidConfig, match="it has slots"):
+        exercise.check(type("Node", (), {"__slots__": ()}))
+
+
+def test_solutions_get_only_the_modules_of_the_skeleton_and_a_test_may_not_change_them(tmp_path, monkeypatch):
+    source = "import {0}\nclass Node:\n    def on_local(self, msg, ctx): ctx.reply({0}.LEASE)"
+    (tmp_path / "in").mkdir()
+    for student, module in {"ann": "handed_out", "bob": "kept_back"}.items():
+        (tmp_path / f"{module}.py").write_text("LEASE = 2")
+        (tmp_path / "in" / f"{student}.py").write_text(source.format(module))
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    shared = __import__("handed_out")
+
+    def scenario(node, seed):
+        shared.LEASE = seed
+        assert reply_of(node) == (seed, seed)
+
+    tests = [Test("reads", scenario, seeds=[2]), Test("changes", scenario, seeds=[3])]
+    exercise = Exercise(name="x", statement="", skeleton=source.format("handed_out"), tests=tests)
+    with pytest.warns(UserWarning, match="it changes 'LEASE'"):
+        table = exercises.grade("in", exercise)
+    del sys.modules["handed_out"]
+    assert table.points.fillna(-1).tolist() == [1, -1, 0, 0]
 
 
 SUBMISSION = """
