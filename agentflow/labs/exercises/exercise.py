@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from agentflow._util.late_annotations import signature_of
 from agentflow._util.paths import path_of
 from agentflow.errors import InvalidConfig
+from agentflow.labs.exercises.class_outline import has_callbacks
 from agentflow.labs.exercises.grader_side import SEEDS, Limits
 from agentflow.labs.exercises.nbgrader import source_notebook
 from agentflow.labs.exercises.runner import Grader, Outcome, Test
@@ -146,10 +147,12 @@ class Exercise:
                 f"check() takes the class itself, not {node!r}: every start of a node creates a new object",
                 field="node",
             )
-        if isinstance(node, type) and not node.__dictoffset__:  # its copy would have a `__dict__`, and pass
-            raise InvalidConfig(
-                f"{node.__name__} cannot be a node, because it has slots; remove them", field="node"
-            )
+        for role in (node, *vars(node).values()):
+            # Its copy would have a `__dict__`, and so pass here although no simulation accepts it.
+            if isinstance(role, type) and has_callbacks(role) and not role.__dictoffset__:
+                raise InvalidConfig(
+                    f"{role.__name__} cannot be a node, because it has slots; remove them", field="node"
+                )
         chosen = self._chosen(test)
         with Grader(self.limits, lambda process: process.take(node)) as grader:
             return Report.of(self.outcomes(grader, self.parts(chosen, seeds=seeds, hidden=seeds_in(None))))

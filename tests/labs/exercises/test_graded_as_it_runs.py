@@ -600,7 +600,7 @@ def test_a_simulation_that_cannot_be_created_and_a_node_with_slots_are_explained
     exercise = Exercise(name="x", statement="", skeleton="class Node: ...", tests=[test])
     assert "give the class itself" in exercise.check(Leader).hint[0]
     with pytest.raises(InvalidConfig, match="it has slots"):
-        exercise.check(type("Node", (), {"__slots__": ()}))
+        exercise.check(type("Node", (), {"Role": type("Role", (), {"__slots__": (), "on_start": print})}))
 
 
 def test_solutions_get_only_the_modules_of_the_skeleton_and_a_test_may_not_change_them(tmp_path, monkeypatch):
