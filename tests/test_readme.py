@@ -81,7 +81,7 @@ def test_a_page_prints_what_it_says(path, tmp_path, pytestconfig):
 
 
 def test_every_page_of_the_manual_is_found_from_its_first():
-    assert set(re.findall(r"\]\((\w+\.md)\)", MANUAL["README.md"])) == {*MANUAL} - {"README.md"}
+    assert set(re.findall(r"\]\(([\w-]+\.md)\)", MANUAL["README.md"])) == {*MANUAL} - {"README.md"}
 
 
 @pytest.mark.parametrize(
