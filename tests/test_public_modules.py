@@ -13,7 +13,7 @@ ROOT = Path(__file__).resolve().parents[1]
 NOTEBOOKS = ROOT / "notebooks"
 ARCHITECTURE = NOTEBOOKS / "guide" / "architecture.md"
 DOCUMENTS = sorted(
-    {ROOT / "README.md", *NOTEBOOKS.glob("*.ipynb"), *NOTEBOOKS.glob("guide/*.md")} - {ARCHITECTURE}
+    {ROOT / "README.md", *NOTEBOOKS.glob("*.ipynb"), *NOTEBOOKS.glob("guide/**/*.md")} - {ARCHITECTURE}
 )
 
 

@@ -21,7 +21,10 @@ from agentflow.observe.tables.frames import ClusterFrames
 ROOT = Path(__file__).resolve().parents[1]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 GUIDE = ROOT / "notebooks" / "guide"
-MANUAL = {path.name: path.read_text(encoding="utf-8") for path in sorted(GUIDE.glob("*.md"))}
+MANUAL = {
+    path.relative_to(GUIDE).as_posix(): path.read_text(encoding="utf-8")
+    for path in sorted(GUIDE.rglob("*.md"))
+}
 PAGES = {ROOT / "README.md": README, **{GUIDE / name: text for name, text in MANUAL.items()}}
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 THINGS = {
@@ -56,7 +59,9 @@ def notebooks():
 
 
 @pytest.mark.parametrize(
-    "path", [path for path in PAGES if fenced("python", PAGES[path])], ids=lambda path: path.name
+    "path",
+    [path for path in PAGES if fenced("python", PAGES[path])],
+    ids=lambda path: path.relative_to(ROOT).as_posix(),
 )
 def test_a_page_prints_what_it_says(path, tmp_path, pytestconfig):
     """The pieces of a page are one program. A piece's output is in its comments, or in a block `text` right after it."""
@@ -81,7 +86,7 @@ def test_a_page_prints_what_it_says(path, tmp_path, pytestconfig):
 
 
 def test_every_page_of_the_manual_is_found_from_its_first():
-    assert set(re.findall(r"\]\(([\w-]+\.md)\)", MANUAL["README.md"])) == {*MANUAL} - {"README.md"}
+    assert set(re.findall(r"\]\(([\w/-]+\.md)\)", MANUAL["README.md"])) == {*MANUAL} - {"README.md"}
 
 
 @pytest.mark.parametrize(
@@ -90,7 +95,7 @@ def test_every_page_of_the_manual_is_found_from_its_first():
     ids=lambda each: each if each.endswith((".md", ".ipynb")) else "",
 )
 def test_what_is_named_is_there(name, text):
-    folder = ROOT if name == "README.md" else GUIDE if name.startswith("guide") else ROOT / "notebooks"
+    folder = ROOT if name == "README.md" else (ROOT / "notebooks" / name).parent
     for target in re.findall(r"\]\(([^)#]+)\)", text):
         assert target.startswith("https://") or (folder / target).exists(), target
     for span in spans(text):

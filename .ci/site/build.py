@@ -57,8 +57,8 @@ def _pages(outputs: list[str]) -> Iterator[tuple[str, str]]:
         "guide/contributing.md",
         _read(ROOT / ".github/CONTRIBUTING.md").replace("](../notebooks/guide/", "]("),
     )
-    for path in (NOTEBOOKS / "guide").glob("*.md"):
-        yield f"guide/{path.name}", _link_to_pages(_read(path))
+    for path in (NOTEBOOKS / "guide").rglob("*.md"):
+        yield path.relative_to(NOTEBOOKS).as_posix(), _link_to_pages(_read(path))
     for path in NOTEBOOKS.glob("*.ipynb"):
         text = _link_to_pages("\n\n".join(_notebook_blocks(path, outputs)))
         yield f"{path.stem}.md", f"{text}\n\n[Download this notebook]({path.name})"

@@ -1,9 +1,10 @@
 """Draws the pictures of the README and the manual.
 
     python notebooks/pictures/make.py            # writes them beside this file
+    python notebooks/pictures/make.py PAGE...    # writes only those of some pages
     python notebooks/pictures/make.py --check    # says whether they still show what would be drawn
 
-On the `PAGES`, a picture that directly follows an example shows the value of its last line, as a notebook would.
+A picture that directly follows an example shows the value of its last line, as a notebook would.
 
 Instants move with every change of the library, so `--check` does not compare them: colours must be the same, and nearly
 all words.
@@ -20,8 +21,7 @@ import agentflow as af
 from agentflow.labs import algorithms
 
 HERE = Path(__file__).resolve().parent
-PAGES = ["README.md", "notebooks/guide/runs.md", "notebooks/guide/cache.md", "notebooks/guide/services.md"]
-PAGES += ["notebooks/guide/graph-pictures.md"]
+PAGES = [HERE.parents[1] / "README.md", *sorted(HERE.parent.glob("guide/**/*.md"))]
 EXAMPLE = re.compile(r"```python\n(.*?)```(?:\n+!\[[^\n]*/([\w-]+\.svg)\))?", re.DOTALL)
 
 
@@ -87,12 +87,13 @@ def examples(page):
             names["cluster"].close()
 
 
-def pictures():
-    """Yield the file name and SVG of every picture."""
-    for name, draw in SCENES.items():
-        yield name, draw().svg()
-    for page in PAGES:
-        yield from examples(HERE.parents[1] / page)
+def pictures(pages):
+    """Yield the file name and SVG of the pictures of `pages`, or of all pictures if there are none."""
+    if not pages:
+        for name, draw in SCENES.items():
+            yield name, draw().svg()
+    for page in pages or PAGES:
+        yield from examples(page)
 
 
 def words(svg):
@@ -111,7 +112,7 @@ def alike(one, other):
 
 def main():
     stale = []
-    for name, drawn in pictures():
+    for name, drawn in pictures([Path(each) for each in sys.argv[1:] if each != "--check"]):
         path = HERE / name
         if "--check" not in sys.argv:
             path.write_text(drawn + "\n", encoding="utf-8")

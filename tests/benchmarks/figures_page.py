@@ -9,7 +9,7 @@ from pathlib import Path
 
 from paired_rounds import Row, shown
 
-PAGE = Path(__file__).resolve().parents[2] / "notebooks" / "guide" / "figures.md"
+PAGE = Path(__file__).resolve().parents[2] / "notebooks" / "guide" / "reference" / "figures.md"
 
 
 def write_table(heading: str, rows: list[Row], page: Path = PAGE) -> None:
