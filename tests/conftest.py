@@ -10,7 +10,14 @@ import sys
 import pytest
 from leaks import watch
 
-pytest_plugins = ["suites", "isolation", "retries", "logged_exceptions", "cluster_fixtures"]
+pytest_plugins = [
+    "suites",
+    "isolation",
+    "retries",
+    "logged_exceptions",
+    "cluster_fixtures",
+    "runner_fixtures",
+]
 
 collect_ignore_glob = ["benchmarks/*", "external/etcd_*", "faults/*", "mutants/*", "support/*"]
 """Programs and helpers, which have no tests or doctests."""

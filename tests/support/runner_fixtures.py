@@ -1,3 +1,5 @@
+"""A pytest plugin with runners of every kind, and a collector for their outcomes."""
+
 from __future__ import annotations
 
 import sys
