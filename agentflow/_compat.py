@@ -1,6 +1,6 @@
 """Imports modules by the names that they had in earlier releases.
 
-Programs use these names, and so do the pickles that a home stores.
+Programs use these names, and so do stored pickles. Other modules move without an entry here.
 """
 
 from __future__ import annotations
@@ -12,7 +12,11 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Final
 
+MOVED_AFTER_0_5: Final[dict[str, str]] = {}
+"""The moved modules that release 0.5 documented or could store. The keys of the cache still have their old names."""
+
 MOVED: Final[dict[str, str | dict[str, str]]] = {
+    **MOVED_AFTER_0_5,
     "agentflow.cells": "agentflow._util.cells",
     "agentflow.check.history_rows": "agentflow.check.history_tables",
     "agentflow.check.linearizable_nodes": "agentflow.check.linearizable",

@@ -14,6 +14,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
+from agentflow._compat import MOVED_AFTER_0_5
 from agentflow._util.packages import version_in_use
 from agentflow.errors.user_code import is_library
 from agentflow.execution.cache.fingerprints.files import Stamp, stamp_of
@@ -24,6 +25,9 @@ __all__ = ["installed_name", "is_installed_package", "is_local", "unloaded_edit"
 
 _HEAP_TYPE: Final = 1 << 9
 _IMMUTABLE_TYPE: Final = 1 << 8
+
+_NAME_IN_KEYS: Final = {new: old for old, new in MOVED_AFTER_0_5.items()}
+"""A module of ours keeps its name in keys when it moves. Otherwise results that use it would be computed again."""
 
 
 def is_local(module: str | None) -> bool:
@@ -79,7 +83,7 @@ def is_installed_package(module: str) -> bool:
 
 def version_of(module: str) -> str:
     """Return the name of an installed module with the version of its package."""
-    return f"{module} {_version(module.partition('.')[0])}"
+    return f"{_NAME_IN_KEYS.get(module, module)} {_version(module.partition('.')[0])}"
 
 
 _imported_versions: dict[str, tuple[object, str]] = {}
