@@ -12,12 +12,14 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Final
 
-MOVED_AFTER_0_5: Final[dict[str, str]] = {}
+MOVED_AFTER_0_5: Final[dict[str, str]] = {
+    "agentflow._util.global_generators": "agentflow.introspection.global_generators",
+}
 """The moved modules that release 0.5 documented or could store. The keys of the cache still have their old names."""
 
 MOVED: Final[dict[str, str | dict[str, str]]] = {
     **MOVED_AFTER_0_5,
-    "agentflow.cells": "agentflow._util.cells",
+    "agentflow.cells": "agentflow.introspection.cells",
     "agentflow.check.history_rows": "agentflow.check.history_tables",
     "agentflow.check.linearizable_nodes": "agentflow.check.linearizable",
     "agentflow.check.log_view": "agentflow.check.raft_view",
@@ -121,7 +123,7 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
     "agentflow.execution.cache_key": "agentflow.execution.cache.fingerprints.cache_key",
     "agentflow.execution.code_hash": "agentflow.execution.cache.fingerprints.code_hash",
     "agentflow.execution.code_origin": "agentflow.execution.cache.fingerprints.code_origin",
-    "agentflow.execution.code_reading": "agentflow._util.code_reading",
+    "agentflow.execution.code_reading": "agentflow.introspection.code_reading",
     "agentflow.execution.configuration": "agentflow.execution.cache.fingerprints.configuration",
     "agentflow.execution.files": "agentflow.execution.cache.fingerprints.files",
     "agentflow.execution.fingerprint": "agentflow.execution.cache.fingerprints.calls",
@@ -132,7 +134,7 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
     "agentflow.execution.value_parts": "agentflow.execution.cache.fingerprints.value_parts",
     "agentflow.executors.inline": "agentflow.executors.base",
     "agentflow.executors.streams": "agentflow.executors.captured_output",
-    "agentflow.forks": "agentflow._util.forks",
+    "agentflow.forks": "agentflow._util.system.forks",
     "agentflow.git.program": "agentflow.git.commits",
     "agentflow.labs.algorithms.experiment": "agentflow.labs.algorithms.algorithm",
     "agentflow.labs.algorithms.facts": "agentflow.labs.algorithms.algorithm",
@@ -192,7 +194,7 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
     "agentflow.notebook.pictures.workers": "agentflow.notebook.pictures.panel",
     "agentflow.numeric": "agentflow._util.numeric",
     "agentflow.other_names": "agentflow._util.suggestions",
-    "agentflow.paths": "agentflow._util.paths",
+    "agentflow.paths": "agentflow._util.system.paths",
     "agentflow.rows": "agentflow._util.rows",
     "agentflow.runtime.bells": "agentflow.runtime.loops",
     "agentflow.runtime.effects": {

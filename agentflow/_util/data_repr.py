@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator
 from types import FunctionType, MethodType
 from typing import Any, Final
 
-from agentflow._util.slots import slots_of
 from agentflow._util.text import short_repr, shorten
+from agentflow.introspection.slots import slots_of
 
 __all__ = ["data_repr", "is_plain_object", "public_fields"]
 

@@ -17,7 +17,7 @@ from types import FunctionType, MethodType
 from typing import Any, Final
 
 from agentflow._util.after_import import AfterImport
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 
 __all__ = ["BORROWED", "FOR_TASKS", "Patches"]
 

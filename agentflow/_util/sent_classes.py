@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 
 __all__ = [
     "Classes",

@@ -12,9 +12,9 @@ from collections.abc import Callable, Collection, Generator
 from types import FunctionType
 from typing import Any, Final, ParamSpec, TypeVar
 
-from agentflow._util.late_annotations import signature_of
 from agentflow.errors import AgentflowError, InvariantViolated
 from agentflow.errors.tracebacks import up_to_user, without_ours
+from agentflow.introspection.late_annotations import signature_of
 
 __all__ = ["ends_at_caller", "errors_end_at_caller", "iterates_to_caller"]
 

@@ -12,7 +12,6 @@ from collections.abc import Callable, Coroutine, Iterable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, overload
 
-from agentflow._util.cells import current_cell
 from agentflow._util.live_handles import LiveHandle, register_handle
 from agentflow._util.suggestions import SuggestsNames, suggestion_table
 from agentflow._util.validate import integer
@@ -38,6 +37,7 @@ from agentflow.core.agents.subjects import as_subject
 from agentflow.errors import Closed, InvalidConfig, Refused
 from agentflow.executors.pickling import REDUCERS_BY_TYPE
 from agentflow.ids import NodeId
+from agentflow.introspection.cells import current_cell
 
 if TYPE_CHECKING:
     import pandas as pd

@@ -16,9 +16,9 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.paths import path_of
 from agentflow._util.rows import ANY, COUNT, INSTANT, SECONDS, TEXT, Column, Schema
 from agentflow._util.speed_changes import real_secs
+from agentflow._util.system.paths import path_of
 from agentflow.agents.bus import Bus
 from agentflow.core.agents.audit import STAGES, AuditRow, AuditTrail
 from agentflow.core.agents.messages import MessageType

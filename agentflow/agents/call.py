@@ -17,7 +17,7 @@ import threading
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Protocol, TypeVar, cast
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.errors import Refused, TimedOut
 
 __all__ = ["Call"]

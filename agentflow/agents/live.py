@@ -14,8 +14,8 @@ import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from agentflow._util.forks import ForkGuard, free_in_children, in_children
 from agentflow._util.speed_changes import SpeedChange
+from agentflow._util.system.forks import ForkGuard, free_in_children, in_children
 from agentflow.agents.bus import Bus, BusMember
 from agentflow.agents.call import Call, block_on
 from agentflow.agents.proxies.messages import Reference

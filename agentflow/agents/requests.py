@@ -13,7 +13,6 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from agentflow._util.cells import with_cell_names
 from agentflow.agents.call import Call
 from agentflow.agents.consumer import current
 from agentflow.agents.handlers import MESSAGE_TYPES
@@ -26,6 +25,7 @@ from agentflow.core.agents.messages import AgentMessage, MessageType, as_type
 from agentflow.core.agents.subjects import as_subject
 from agentflow.errors import Expired, InvalidConfig, MailboxFull, NoResponders, RemoteError, RequestTimeout
 from agentflow.ids import NodeId
+from agentflow.introspection.cells import with_cell_names
 
 __all__ = ["Request", "Requests", "type_of_request"]
 

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.agents.bus import Bus
 from agentflow.agents.call import Call, CallContext
 from agentflow.core.agents.messages import AgentMessage

@@ -19,7 +19,7 @@ from typing import IO, Final, NamedTuple, Protocol
 
 import msgspec
 
-from agentflow._util.portable_files import sync_folder
+from agentflow._util.system.portable_files import sync_folder
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState

@@ -13,7 +13,7 @@ import tempfile
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from agentflow._util.portable_files import sync_folder
+from agentflow._util.system.portable_files import sync_folder
 from agentflow.backup.incarnation import first_write, save_to
 from agentflow.backup.tables import Survivors, read_disks
 from agentflow.errors import InvalidConfig, Refused

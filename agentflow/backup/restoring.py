@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
-from agentflow._util.git_ignore import ignore_in_git
-from agentflow._util.portable_files import open_descriptor, sync_folder
+from agentflow._util.system.git_ignore import ignore_in_git
+from agentflow._util.system.portable_files import open_descriptor, sync_folder
 from agentflow.backup.archive import Backup, PackedValues, items_of, read_backup
 from agentflow.backup.incarnation import first_write, jump, save_to, start_tokens_above
 from agentflow.core.control.identity import ClusterIdentity, values_url

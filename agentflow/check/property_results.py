@@ -16,10 +16,10 @@ from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Iter
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.bytecode import instructions
 from agentflow._util.text import short_repr
 from agentflow.check.state import Asked, InFlight, State
 from agentflow.check.verdict import Verdict
+from agentflow.introspection.bytecode import instructions
 
 __all__ = ["Ambiguous", "interpret"]
 

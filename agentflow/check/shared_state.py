@@ -17,12 +17,12 @@ import warnings
 from collections.abc import Callable, Container, Iterable, Iterator
 from typing import Any, Final, NamedTuple, Self
 
-from agentflow._util.global_names import assigned_globals, global_names
-from agentflow._util.slots import slot_values
 from agentflow.check.verdict import Verdict, violated
 from agentflow.core.context import ATOMS
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_library_module
+from agentflow.introspection.global_names import assigned_globals, global_names
+from agentflow.introspection.slots import slot_values
 
 __all__ = ["SHARING", "SharedState", "judge_sharing", "sharing_message", "warn_of_sharing"]
 

@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow._util.text import plural
 from agentflow.backup.recovery import disks_at, recover, survivors_of
 from agentflow.backup.restoring import restore_home, restore_machines

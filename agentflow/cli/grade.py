@@ -14,7 +14,7 @@ from typing import TextIO
 import msgspec
 from rich.markup import escape
 
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.cli.output import TextConsole
 from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises.course import get

@@ -17,7 +17,7 @@ from typing import Final
 import typer
 
 import agentflow
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
 
 FOLDER: Final = "agentflow-notebooks"

@@ -13,7 +13,6 @@ import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from agentflow._util.late_annotations import signature_of
 from agentflow._util.text import a_kind, short_repr
 from agentflow.cluster.apply_calls import WithGroup, WithValue
 from agentflow.cluster.apply_inputs import copy_as_frame, read_groups, read_rows
@@ -31,6 +30,7 @@ from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.batches import EveryItem, map_in_batches
 from agentflow.ids import TaskId
+from agentflow.introspection.late_annotations import signature_of
 from agentflow.objects.copying import CopyContext
 from agentflow.observe.tables.layout import Layout
 from agentflow.observe.tables.tidy import exact_column

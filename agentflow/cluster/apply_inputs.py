@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from agentflow._util.garbage import gc_paused
+from agentflow._util.system.garbage import gc_paused
 from agentflow._util.text import a_kind
 from agentflow.errors import InvalidConfig
 from agentflow.observe.tables.layout import Layout

@@ -22,7 +22,7 @@ from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from concurrent.futures import Executor, Future
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
-from agentflow._util.forks import ForkGuard, free_in_children, in_children
+from agentflow._util.system.forks import ForkGuard, free_in_children, in_children
 from agentflow.cluster import task_output
 from agentflow.cluster.call_window import WindowEntry
 from agentflow.cluster.feeder import Batch, Feeder, common_settings

@@ -11,8 +11,8 @@ import warnings
 from collections.abc import Callable
 from typing import Any, Final
 
-from agentflow._util.forks import ForkGuard
 from agentflow._util.numeric import whole
+from agentflow._util.system.forks import ForkGuard
 from agentflow.cluster.feeder import common_settings, retried_after_a_crash
 from agentflow.cluster.joblib_runs import RUN_TASKS, Outcome, ParallelCall, Plan
 from agentflow.cluster.run_manager import RunManager

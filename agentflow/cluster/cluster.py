@@ -15,12 +15,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from agentflow._util import validate
-from agentflow._util.cells import current_kernel
-from agentflow._util.forks import in_children
-from agentflow._util.late_annotations import signature_of
-from agentflow._util.paths import path_of
 from agentflow._util.short_tracebacks import errors_end_at_caller
 from agentflow._util.suggestions import suggests_arguments
+from agentflow._util.system.forks import in_children
+from agentflow._util.system.paths import path_of
 from agentflow._util.text import plural
 from agentflow._util.views import ended
 from agentflow.check import Verdict
@@ -47,6 +45,8 @@ from agentflow.errors import InvalidConfig, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.initializer import initializer_of
 from agentflow.ids import NodeId
+from agentflow.introspection.cells import current_kernel
+from agentflow.introspection.late_annotations import signature_of
 from agentflow.transport.network import Network
 
 if TYPE_CHECKING:

@@ -11,9 +11,9 @@ from collections.abc import Generator, Iterable, Iterator
 from concurrent.futures import Future
 from typing import Any, Generic, TypeVar, overload
 
-from agentflow._util.forks import free_in_children
 from agentflow._util.short_tracebacks import ends_at_caller, iterates_to_caller
 from agentflow._util.suggestions import SuggestsNames, suggests_arguments
+from agentflow._util.system.forks import free_in_children
 from agentflow._util.text import a_kind, plural
 from agentflow.cluster.run import Run, cluster_of, exception_among, note_interrupt, progress_of
 from agentflow.cluster.run_items import is_in_chunks, only_map

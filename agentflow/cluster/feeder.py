@@ -15,7 +15,7 @@ import math
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.cluster.call_window import CallWindow
 from agentflow.cluster.results import ResultReader, raised_by
 from agentflow.cluster.run import Run, progress_of

@@ -10,12 +10,12 @@ import threading
 from collections.abc import Container
 from typing import Any, Final
 
-from agentflow._util.cells import current_kernel
 from agentflow._util.views import at_end
 from agentflow.core.control.runs import StateCode
 from agentflow.deploy.backend import BackendView
 from agentflow.deploy.waiting import Reason
 from agentflow.ids import RunId
+from agentflow.introspection.cells import current_kernel
 from agentflow.observe.waits import waits_now
 
 MIN_INTERVAL_SECS: Final = 1.0

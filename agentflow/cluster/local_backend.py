@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final
 
-from agentflow._util.forks import ForkGuard
+from agentflow._util.system.forks import ForkGuard
 from agentflow._util.text import plural
 from agentflow.core.control.commands import TaskOptions
 from agentflow.core.control.placement import demand_of, new_worker_state

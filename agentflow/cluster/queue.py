@@ -17,7 +17,7 @@ from random import Random
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from agentflow._util.clock import Clock
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.core.scheduling.queue import TaskQueue
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.deploy.checks import checked_timeout

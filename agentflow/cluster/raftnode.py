@@ -15,7 +15,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any, ClassVar
 
-from agentflow._util.forks import ForkGuard, free_in_children, in_children
+from agentflow._util.system.forks import ForkGuard, free_in_children, in_children
 from agentflow._util.views import Viewable
 from agentflow.core.machine import (
     Woken,

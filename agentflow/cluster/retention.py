@@ -20,8 +20,8 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Mu
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final
 
-from agentflow._util.forks import free_in_children
-from agentflow._util.garbage import CyclicGarbage
+from agentflow._util.system.forks import free_in_children
+from agentflow._util.system.garbage import CyclicGarbage
 from agentflow.cluster.engine_leftovers import EngineLeftovers, Leftover
 from agentflow.cluster.freed import FIRST_RESTORED, stored_attempts
 from agentflow.cluster.run import Run, progress_of

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from agentflow._util.garbage import CollectionWatcher
+from agentflow._util.system.garbage import CollectionWatcher
 from agentflow.cluster.cache import Cache, key_maker_of
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.freed import call_here, freed_error, restore, restore_sources, with_restored

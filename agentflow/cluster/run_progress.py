@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow._util.text import plural
 from agentflow.cluster.task_output import TaskOutput
 from agentflow.core.control.runs import SETTLED, StateCode

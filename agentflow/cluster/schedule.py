@@ -24,8 +24,6 @@ from types import BuiltinMethodType, CellType, FunctionType, MethodType, ModuleT
 from typing import Any, Final, TypeAlias
 from zoneinfo import ZoneInfo
 
-from agentflow._util.cells import current_cell
-from agentflow._util.code_reading import reading_of
 from agentflow._util.numeric import seconds
 from agentflow.cluster.run import Run
 from agentflow.cluster.run_manager import RunManager
@@ -40,6 +38,8 @@ from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_user_source
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.executors.own_modules import module_attribute
+from agentflow.introspection.cells import current_cell
+from agentflow.introspection.code_reading import reading_of
 
 __all__ = ["Schedule", "next_time", "replace_schedules"]
 

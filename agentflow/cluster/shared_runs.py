@@ -14,7 +14,6 @@ from typing import Final
 
 import msgspec
 
-from agentflow._util.cells import program_path
 from agentflow._util.text import plural
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.pruning import Pruner
@@ -31,6 +30,7 @@ from agentflow.execution.compile import CallTable, task_id_of
 from agentflow.execution.slot_lending import order_here
 from agentflow.execution.stored_flow import unpack_flow
 from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.introspection.cells import program_path
 from agentflow.objects import ObjectStore
 from agentflow.observe.tables.rows import Source
 from agentflow.remote.backend import RemoteBackend

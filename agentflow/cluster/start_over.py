@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
-from agentflow._util.code_reading import reading_of
 from agentflow._util.text import seconds
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import InvalidConfig
@@ -31,6 +30,7 @@ from agentflow.execution.cache.keys import digest_of
 from agentflow.execution.cache.outdated import changes_since
 from agentflow.execution.cache.plan import Plan
 from agentflow.ids import TaskId
+from agentflow.introspection.code_reading import reading_of
 
 if TYPE_CHECKING:
     from agentflow.cluster.lazy_row import WithRow

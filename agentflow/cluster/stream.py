@@ -18,10 +18,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, TypeAlias
 
 from agentflow._util import validate
-from agentflow._util.forks import ForkGuard, free_in_children
-from agentflow._util.garbage import CollectionWatcher
 from agentflow._util.result_type import Result_co
 from agentflow._util.short_tracebacks import ends_at_caller
+from agentflow._util.system.forks import ForkGuard, free_in_children
+from agentflow._util.system.garbage import CollectionWatcher
 from agentflow._util.text import plural, short_repr
 from agentflow.cluster.call_window import WindowEntry
 from agentflow.cluster.feeder import Batch, Feeder

@@ -7,7 +7,6 @@ import warnings
 from collections.abc import Callable, Container, Iterable, Mapping, MappingView, Sequence
 from typing import Any
 
-from agentflow._util.late_annotations import signature_of
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.handles import HasOutput
@@ -18,6 +17,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.batches import map_in_batches
+from agentflow.introspection.late_annotations import signature_of
 
 __all__ = [
     "Spread",

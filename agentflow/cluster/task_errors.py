@@ -6,7 +6,6 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
-from agentflow._util.cells import variable_of, with_cell_names
 from agentflow._util.text import short_repr
 from agentflow.cluster.root_causes import recorded_root
 from agentflow.cluster.run_progress import RunProgress
@@ -19,6 +18,7 @@ from agentflow.execution.batches import JOINED_SUFFIX, failed_item
 from agentflow.execution.failures import Raised, error_from_report
 from agentflow.executors.own_type import with_own_type
 from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.introspection.cells import variable_of, with_cell_names
 
 __all__ = ["ErrorSource", "TaskErrors", "reason_of"]
 

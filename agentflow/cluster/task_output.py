@@ -19,8 +19,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from agentflow._util.cells import is_notebook, variable_of
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.core.control.commands import TaskWarning
 from agentflow.core.nodes.messages import PRINTED_CHARS, Printed, Progress
 from agentflow.deploy.backend import Backend
@@ -28,6 +27,7 @@ from agentflow.executors.captured_output import SharedCapture, capturing, render
 from agentflow.executors.log_records import without_handled_records
 from agentflow.executors.task_warnings import without_warnings
 from agentflow.ids import AttemptId, RunId
+from agentflow.introspection.cells import is_notebook, variable_of
 from agentflow.observe.status.clusters import within
 
 __all__ = ["POLL_SECS", "OutputLimit", "TaskOutput", "show_running", "showing_on_loop", "wait_showing"]

@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from types import FrameType
 from typing import Any, Final
 
-from agentflow._util.reach import CALLED, CONTAINERS, VARIABLES, Links, items_of, reach
+from agentflow.introspection.reach import CALLED, CONTAINERS, VARIABLES, Links, items_of, reach
 
 __all__ = ["is_bound_to_thread"]
 

@@ -15,7 +15,6 @@ import weakref
 from collections.abc import Iterable
 from typing import Final, Protocol
 
-from agentflow._util.cells import variable_of
 from agentflow._util.text import plural
 from agentflow.cluster.run_items import final_map, final_tasks, is_in_chunks
 from agentflow.cluster.run_progress import RunProgress
@@ -27,6 +26,7 @@ from agentflow.core.scheduling.handles import item_ids
 from agentflow.deploy.masters import ignore_reply
 from agentflow.deploy.realtime_backend import RealtimeBackend
 from agentflow.ids import CLIENT, RunId
+from agentflow.introspection.cells import variable_of
 
 __all__ = [
     "SHOWN_RUNS",

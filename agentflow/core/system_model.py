@@ -24,7 +24,6 @@ import msgspec
 from msgspec.structs import replace
 
 from agentflow._util import validate
-from agentflow._util.late_annotations import signature_of
 from agentflow.core.callback_guard import Guard
 from agentflow.core.callbacks import SIGNATURES, Build, CallbackMachine, signature
 from agentflow.core.context import Context, plain_copy
@@ -33,6 +32,7 @@ from agentflow.core.stable import Stable
 from agentflow.core.topology import Topology, neighbours
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
+from agentflow.introspection.late_annotations import signature_of
 
 __all__ = [
     "ASYNCHRONOUS",

@@ -55,5 +55,5 @@ Running again:
 - The package `cache` finds the results that need not be computed again, for `cache=` and `reuse=`. It has its own guide.
 - `definitions` finds redefined functions, for a retry.
 
-Whatever needs to know what a function reaches asks `_util.reach`.
+Whatever needs to know what a function reaches asks `introspection.reach`.
 """

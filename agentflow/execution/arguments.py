@@ -16,7 +16,6 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.late_annotations import signature_of
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
@@ -26,6 +25,7 @@ from agentflow.core.scheduling.task_options import name_of
 from agentflow.core.small_data import types_by_level
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
+from agentflow.introspection.late_annotations import signature_of
 from agentflow.objects.copying import (
     IMMUTABLE,
     CopyContext,

@@ -14,9 +14,13 @@ from collections.abc import Iterator
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.bytecode import instructions, nested_code
-from agentflow._util.memoized import MEMOIZED
-from agentflow._util.reach import (
+from agentflow.core.scheduling.signatures import PassesKeywords
+from agentflow.errors.tracebacks import places_of
+from agentflow.errors.user_code import is_library, is_library_module, is_ours
+from agentflow.execution.once_per_process import OncePerProcess
+from agentflow.introspection.bytecode import instructions, nested_code
+from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.reach import (
     CALLED,
     CONTAINERS,
     SCALARS,
@@ -28,10 +32,6 @@ from agentflow._util.reach import (
     walk,
     wrapped_by,
 )
-from agentflow.core.scheduling.signatures import PassesKeywords
-from agentflow.errors.tracebacks import places_of
-from agentflow.errors.user_code import is_library, is_library_module, is_ours
-from agentflow.execution.once_per_process import OncePerProcess
 
 __all__ = ["explain_other_loop", "uses_async_objects"]
 

@@ -25,7 +25,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
-from agentflow._util.forks import ForkGuard
+from agentflow._util.system.forks import ForkGuard
 from agentflow.core.control.batching import LARGE_BYTES
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow

@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from time import monotonic
 from typing import Any, Final, TypeAlias
 
-from agentflow._util.code_reading import read_only_parameters
 from agentflow._util.numeric import whole
 from agentflow.core.references import is_private
 from agentflow.core.scheduling import Call, MapHandle, Workflow
@@ -27,6 +26,7 @@ from agentflow.execution.failures import shorten
 from agentflow.execution.global_state.calls import current
 from agentflow.execution.lazy_arguments import copy_call
 from agentflow.executors.exceptions import OUTCOMES, copy_exception, message_of
+from agentflow.introspection.code_reading import read_only_parameters
 from agentflow.objects.copying import IMMUTABLE, CopyContext, has_immutable_items
 from agentflow.objects.lending import RepeatedLoan
 

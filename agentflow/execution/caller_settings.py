@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.execution.chart_settings import changed_rc_params
 from agentflow.execution.initializer import Initializer
 from agentflow.execution.log_levels import LogLevels

@@ -15,8 +15,6 @@ import warnings
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from agentflow._util.global_generators import module_of_generator
-from agentflow._util.reach import CALLED, VARIABLES, Links, reach
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors.tracebacks import level_of_caller
@@ -24,6 +22,8 @@ from agentflow.errors.user_code import is_library
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.batches import InBatches
 from agentflow.execution.compile import CallTable, two_of_each
+from agentflow.introspection.global_generators import module_of_generator
+from agentflow.introspection.reach import CALLED, VARIABLES, Links, reach
 
 __all__ = ["CopiedGenerator", "warn_of_copied_generators"]
 

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Hashable
 from typing import Any, Final
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.errors import Refused
 from agentflow.execution.current_task import current_task
 from agentflow.objects.copying import IMMUTABLE, register_shared

@@ -12,12 +12,12 @@ from collections.abc import Iterable, Sequence
 from types import CodeType, FunctionType, MethodType, SimpleNamespace
 from typing import Any, TypeAlias
 
-from agentflow._util.code_reading import reading_of
-from agentflow._util.reach import CALLED, VARIABLES, Links, cells_of, reach, wrapped_by
 from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.reach import CALLED, VARIABLES, Links, cells_of, reach, wrapped_by
 
 __all__ = [
     "Definitions",

@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Final
 
 from agentflow import errors
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.core.control.commands import ErrorReport
 from agentflow.core.nodes.messages import Order, sendable
 from agentflow.errors import AgentflowError

@@ -15,7 +15,7 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 from typing import Final, NamedTuple
 
-from agentflow._util.packages import Packages, installed_packages, modules_of
+from agentflow._util.system.packages import Packages, installed_packages, modules_of
 from agentflow.errors import Refused
 from agentflow.errors.user_code import is_installed, is_user_source
 from agentflow.executors.own_modules import module_attribute

@@ -18,10 +18,10 @@ from collections.abc import Iterator
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow._util.bytecode import instructions
-from agentflow._util.forks import free_in_children
 from agentflow._util.sent_classes import is_copy, keep_attributes
+from agentflow._util.system.forks import free_in_children
 from agentflow.executors.pickling import dumps
+from agentflow.introspection.bytecode import instructions
 
 __all__ = ["InitializedGlobals"]
 

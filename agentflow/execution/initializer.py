@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Final
 from uuid import uuid4
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow._util.text import short_repr
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig

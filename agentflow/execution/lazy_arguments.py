@@ -17,8 +17,8 @@ import weakref
 from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeAlias
 
-from agentflow._util.code_reading import read_only_parameters, reading_of
 from agentflow.execution.arguments import Wrapper
+from agentflow.introspection.code_reading import read_only_parameters, reading_of
 from agentflow.objects.bulk_copies import Layout
 from agentflow.objects.copying import IMMUTABLE, CopyContext
 

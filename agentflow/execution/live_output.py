@@ -16,7 +16,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow._util.text import shorten
 from agentflow.core.nodes.messages import sendable
 from agentflow.executors.captured_output import join_parts, render_carriage_returns

@@ -17,8 +17,8 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol
 
-from agentflow._util.forks import free_in_children
-from agentflow._util.paths import sqlite_url
+from agentflow._util.system.forks import free_in_children
+from agentflow._util.system.paths import sqlite_url
 from agentflow.core.leases import Holder, LeaseEvent
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import Closed, InvalidConfig, LockHeld, LockLost, Refused, Unknown

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.ids import RunId
 
 __all__ = ["SLOW_COPY_SECS", "LossTable", "Losses"]

@@ -16,8 +16,6 @@ from collections.abc import Sequence
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.bytecode import Instruction, instructions
-from agentflow._util.code_reading import FRAME_READERS
 from agentflow.core.plain_data import PlainScan
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.call_columns import CallColumns
@@ -25,6 +23,8 @@ from agentflow.core.value_copies import library_of
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.lazy_arguments import is_named_in_text
+from agentflow.introspection.bytecode import Instruction, instructions
+from agentflow.introspection.code_reading import FRAME_READERS
 from agentflow.objects.arrays import is_file
 from agentflow.objects.copying import CopyContext, is_scalar
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from agentflow._util import cgroups
+from agentflow._util.system import cgroups
 from agentflow.core.nodes.worker import MemoryMeasured
 from agentflow.execution.usage import sample_processes
 from agentflow.ids import NodeId

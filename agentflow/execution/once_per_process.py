@@ -18,8 +18,7 @@ import weakref
 from collections.abc import Callable, Hashable
 from typing import Any, Final, Generic, ParamSpec, TypeAlias, TypeVar
 
-from agentflow._util.cells import program_path
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.fingerprints.calls import CODE_BYTES
@@ -28,6 +27,7 @@ from agentflow.execution.cache.observing.patches import listener
 from agentflow.execution.global_state.calls import call_here
 from agentflow.executors.leaks import detector
 from agentflow.executors.pickling import is_found_by_name
+from agentflow.introspection.cells import program_path
 from agentflow.objects.copying import register_shared
 
 __all__ = ["OncePerProcess", "count_loads", "once_per_process", "version_here"]

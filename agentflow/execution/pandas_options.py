@@ -16,7 +16,7 @@ import warnings
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, Protocol
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 
 __all__ = ["PandasOptions", "pandas_options"]
 

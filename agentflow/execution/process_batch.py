@@ -15,7 +15,6 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from agentflow._util.global_generators import reseed
 from agentflow._util.sent_classes import reading_calls
 from agentflow.core.control.commands import Ended
 from agentflow.core.nodes.messages import Order
@@ -40,6 +39,7 @@ from agentflow.executors.pickling import unpack
 from agentflow.executors.timeouts import Alarms
 from agentflow.executors.worker_process import on_idle, send_to_program
 from agentflow.ids import AttemptId
+from agentflow.introspection.global_generators import reseed
 from agentflow.objects import Key, ObjectStore
 from agentflow.objects.base import lost
 from agentflow.objects.lending import Result, StoredValue, keep

@@ -14,14 +14,14 @@ from collections.abc import Callable, Sequence
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
-from agentflow._util.cells import cell_sources
-from agentflow._util.code_reading import reading_of
-from agentflow._util.global_generators import module_of_generator
-from agentflow._util.reach import cells_of, members_along, value_of
 from agentflow.execution.cache.observing.callers import is_users
 from agentflow.execution.cache.observing.randomness import NUMPY, PYTHON, only_pauses
 from agentflow.execution.definitions import functions_in
 from agentflow.execution.global_state.numpy_generator import numpy_state
+from agentflow.introspection.cells import cell_sources
+from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.global_generators import module_of_generator
+from agentflow.introspection.reach import cells_of, members_along, value_of
 
 __all__ = ["STATES", "seeded_generators_in", "seeded_objects_in"]
 

@@ -18,7 +18,7 @@ from typing import IO, Final
 
 import msgspec
 
-from agentflow._util.packages import Release, packages_in_use
+from agentflow._util.system.packages import Release, packages_in_use
 from agentflow._util.versions import python_here
 from agentflow.errors.user_code import is_installed
 from agentflow.execution.importer import IMPORTER, Source

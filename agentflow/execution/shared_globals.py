@@ -16,9 +16,6 @@ from functools import cached_property, partial
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.code_reading import reading_of
-from agentflow._util.global_names import assigned_globals
-from agentflow._util.reach import ABSENT, CONTAINERS, cells_of, value_of
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Call
@@ -29,6 +26,9 @@ from agentflow.execution.compile import CallTable, two_of_each
 from agentflow.execution.definitions import definitions_in, functions_called, functions_in, is_users_function
 from agentflow.execution.program_seeds import STATES, seeded_generators_in, seeded_objects_in
 from agentflow.executors.task_warnings import show_filtered
+from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.global_names import assigned_globals
+from agentflow.introspection.reach import ABSENT, CONTAINERS, cells_of, value_of
 
 __all__ = ["GlobalsWatch", "SharedGlobals"]
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.garbage import gc_paused
+from agentflow._util.system.garbage import gc_paused
 from agentflow._util.text import shorten
 from agentflow.core.nodes.messages import Order, sendable
 from agentflow.errors.user_code import is_library, is_ours

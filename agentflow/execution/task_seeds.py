@@ -19,7 +19,6 @@ from collections.abc import Coroutine, Mapping
 from types import CoroutineType, FunctionType
 from typing import Any, NamedTuple
 
-from agentflow._util.reach import Links, reach
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.handles import item_ids, item_position
@@ -31,6 +30,7 @@ from agentflow.execution.global_state import numpy_generator, python_generator
 from agentflow.execution.global_state.calls import call_here
 from agentflow.execution.global_state.python_generator import is_native
 from agentflow.ids import TaskId
+from agentflow.introspection.reach import Links, reach
 
 __all__ = ["TaskSeed", "TaskSeeds", "seeds_of"]
 

@@ -17,9 +17,9 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from agentflow._util.forks import free_in_children
 from agentflow._util.numeric import number
 from agentflow._util.patching import BORROWED, FOR_TASKS
+from agentflow._util.system.forks import free_in_children
 from agentflow.executors.output_buffer import OutputBuffer
 
 __all__ = ["TQDM_MODULES", "add_pandas_methods", "has_pandas_methods", "patch_tqdm"]

@@ -12,7 +12,7 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.executors import ProcessRunner, Runner, ThreadRunner
 from agentflow.ids import NodeId
 

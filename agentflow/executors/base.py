@@ -19,10 +19,10 @@ from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 import msgspec
 
-from agentflow._util.global_names import global_names
 from agentflow.core.control.commands import TaskWarning
 from agentflow.errors import Closed
 from agentflow.executors.captured_output import Capture, render_carriage_returns
+from agentflow.introspection.global_names import global_names
 
 Call: TypeAlias = Callable[[], Any]
 Clock: TypeAlias = Callable[[], float]

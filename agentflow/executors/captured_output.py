@@ -28,8 +28,8 @@ from contextvars import Context, ContextVar
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.forks import free_in_children, in_children
 from agentflow._util.patching import FOR_TASKS
+from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.core.control.commands import MAX_WARNINGS, TaskWarning
 from agentflow.executors.output_buffer import BufferPool, OutputBuffer
 from agentflow.executors.stream_proxies import proxy_for

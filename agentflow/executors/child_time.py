@@ -14,7 +14,7 @@ import time
 from collections import deque
 from typing import Final
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 
 __all__ = ["CHILD_TIME", "FRESH_SECS"]
 

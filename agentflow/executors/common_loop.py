@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
-from agentflow._util.forks import in_children
+from agentflow._util.system.forks import in_children
 from agentflow.executors import captured_output
 from agentflow.executors.base import CPU_ELSEWHERE, CallOutcome
 from agentflow.executors.log_records import keep_relay_in_context

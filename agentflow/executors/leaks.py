@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from agentflow._util import cgroups
+from agentflow._util.system import cgroups
 
 __all__ = ["LeakDetector", "detector", "next_allowance"]
 

@@ -23,8 +23,8 @@ from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow._util.forks import free_in_children, in_children
 from agentflow._util.patching import BORROWED, FOR_TASKS
+from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.executors import captured_output
 from agentflow.executors.exceptions import pack_exception, unpack_exception
 from agentflow.executors.pickling import dumps, is_picklable

@@ -20,7 +20,7 @@ import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from agentflow._util.forks import in_children
+from agentflow._util.system.forks import in_children
 
 if TYPE_CHECKING:
     import mmap

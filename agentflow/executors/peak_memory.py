@@ -12,8 +12,8 @@ import threading
 import time
 from typing import Final
 
-from agentflow._util.forks import in_children
 from agentflow._util.patching import BORROWED
+from agentflow._util.system.forks import in_children
 
 __all__ = ["BRIEF_SECS", "PeakMeter", "peak_meter"]
 

@@ -23,16 +23,16 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Protocol, TypeAlias, TypeVar
 
-from agentflow._util.cells import cell_lines, register_cell
-from agentflow._util.garbage import gc_paused
-from agentflow._util.global_generators import global_generator, module_of_generator
-from agentflow._util.global_names import global_names
-from agentflow._util.late_annotations import cloud_pickler
-from agentflow._util.memoized import MEMOIZED
 from agentflow._util.patching import BORROWED
 from agentflow._util.sent_classes import reading_calls, reduce_class
+from agentflow._util.system.garbage import gc_paused
 from agentflow._util.tensors import reduce_weights
 from agentflow._util.versions import check_bytecode, python_here
+from agentflow.introspection.cells import cell_lines, register_cell
+from agentflow.introspection.global_generators import global_generator, module_of_generator
+from agentflow.introspection.global_names import global_names
+from agentflow.introspection.late_annotations import cloud_pickler
+from agentflow.introspection.memoized import MEMOIZED
 
 _T = TypeVar("_T")
 

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any
 
-from agentflow._util.forks import in_children
+from agentflow._util.system.forks import in_children
 from agentflow.errors import PeerDown, TaskCancelled
 from agentflow.executors import captured_output
 from agentflow.executors.base import Call, CallOutcome, Clock, Done

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from types import ModuleType
 from typing import Any, Final, cast
 
-from agentflow._util import cgroups
+from agentflow._util.system import cgroups
 
 __all__ = [
     "core_count",

@@ -17,7 +17,7 @@ import threading
 from collections.abc import Iterator
 from typing import Any, Final
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.executors.spawning import THREAD_VARIABLES, core_count
 
 __all__ = ["sharing_cores"]

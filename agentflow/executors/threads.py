@@ -19,7 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NoReturn, TypeAlias
 
-from agentflow._util.forks import ForkGuard
+from agentflow._util.system.forks import ForkGuard
 from agentflow.errors import Closed, InvalidConfig
 from agentflow.executors import captured_output
 from agentflow.executors.base import THREAD_TIME, Call, CallOutcome, Clock, Done, perform

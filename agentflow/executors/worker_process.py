@@ -23,9 +23,9 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection, wait
 from typing import Any, Final
 
-from agentflow._util import janitor
-from agentflow._util.forks import ForkGuard
 from agentflow._util.patching import FOR_TASKS
+from agentflow._util.system import janitor
+from agentflow._util.system.forks import ForkGuard
 from agentflow.executors.leaks import detector
 from agentflow.executors.log_records import deliver, settings
 from agentflow.executors.nested_processes import globals_in_main, set_start_method

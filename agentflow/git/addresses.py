@@ -12,7 +12,7 @@ import re
 from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
 
 __all__ = ["Repository", "checked_path", "checked_ref", "read_url"]

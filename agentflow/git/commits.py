@@ -20,7 +20,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Final, NamedTuple
 
-from agentflow._util.janitor import kill_detached, start_detached
+from agentflow._util.system.janitor import kill_detached, start_detached
 from agentflow.errors import InvalidConfig, MissingExtra, Refused, TimedOut
 from agentflow.git.addresses import PROTOCOLS, Repository
 

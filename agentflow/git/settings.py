@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.core.scheduling.check_settings import hint
 from agentflow.errors import InvalidConfig
 from agentflow.git.addresses import Repository, basic, checked_path, read_url

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.janitor import kill_detached, start_detached
+from agentflow._util.system.janitor import kill_detached, start_detached
 from agentflow.core.origin import Origin
 from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, NoResponders, StorageFailed, Unknown
 

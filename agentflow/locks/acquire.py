@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.forks import in_children
+from agentflow._util.system.forks import in_children
 from agentflow.core.leases import LeaseEvent
 from agentflow.errors import Closed, LockHeld, Unknown
 from agentflow.locks.checks import holder_name, owner_of

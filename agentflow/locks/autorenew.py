@@ -17,7 +17,7 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Any, Self
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.errors import AgentflowError
 from agentflow.locks.acquire import LockWaiter
 from agentflow.locks.awaited import may_enter

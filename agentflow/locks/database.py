@@ -18,8 +18,8 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar, cast
 
-from agentflow._util.global_generators import jitter
 from agentflow.errors import AgentflowError, Closed, Disconnected, Refused, TimedOut, Unknown
+from agentflow.introspection.global_generators import jitter
 from agentflow.locks.dialects.base import Connection, Dialect, ErrorKind
 from agentflow.locks.thread_events import AwaitableEvent
 

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from agentflow._util import numeric
-from agentflow._util.paths import path_of
-from agentflow._util.portable_files import locked, read_at, retry_in_use, write_at
+from agentflow._util.system.paths import path_of
+from agentflow._util.system.portable_files import locked, read_at, retry_in_use, write_at
 from agentflow.errors import InvalidConfig, StaleToken
 from agentflow.locks.checks import NAME_CHARACTERS, checked_name
 

@@ -17,9 +17,9 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Final
 
-from agentflow._util.global_generators import jitter
 from agentflow.core.leases import LeaseChange, LeaseEvent
 from agentflow.errors import AgentflowError, LockLost
+from agentflow.introspection.global_generators import jitter
 from agentflow.locks.database import Database
 from agentflow.locks.info import loss_of
 from agentflow.locks.request import Grant, margin, releasing, renewing

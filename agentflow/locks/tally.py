@@ -6,7 +6,7 @@ import threading
 from typing import Final
 
 from agentflow._util.durations import Durations
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 
 __all__ = ["WAITS", "LockTally"]
 

@@ -6,7 +6,7 @@ import shutil
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
 from agentflow.user_files.text import read_text
 

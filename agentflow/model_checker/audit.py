@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterator, Sequence
 from types import CodeType, FrameType, ModuleType
 from typing import Any, Final
 
-from agentflow._util.global_generators import global_generator
 from agentflow.check.shared_state import SHARING, SharedState, sharing_message
 from agentflow.execution.global_state import python_generator
+from agentflow.introspection.global_generators import global_generator
 from agentflow.model_checker.hash_order import ORDERS, HashOrder, may_depend_on_hashes
 from agentflow.model_checker.instrumented import Instrumented
 from agentflow.model_checker.local_states import Action, Findings, LocalStates, Move

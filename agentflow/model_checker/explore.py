@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from agentflow._util import validate
-from agentflow._util.late_annotations import signature_of
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow.check.decisions import checked_decisions, decision_properties
 from agentflow.check.properties import Property, property_of
@@ -20,6 +19,7 @@ from agentflow.deploy.checks import checked_seed
 from agentflow.deploy.custom_nodes import checked_nodes
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
+from agentflow.introspection.late_annotations import signature_of
 from agentflow.model_checker.exploration import Exploration, ExploreCall
 from agentflow.model_checker.explorer import Explorer, Options
 from agentflow.model_checker.off import Off, checked_off

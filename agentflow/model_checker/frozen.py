@@ -16,8 +16,8 @@ import types
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
-from agentflow._util.slots import slots_of
 from agentflow.core.stable import Remembered
+from agentflow.introspection.slots import slots_of
 
 __all__ = ["Freezer", "Frozen", "Original", "Tag", "ThawedSet"]
 

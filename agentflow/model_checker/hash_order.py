@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from types import BuiltinFunctionType, CodeType
 from typing import Any, Final
 
-from agentflow._util.bytecode import instructions, nested_code
+from agentflow.introspection.bytecode import instructions, nested_code
 from agentflow.model_checker.frozen import ThawedSet
 from agentflow.model_checker.problem import user_location
 

@@ -19,8 +19,8 @@ from collections.abc import Iterable, Iterator
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from agentflow._util.bytecode import nested_code
 from agentflow.errors.user_code import is_library, is_ours
+from agentflow.introspection.bytecode import nested_code
 from agentflow.model_checker.hash_order import HashOrder
 
 __all__ = ["Instrumented"]

@@ -16,7 +16,7 @@ from typing import Any, NoReturn, TypeVar
 
 import msgspec
 
-from agentflow._util.garbage import gc_paused
+from agentflow._util.system.garbage import gc_paused
 from agentflow.check.properties import Property
 from agentflow.core.system_model import ASYNCHRONOUS, SystemModel
 from agentflow.core.topology import Topology

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow._util.views import view
 
 ENGINE_LOCK: Final = free_in_children(threading.Lock())

@@ -5,10 +5,10 @@ from __future__ import annotations
 import ast
 from typing import Any
 
-from agentflow._util.late_annotations import signature_of
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.check_settings import hint
 from agentflow.errors import CycleInWorkflow, InvalidConfig
+from agentflow.introspection.late_annotations import signature_of
 
 
 def workflow_of(name: str, code: str, space: dict[str, Any]) -> Workflow:

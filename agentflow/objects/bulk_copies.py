@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from agentflow._util.garbage import gc_paused
+from agentflow._util.system.garbage import gc_paused
 from agentflow.core.plain_data import are_immutable
 
 SHALLOW_COPIERS: Final[dict[type, Callable[[Any], Any]]] = {

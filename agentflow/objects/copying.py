@@ -30,11 +30,11 @@ from collections.abc import Callable, Iterable
 from operator import is_
 from typing import Any, Final, TypeAlias
 
-from agentflow._util.forks import free_in_children
-from agentflow._util.global_generators import module_of_generator
+from agentflow._util.system.forks import free_in_children
 from agentflow._util.text import a_kind
 from agentflow.core.plain_data import PlainScan, are_immutable
 from agentflow.errors import Unpicklable
+from agentflow.introspection.global_generators import module_of_generator
 from agentflow.objects.bulk_copies import Layout
 from agentflow.objects.shared_memory import Pages
 

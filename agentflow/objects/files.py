@@ -28,9 +28,9 @@ from secrets import token_hex
 from tempfile import SpooledTemporaryFile, TemporaryDirectory, gettempdir
 from typing import IO, Any
 
-from agentflow._util.forks import free_in_children
-from agentflow._util.git_ignore import GITIGNORE, ignore_in_git
-from agentflow._util.portable_files import make_folder
+from agentflow._util.system.forks import free_in_children
+from agentflow._util.system.git_ignore import GITIGNORE, ignore_in_git
+from agentflow._util.system.portable_files import make_folder
 from agentflow.errors import ObjectLost
 from agentflow.objects.base import (
     Key,

@@ -18,7 +18,7 @@ from pathlib import Path
 from secrets import token_hex
 from typing import IO, Final
 
-from agentflow._util.portable_files import open_descriptor, retry_in_use, sync_file, sync_folder
+from agentflow._util.system.portable_files import open_descriptor, retry_in_use, sync_file, sync_folder
 from agentflow.errors import StorageFailed
 from agentflow.objects.base import StoreUnavailable
 

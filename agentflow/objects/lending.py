@@ -18,7 +18,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from agentflow._util.garbage import gc_paused
+from agentflow._util.system.garbage import gc_paused
 from agentflow.core.plain_data import are_immutable, is_private_tree, is_same_tree
 from agentflow.core.references import other_references
 from agentflow.objects import weights  # noqa: F401  # it registers its copiers

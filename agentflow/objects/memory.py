@@ -23,7 +23,7 @@ from collections.abc import Callable, Collection, Sequence
 from itertools import compress, repeat
 from typing import Any, Final, TypeVar
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.core.value_copies import is_constant
 from agentflow.errors import StorageFailed
 from agentflow.objects.allocators import trim

@@ -17,8 +17,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from agentflow._util import cgroups
 from agentflow._util.numeric import number
+from agentflow._util.system import cgroups
 from agentflow.errors import InvalidConfig
 from agentflow.objects.allocators import trim_always
 from agentflow.objects.temporary_values import TemporaryValue

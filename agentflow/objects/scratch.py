@@ -19,9 +19,9 @@ import weakref
 from pathlib import Path
 from typing import Final
 
-from agentflow._util import janitor
-from agentflow._util.forks import ForkGuard, free_in_children
-from agentflow._util.git_ignore import ignore_in_git
+from agentflow._util.system import janitor
+from agentflow._util.system.forks import ForkGuard, free_in_children
+from agentflow._util.system.git_ignore import ignore_in_git
 
 __all__ = ["Scratch", "temporary_root"]
 

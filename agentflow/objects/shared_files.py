@@ -23,9 +23,9 @@ from itertools import chain
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
-from agentflow._util.forks import free_in_children
-from agentflow._util.git_ignore import GITIGNORE
-from agentflow._util.portable_files import make_folder, retry_in_use
+from agentflow._util.system.forks import free_in_children
+from agentflow._util.system.git_ignore import GITIGNORE
+from agentflow._util.system.portable_files import make_folder, retry_in_use
 from agentflow.errors import InvalidConfig
 from agentflow.objects.base import (
     UNREAD,

@@ -19,7 +19,7 @@ import tempfile
 import weakref
 from typing import Any, Final
 
-from agentflow._util.portable_files import write_at
+from agentflow._util.system.portable_files import write_at
 from agentflow.objects.scratch import temporary_root
 
 MIN_CAPACITY: Final = 1 << 24

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.garbage import gc_paused
+from agentflow._util.system.garbage import gc_paused
 from agentflow.core.small_data import SCALAR, TABLE, is_foreign, shape_of, types_by_level
 from agentflow.core.value_copies import ATOMS, library_of
 from agentflow.objects.copying import HOOKS, IMMUTABLE, CopyContext, Storage

@@ -27,8 +27,8 @@ from contextlib import suppress
 from tempfile import mkstemp
 from typing import Final
 
-from agentflow._util.forks import free_in_children
-from agentflow._util.portable_files import (
+from agentflow._util.system.forks import free_in_children
+from agentflow._util.system.portable_files import (
     lock,
     open_descriptor,
     read_at,

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
-from agentflow._util.forks import ForkGuard
+from agentflow._util.system.forks import ForkGuard
 from agentflow.objects.copying import LARGE_ARRAY_BYTES
 from agentflow.objects.engine_values import ON_ENGINE
 from agentflow.objects.lending import Result, StoredValue, keep

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 
 __all__ = ["Upkeep"]
 

@@ -20,10 +20,10 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Any, Final, TypeVar
 
-from agentflow._util.forks import free_in_children, in_children
-from agentflow._util.global_generators import jitter
-from agentflow._util.paths import url_of
+from agentflow._util.system.forks import free_in_children, in_children
+from agentflow._util.system.paths import url_of
 from agentflow.errors import InvalidConfig, MissingExtra
+from agentflow.introspection.global_generators import jitter
 from agentflow.objects.base import StoreUnavailable
 from agentflow.objects.folder_writes import write_failed, write_file
 

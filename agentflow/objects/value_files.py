@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import IO, Any, Final, Protocol
 
-from agentflow._util.garbage import gc_paused
+from agentflow._util.system.garbage import gc_paused
 from agentflow.errors import Unpicklable
 from agentflow.objects.lending import LARGE_BUFFER_BYTES
 from agentflow.objects.shared_memory import ALIGNED, Pages, map_file

@@ -14,8 +14,8 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.garbage import gc_paused
 from agentflow._util.short_tracebacks import ends_at_caller
+from agentflow._util.system.garbage import gc_paused
 from agentflow._util.text import a_kind, short_repr
 from agentflow.check.jepsen.anomalies import HistoryVerdict
 from agentflow.check.jepsen.models import check_events

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.agents.bus import BusMember
 from agentflow.agents.live import LiveBus
 from agentflow.core.agents.messages import AgentMessage, Presence, Reset

@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
-from agentflow._util.forks import in_children
-from agentflow._util.portable_files import (
+from agentflow._util.system.forks import in_children
+from agentflow._util.system.portable_files import (
     AFTER_LOCK,
     lock,
     open_descriptor,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import CancelledError
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
-from agentflow._util.forks import ForkGuard
+from agentflow._util.system.forks import ForkGuard
 from agentflow._util.versions import versions_here
 from agentflow.core.control.commands import ClientCommand, TaskOptions
 from agentflow.core.nodes.master import MasterConfig

@@ -19,8 +19,8 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.git_ignore import GITIGNORE, HEX_DIGIT, ignore_in_git
-from agentflow._util.portable_files import locked, make_folder, retry_in_use
+from agentflow._util.system.git_ignore import GITIGNORE, HEX_DIGIT, ignore_in_git
+from agentflow._util.system.portable_files import locked, make_folder, retry_in_use
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId, in_order
 from agentflow.remote import node_lock

@@ -12,7 +12,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from agentflow._util.portable_files import lock, open_descriptor, retry_in_use, try_lock
+from agentflow._util.system.portable_files import lock, open_descriptor, retry_in_use, try_lock
 from agentflow.ids import RunId
 from agentflow.objects.folder_writes import write_file
 from agentflow.remote.home import Home

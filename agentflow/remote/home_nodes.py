@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from agentflow._util.janitor import start_detached
+from agentflow._util.system.janitor import start_detached
 from agentflow.core.machine import Machine
 from agentflow.core.raft import RaftConfig
 from agentflow.core.raft.messages import Stored, Write

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
 from agentflow.remote.record_codec import count_records, unpack_records

@@ -22,7 +22,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from agentflow._util.portable_files import AFTER_LOCK, open_descriptor, read_at, try_lock, write_at
+from agentflow._util.system.portable_files import AFTER_LOCK, open_descriptor, read_at, try_lock, write_at
 from agentflow.errors import Refused
 
 __all__ = ["HeldElsewhere", "Signal", "holder", "local_holder", "repair", "send", "take"]

@@ -18,8 +18,8 @@ import secrets
 from collections.abc import Mapping
 from typing import Final
 
-from agentflow._util.janitor import MARK_VARIABLE
-from agentflow._util.portable_files import make_folder
+from agentflow._util.system.janitor import MARK_VARIABLE
+from agentflow._util.system.portable_files import make_folder
 from agentflow.errors import Refused
 from agentflow.execution.run_code import code_in, unpack_code
 from agentflow.executors.variables import variables_here

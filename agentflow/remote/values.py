@@ -13,9 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from agentflow._util.git_ignore import ignore_in_git
-from agentflow._util.paths import sqlite_url, url_of
-from agentflow._util.portable_files import make_folder
+from agentflow._util.system.git_ignore import ignore_in_git
+from agentflow._util.system.paths import sqlite_url, url_of
+from agentflow._util.system.portable_files import make_folder
 from agentflow.core.control.identity import values_url
 from agentflow.core.nodes.standing import Standing
 from agentflow.errors import InvalidConfig, Refused

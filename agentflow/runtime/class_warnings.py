@@ -12,10 +12,10 @@ from collections.abc import Collection, Iterator
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.bytecode import nested_code
 from agentflow._util.suggestions import suggestion_table
 from agentflow.core.callbacks import SIGNATURES, signature
 from agentflow.errors.user_code import is_library, is_ours
+from agentflow.introspection.bytecode import nested_code
 from agentflow.runtime.node_code import Reachable, methods_of, variables_of, waits_in
 
 __all__ = ["NO_INPUT", "ClassWarning", "never_called", "no_waiting", "wait_warning", "waits_of"]

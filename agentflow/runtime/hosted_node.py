@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from heapq import heappop, heappush
 from typing import Any
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.core.machine import Machine, Send
 from agentflow.errors import Closed, NoSuchNode, PeerDown
 from agentflow.ids import AttemptId, NodeId

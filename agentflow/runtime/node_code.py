@@ -14,8 +14,8 @@ from contextlib import suppress
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from agentflow._util.bytecode import instructions, nested_code, string_literals
 from agentflow.errors.user_code import is_library, is_ours
+from agentflow.introspection.bytecode import instructions, nested_code, string_literals
 
 __all__ = ["Reachable", "methods_of", "variables_of", "waits_in"]
 

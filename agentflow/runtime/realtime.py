@@ -23,8 +23,8 @@ from heapq import heappop, heappush
 from typing import Any, Protocol, TypeVar
 
 from agentflow._util import validate
-from agentflow._util.forks import ForkGuard, free_in_children
 from agentflow._util.speed_changes import SpeedChange
+from agentflow._util.system.forks import ForkGuard, free_in_children
 from agentflow.core.machine import Event
 from agentflow.core.record import Record
 from agentflow.ids import NodeId

@@ -20,8 +20,8 @@ import threading
 from types import FrameType
 from typing import Any, Final, Protocol
 
-from agentflow._util.forks import in_children
-from agentflow._util.garbage import gc_paused
+from agentflow._util.system.forks import in_children
+from agentflow._util.system.garbage import gc_paused
 from agentflow.core.callback_guard import Interrupt
 
 __all__ = ["WATCHDOG", "Interruption", "Watched", "innermost_frame", "stack_of", "variables_in"]

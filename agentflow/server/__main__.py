@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 
-from agentflow._util.janitor import carry_mark
+from agentflow._util.system.janitor import carry_mark
 from agentflow.remote.home import Home
 
 # Windows cannot fork, and on macOS system libraries may crash in a forked process.

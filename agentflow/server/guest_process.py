@@ -25,8 +25,8 @@ from queue import Empty, SimpleQueue
 from typing import IO, Any, Final, NoReturn
 
 import agentflow
-from agentflow._util import janitor
-from agentflow._util.forks import in_children
+from agentflow._util.system import janitor
+from agentflow._util.system.forks import in_children
 from agentflow.core.control.commands import Completion, Settlement
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Notice, never_ran

@@ -11,7 +11,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from agentflow._util.portable_files import open_descriptor
+from agentflow._util.system.portable_files import open_descriptor
 from agentflow.ids import NodeId
 from agentflow.remote.home import Home
 

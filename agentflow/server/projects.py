@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from agentflow._util.packages import Packages
+from agentflow._util.system.packages import Packages
 from agentflow._util.versions import python_here
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import Refused

@@ -15,8 +15,8 @@ import time
 from collections.abc import Sequence
 from typing import Final, NoReturn
 
-from agentflow._util.janitor import start_detached
-from agentflow._util.portable_files import open_descriptor
+from agentflow._util.system.janitor import start_detached
+from agentflow._util.system.portable_files import open_descriptor
 from agentflow.ids import NodeId
 from agentflow.remote.home import Home
 from agentflow.server.restarts import Backoff, await_restart, cause_of, claim

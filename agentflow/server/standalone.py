@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-from agentflow._util.git_ignore import ignore_in_git
+from agentflow._util.system.git_ignore import ignore_in_git
 from agentflow.core.nodes.standing import Objection, Standing
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig, NoResponders

@@ -16,7 +16,7 @@ import sys
 import time
 from collections.abc import Mapping
 
-from agentflow._util.packages import Packages, installed_packages, packages_in_use
+from agentflow._util.system.packages import Packages, installed_packages, packages_in_use
 from agentflow.executors.variables import apply_changes, changes_between
 from agentflow.remote.run_variables import lasting_digest, own_variables
 

@@ -7,8 +7,8 @@ import hashlib
 import os
 from collections.abc import Iterator
 
-from agentflow._util import janitor
-from agentflow._util.forks import in_children
+from agentflow._util.system import janitor
+from agentflow._util.system.forks import in_children
 
 __all__ = ["ending_programs", "ending_programs_at_home"]
 

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Final, NoReturn, TypeVar
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.agents.bus import Bus
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.run import Cancelled, Run, progress_of

@@ -14,13 +14,13 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from agentflow._util.cells import cell_sources, register_cell
 from agentflow._util.text import shorten
 from agentflow._util.views import Viewable
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.executors.pickling import dumps
+from agentflow.introspection.cells import cell_sources, register_cell
 from agentflow.runtime.trace import Trace, canonical
 from agentflow.simulation.recipe import Recipe
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
-from agentflow._util.garbage import gc_paused
+from agentflow._util.system.garbage import gc_paused
 from agentflow._util.validate import flag, integer
 from agentflow.check import Property, State, Verdict
 from agentflow.check.decisions import checked_decisions

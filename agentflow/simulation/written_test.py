@@ -20,10 +20,10 @@ import types
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from agentflow._util.cells import cell_sources
 from agentflow._util.text import short_repr
 from agentflow.check import Property
 from agentflow.errors import Refused
+from agentflow.introspection.cells import cell_sources
 
 __all__ = ["is_decorated", "lambda_text", "written_test"]
 

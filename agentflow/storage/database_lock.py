@@ -20,8 +20,8 @@ import weakref
 from pathlib import Path
 from typing import Final
 
-from agentflow._util.forks import in_children
-from agentflow._util.portable_files import POLL_SECS, open_descriptor, try_lock, unlock
+from agentflow._util.system.forks import in_children
+from agentflow._util.system.portable_files import POLL_SECS, open_descriptor, try_lock, unlock
 
 __all__ = ["ExclusiveConnection", "connect_exclusively"]
 

@@ -19,8 +19,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from agentflow._util.paths import path_of
-from agentflow._util.portable_files import make_folder, sync_folder
+from agentflow._util.system.paths import path_of
+from agentflow._util.system.portable_files import make_folder, sync_folder
 from agentflow.core.raft.messages import Entry, HardState, Snapshot, Stored, Write
 from agentflow.errors import Closed, InvalidConfig, StorageFailed
 from agentflow.ids import NodeId, Term

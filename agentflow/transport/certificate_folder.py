@@ -19,7 +19,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
 from agentflow.transport.certificates import (
     AUTHORITY,

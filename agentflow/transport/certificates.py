@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from agentflow._util.git_ignore import ignore_in_git
-from agentflow._util.paths import path_of
-from agentflow._util.portable_files import make_folder, sync_file, sync_folder
+from agentflow._util.system.git_ignore import ignore_in_git
+from agentflow._util.system.paths import path_of
+from agentflow._util.system.portable_files import make_folder, sync_file, sync_folder
 from agentflow.errors import InvalidConfig
 from agentflow.user_files.text import read_text
 

@@ -17,7 +17,7 @@ from urllib.parse import quote, urlsplit
 from tornado.web import Application
 
 from agentflow._util import views
-from agentflow._util.forks import free_in_children, in_children
+from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.cluster.cluster import Cluster
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.html import escape

@@ -22,7 +22,7 @@ from functools import partial
 from pathlib import Path
 
 import agentflow as af
-from agentflow._util.garbage import gc_paused
+from agentflow._util.system.garbage import gc_paused
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
 

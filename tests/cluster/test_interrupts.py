@@ -154,7 +154,7 @@ def executing(cluster):
 SHARED_STATE = (
     "agentflow.cluster",
     "agentflow.runtime",
-    "agentflow._util.garbage",
+    "agentflow._util.system.garbage",
     "threading",
     "concurrent",
 )

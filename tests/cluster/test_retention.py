@@ -9,7 +9,7 @@ import pytest
 from polling import SOON, until
 
 import agentflow as af
-from agentflow._util import garbage
+from agentflow._util.system import garbage
 from agentflow.cluster import retention
 from agentflow.runtime import trace
 

@@ -36,7 +36,7 @@ def test_what_clearing_the_caches_frees_is_no_leak():
 
 
 def test_a_real_leak_is_allowed_only_a_share_of_the_memory(monkeypatch):
-    monkeypatch.setattr("agentflow._util.cgroups.memory_limits", lambda: {"container": 800})
+    monkeypatch.setattr("agentflow._util.system.cgroups.memory_limits", lambda: {"container": 800})
     assert [next_allowance(size, processes=2) for size in (20, 40, 80, 160)] == [40, 80, 100, 100]
 
 

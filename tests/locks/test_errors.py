@@ -17,7 +17,7 @@ from unittest.mock import AsyncMock, create_autospec
 import numpy as np
 import pytest
 
-from agentflow._util.paths import sqlite_url
+from agentflow._util.system.paths import sqlite_url
 from agentflow.errors import Closed, Disconnected, InvalidConfig, MissingExtra, Refused, TimedOut, Unknown
 from agentflow.locks import DistributedLock, LockTable, database, file_systems
 from agentflow.locks.dialects import sqlite as sqlite_dialect

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from agentflow._util.paths import sqlite_url
+from agentflow._util.system.paths import sqlite_url
 from agentflow.locks import DistributedLock, LockTable
 
 NAMES = ["my%20project", "100%", "a%2Fb", "a#b", "a b&c=d", "%25", "größe"]

@@ -10,8 +10,8 @@ import pytest
 from polling import SOON, until
 
 import agentflow as af
-from agentflow._util.cells import with_cell_names
 from agentflow.cluster.run import progress_of
+from agentflow.introspection.cells import with_cell_names
 from agentflow.notebook.live.run import RunScene
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail

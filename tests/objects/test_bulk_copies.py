@@ -14,7 +14,7 @@ import weakref
 import numpy as np
 import pytest
 
-from agentflow._util.garbage import gc_paused
+from agentflow._util.system.garbage import gc_paused
 from agentflow.core.scheduling.argument_search import ArgumentSearch
 from agentflow.core.snapshots import Snapshots
 from agentflow.core.value_copies import CopyMemo

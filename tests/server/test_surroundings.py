@@ -20,7 +20,7 @@ import pytest
 from polling import until
 
 import agentflow as af
-from agentflow._util.packages import Release
+from agentflow._util.system.packages import Release
 from agentflow.backup.restoring import restore_home
 from agentflow.backup.taking import back_up_home
 from agentflow.execution.run_code import code_in, unpack_code

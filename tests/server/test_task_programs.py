@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 import agentflow as af
-from agentflow._util import janitor
+from agentflow._util.system import janitor
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="other systems lose some of these programs")
 
@@ -114,7 +114,7 @@ def test_where_the_limit_cannot_hold_the_mark_the_environment_does():
     mark = janitor.new_mark()
     source = f"""
 import resource, subprocess
-from agentflow._util import janitor
+from agentflow._util.system import janitor
 resource.setrlimit(10, (1000, 1000))
 janitor.carry_mark({mark})
 print(subprocess.check_output("sleep 300 >/dev/null & echo $!", shell=True, text=True))

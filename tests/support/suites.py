@@ -186,7 +186,7 @@ EXTENDED = {
     "test_surface.py",
     "transport/tcp/test_guards.py",
     "transport/test_codec_fuzz.py",
-    "util/test_cells.py",
+    "introspection/test_cells.py",
     "web/test_secrets.py",
 }
 """Files and folders that are slow, or need a program or a package that the `dev` extra does not install."""

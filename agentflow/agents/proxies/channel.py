@@ -19,7 +19,7 @@ import weakref
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.forks import in_children
+from agentflow._util.system.forks import in_children
 from agentflow.objects.scratch import Scratch
 
 __all__ = ["Address", "Channel", "Listener", "connect"]

@@ -12,7 +12,7 @@ import queue
 import threading
 from typing import Any, Final
 
-from agentflow._util.forks import ForkGuard, free_in_children, in_children
+from agentflow._util.system.forks import ForkGuard, free_in_children, in_children
 from agentflow.agents.call import Call, block_on
 from agentflow.agents.proxies.channel import SILENCE_SECS, Address, Channel, connect
 from agentflow.agents.proxies.messages import Cancel, Outcome, Reference, Reply, Request

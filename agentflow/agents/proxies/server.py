@@ -16,7 +16,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Final
 
-from agentflow._util.forks import in_children
+from agentflow._util.system.forks import in_children
 from agentflow.agents.call import Call
 from agentflow.agents.proxies.channel import SILENCE_SECS, Channel, Listener
 from agentflow.agents.proxies.messages import CLOSED, Cancel, Outcome, Reference, Reply, Request

@@ -18,12 +18,12 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, TypeAlias
 
-from agentflow._util.bytecode import instructions, nested_code
 from agentflow.core.plain_data import CONTAINERS, PlainScan
 from agentflow.core.references import SHORT
 from agentflow.core.small_data import object_cells
 from agentflow.core.value_copies import is_constant, library_of
 from agentflow.errors.user_code import is_library_module
+from agentflow.introspection.bytecode import instructions, nested_code
 
 Match: TypeAlias = tuple[Any, Any]
 """An object that was found, and the object that contains it unless that is a list, tuple, set or dict."""

@@ -16,13 +16,13 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.late_annotations import signature_of
-from agentflow._util.memoized import MEMOIZED
 from agentflow.core.scheduling.check_settings import SPELLINGS, nearest
 from agentflow.core.scheduling.suggestions import OF_OPTIONS
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_library_module
+from agentflow.introspection.late_annotations import signature_of
+from agentflow.introspection.memoized import MEMOIZED
 
 _POSITIONAL: Final = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 _NAMED: Final = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)

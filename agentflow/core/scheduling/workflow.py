@@ -23,10 +23,10 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 import msgspec
 
-from agentflow._util.garbage import gc_paused
 from agentflow._util.result_type import Result_co
 from agentflow._util.short_tracebacks import errors_end_at_caller
 from agentflow._util.suggestions import SuggestsNames
+from agentflow._util.system.garbage import gc_paused
 from agentflow._util.views import Viewable
 from agentflow.core.origin import Origin
 from agentflow.core.scheduling import networkx_graphviz, wfformat, workflow_dict

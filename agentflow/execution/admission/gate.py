@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.core.control.commands import CALLS
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling.signatures import name_of

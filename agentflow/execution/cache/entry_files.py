@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from agentflow._util.portable_files import read_at
+from agentflow._util.system.portable_files import read_at
 from agentflow.execution.cache.observing.facts import Fact
 from agentflow.execution.cache.private_files import open_private
 from agentflow.objects.shared_memory import ALIGNED

@@ -23,9 +23,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from agentflow._util.forks import free_in_children
-from agentflow._util.git_ignore import HEX_DIGIT, ignore_in_git
-from agentflow._util.portable_files import make_folder
+from agentflow._util.system.forks import free_in_children
+from agentflow._util.system.git_ignore import HEX_DIGIT, ignore_in_git
+from agentflow._util.system.portable_files import make_folder
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.entry_files import Entry, Found, entry_file, read_entry, read_packed
 from agentflow.execution.cache.pack_set import Copy, PackSet

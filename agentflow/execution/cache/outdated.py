@@ -10,7 +10,6 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from agentflow._util.late_annotations import signature_of
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.signatures import PassesKeywords
 from agentflow.execution.cache.folder import Entry
@@ -20,6 +19,7 @@ from agentflow.execution.cache.serving import NO_VALUE
 from agentflow.execution.cache.survey import changed_parts
 from agentflow.execution.cache.values import Receipt
 from agentflow.ids import TaskId
+from agentflow.introspection.late_annotations import signature_of
 
 __all__ = ["Outdated", "changes_since", "outdated"]
 

@@ -17,8 +17,8 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeVar
 
-from agentflow._util.forks import free_in_children
-from agentflow._util.portable_files import retry_in_use
+from agentflow._util.system.forks import free_in_children
+from agentflow._util.system.portable_files import retry_in_use
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.pack_index import PackIndex, Summary
 from agentflow.execution.cache.packs import Pack, Record, Table, pack_file

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, Self
 
 import msgspec
 
-from agentflow._util.portable_files import read_at, write_at
+from agentflow._util.system.portable_files import read_at, write_at
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.private_files import open_private
 from agentflow.objects.value_files import Damaged

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from agentflow._util.garbage import gc_paused
+from agentflow._util.system.garbage import gc_paused
 from agentflow.core.scheduling import TaskDependencyGraph, TriggerRule, Workflow
 from agentflow.execution.cache.keys import KeyMaker, Repeats, RunKeys
 from agentflow.execution.cache.values import CachedValue, Receipt

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from agentflow._util.own_group import has_access_list, is_own_group
-from agentflow._util.portable_files import open_descriptor, sync_file
+from agentflow._util.system.own_group import has_access_list, is_own_group
+from agentflow._util.system.portable_files import open_descriptor, sync_file
 from agentflow.errors import InvalidConfig
 from agentflow.objects.value_files import Damaged
 

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.memoized import MEMOIZED
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.workflow import calls_in
@@ -28,6 +27,7 @@ from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.survey import memos_in
 from agentflow.execution.once_per_process import OncePerProcess
 from agentflow.ids import AttemptId, TaskId
+from agentflow.introspection.memoized import MEMOIZED
 from agentflow.objects.base import ObjectStore
 from agentflow.objects.lending import StoredValue
 

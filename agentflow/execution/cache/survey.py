@@ -23,8 +23,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.forks import free_in_children
-from agentflow._util.memoized import MEMOIZED
+from agentflow._util.system.forks import free_in_children
 from agentflow.errors import InvalidConfig
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of
@@ -40,6 +39,7 @@ from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_
 from agentflow.execution.cache.observing.memos import Inputs, Memo, memo_of
 from agentflow.execution.cache.writes import WrittenVariable
 from agentflow.execution.once_per_process import OncePerProcess
+from agentflow.introspection.memoized import MEMOIZED
 from agentflow.objects.copying import IMMUTABLE
 
 __all__ = ["Reach", "Survey", "Watch", "changed_parts", "file_digest", "memos_in"]

@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterable, Mapping
 from types import FunctionType
 from typing import Final, NotRequired, TypedDict
 
-from agentflow._util.code_reading import reading_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow
 from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.core.scheduling.call_columns import CallColumns
@@ -26,6 +25,7 @@ from agentflow.execution.cache.keys import CallDigests, CallKey, anonymous, comb
 from agentflow.execution.cache.plan import in_order
 from agentflow.execution.task_seeds import seeds_of
 from agentflow.ids import TaskId
+from agentflow.introspection.code_reading import reading_of
 
 __all__ = [
     "CodeMarks",

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from agentflow._util.forks import in_children
+from agentflow._util.system.forks import in_children
 from agentflow.core.control.commands import FIRST_CACHED
 from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.cache.fingerprints.code_origin import is_local, version_of

@@ -18,16 +18,16 @@ from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextvars import ContextVar
 from typing import Any, ClassVar, Final, TypeVar
 
-from agentflow._util.bytecode import may_be_acquiring
-from agentflow._util.forks import free_in_children, in_children
 from agentflow._util.patching import FOR_TASKS
-from agentflow._util.reach import reach
+from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.definitions import links_to_data
 from agentflow.execution.global_state.threads import inherited
 from agentflow.executors import captured_output
 from agentflow.executors.timeouts import Mark
+from agentflow.introspection.bytecode import may_be_acquiring
+from agentflow.introspection.reach import reach
 from agentflow.runtime.watchdog import innermost_frame
 
 __all__ = [

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from types import BuiltinMethodType
 from typing import Any, Final
 
-from agentflow._util.global_generators import global_generator
 from agentflow._util.patching import FOR_TASKS
 from agentflow.execution.cache.observing.patches import rebind
 from agentflow.execution.global_state.calls import (
@@ -25,6 +24,7 @@ from agentflow.execution.global_state.calls import (
     call_here,
     current,
 )
+from agentflow.introspection.global_generators import global_generator
 
 __all__ = ["follow_python", "give_private_stream", "is_hooked", "is_native"]
 

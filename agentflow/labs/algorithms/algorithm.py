@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 
 from agentflow._util import validate
-from agentflow._util.late_annotations import signature_of
 from agentflow._util.text import plural
 from agentflow._util.views import Viewable
 from agentflow.check.properties import Property, validity
 from agentflow.core.system_model import TWIN
 from agentflow.errors import InvalidConfig
+from agentflow.introspection.late_annotations import signature_of
 
 if TYPE_CHECKING:
     from agentflow.model_checker.exploration import Exploration

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from agentflow._util.late_annotations import signature_of
+from agentflow.introspection.late_annotations import signature_of
 from agentflow.labs.exercises.pickling import is_data_base
 
 __all__ = ["ENUMS", "Outline", "constants_of", "fingerprint", "has_callbacks", "outline_of"]

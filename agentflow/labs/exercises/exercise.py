@@ -15,9 +15,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from agentflow._util.late_annotations import signature_of
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
+from agentflow.introspection.late_annotations import signature_of
 from agentflow.labs.exercises.class_outline import has_callbacks
 from agentflow.labs.exercises.grader_side import SEEDS, Limits
 from agentflow.labs.exercises.nbgrader import source_notebook

@@ -24,11 +24,11 @@ from typing import Any, Final, NoReturn, get_args
 
 import msgspec
 
-from agentflow._util.slots import slot_values
 from agentflow.core.context import Context
 from agentflow.core.machine import Event
 from agentflow.core.stable import Remembered
 from agentflow.errors.user_code import is_library_module
+from agentflow.introspection.slots import slot_values
 
 __all__ = [
     "CONTAINERS",

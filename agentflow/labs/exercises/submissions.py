@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises.student_files import files_in, is_clutter
 from agentflow.user_files.text import decode, syntax_advice

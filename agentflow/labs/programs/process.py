@@ -1,6 +1,6 @@
 """One run of a program: its process and its pipes.
 
-The process has its own session and its own mark (see `agentflow._util.janitor`), so all its descendants are killed
+The process has its own session and its own mark (see `agentflow._util.system.janitor`), so all its descendants are killed
 with it, even if this process is killed first. Except for `reap`, the methods run on the event loop and do not wait.
 
 `run_programs` refuses Windows. The tests of the platform here let the module be imported and type-checked there.
@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from agentflow._util import janitor
+from agentflow._util.system import janitor
 from agentflow.labs.programs.lines import LineSplitter, ProtocolError, RateLimit, excerpt
 
 __all__ = ["Process"]

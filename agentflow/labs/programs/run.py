@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.cells import current_cell
 from agentflow._util.text import plural, short_repr
 from agentflow.check import Outcome, Verdict
 from agentflow.cluster.api import backend_of
@@ -21,6 +20,7 @@ from agentflow.cluster.cluster import Cluster
 from agentflow.cluster.run import draw
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, Refused
+from agentflow.introspection.cells import current_cell
 from agentflow.labs.programs.stderr import Stderr
 from agentflow.labs.programs.store import LOGS, new_folder, save
 from agentflow.labs.programs.supervisor import RunStopped, Supervisor

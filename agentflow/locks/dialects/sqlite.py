@@ -16,7 +16,7 @@ from urllib.parse import quote, unquote
 
 from sqlalchemy import text
 
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.locks.dialects.base import (
     Dialect,

@@ -22,7 +22,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from agentflow._util import views
-from agentflow._util.forks import free_in_children, in_children
+from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.run import Run, cluster_of
 from agentflow.errors import AgentflowError, Closed, InvalidConfig, Refused

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Final
 
-from agentflow._util.cells import is_marimo
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.errors import InvalidConfig
+from agentflow.introspection.cells import is_marimo
 from agentflow.notebook.live import outputs, session
 from agentflow.notebook.live.line import LineScene
 from agentflow.notebook.live.nodes import NodesScene

@@ -18,10 +18,10 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 
-from agentflow._util.cells import current_cell
-from agentflow._util.forks import free_in_children, in_children
+from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.cluster.run import Run
 from agentflow.errors import AgentflowError
+from agentflow.introspection.cells import current_cell
 from agentflow.notebook.html import escape
 from agentflow.notebook.live import session
 from agentflow.notebook.live.session import Bundle

@@ -15,11 +15,11 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from agentflow._util.cells import variable_of
 from agentflow._util.text import shorten
 from agentflow._util.views import Viewable
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.errors import InvalidConfig
+from agentflow.introspection.cells import variable_of
 from agentflow.notebook.live.tail import Tail
 from agentflow.observe.status import parts_of
 

@@ -17,7 +17,7 @@ import weakref
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from agentflow._util.forks import free_in_children, in_children
+from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.cluster.cluster import close_all
 from agentflow.errors import AgentflowError
 

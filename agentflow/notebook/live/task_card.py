@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from agentflow._util.cells import with_cell_names
 from agentflow._util.text import visible_lines
 from agentflow.cluster.run import Run, progress_of
 from agentflow.core.control.commands import ErrorReport
 from agentflow.core.control.runs import SETTLED
+from agentflow.introspection.cells import with_cell_names
 from agentflow.observe.status.output import last_lines, latest_attempt
 
 DEPENDENCIES: Final = 20

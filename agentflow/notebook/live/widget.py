@@ -17,9 +17,9 @@ import anywidget
 import ipywidgets
 import traitlets
 
-from agentflow._util.cells import is_marimo
-from agentflow._util.forks import in_children
+from agentflow._util.system.forks import in_children
 from agentflow._util.views import find
+from agentflow.introspection.cells import is_marimo
 from agentflow.notebook.graph_layout import is_warm
 from agentflow.notebook.live import outputs, session
 from agentflow.notebook.live.feed import Feed, feed_of

@@ -17,7 +17,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig, MissingExtra
 from agentflow.notebook.html import (
     MAX_PHONE_VARIANT_CHARS,

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import agentflow
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.run import Run, progress_of
 from agentflow.deploy.backend import BackendView

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.cells import place_in_code
 from agentflow._util.text import plural
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.commands import AttemptState, TaskKind
@@ -17,6 +16,7 @@ from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode
 from agentflow.deploy.waiting import Reason
 from agentflow.execution.stacks import Stack
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId
+from agentflow.introspection.cells import place_in_code
 from agentflow.observe.explaining.findings import Explanation, Finding, format_error, some, with_full_stop
 from agentflow.observe.explaining.masters import commit_problems
 from agentflow.observe.explaining.nested_runs import blocking_task, waits_for_run

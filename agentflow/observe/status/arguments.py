@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice, repeat
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.late_annotations import signature_of
 from agentflow._util.text import shorten
 from agentflow.core.control.added_tasks import origin_of
 from agentflow.core.nodes.messages import growth_of
@@ -23,6 +22,7 @@ from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.arguments import Wrapper
 from agentflow.execution.compile import ITEMS_SUFFIX
 from agentflow.execution.joblib_calls import JoblibTask
+from agentflow.introspection.late_annotations import signature_of
 from agentflow.objects.base import Key
 from agentflow.objects.copying import IMMUTABLE
 from agentflow.observe.status.guarded_repr import guarded_repr

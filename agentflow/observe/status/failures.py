@@ -10,10 +10,10 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from agentflow._util.cells import place_in_code
 from agentflow._util.text import shorten
 from agentflow.core.control.commands import ErrorReport
 from agentflow.errors.user_code import is_library
+from agentflow.introspection.cells import place_in_code
 from agentflow.observe.status.statuses import Cause, FailedTask
 
 CAUSES: Final = 8

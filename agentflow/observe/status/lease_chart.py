@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.core.control.plane import Plane
 from agentflow.core.leases import Holder
 from agentflow.deploy.backend import BackendView

@@ -24,8 +24,8 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
-from agentflow._util.paths import path_of
 from agentflow._util.rows import ANY, COUNT, FLAG, INSTANT, NUMBER, SECONDS, TEXT, Column, Schema
+from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig, MissingExtra
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.observe.tables import schemas

@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from agentflow._util.forks import in_children
+from agentflow._util.system.forks import in_children
 from agentflow._util.versions import versions_here
 from agentflow.errors import Closed
 from agentflow.ids import NodeId

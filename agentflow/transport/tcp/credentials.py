@@ -11,7 +11,7 @@ import ssl
 from pathlib import Path
 from typing import Final
 
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
 from agentflow.transport.certificates import AUTHORITY, CERTIFICATE, KEY, Identity, Role, read_identity
 from agentflow.transport.tcp.listener import NO_FILES

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from agentflow._util.paths import path_of
+from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig, NoResponders, Refused
 from agentflow.ids import NodeId
 from agentflow.transport.certificates import CERTIFICATE, Identity, Role

@@ -12,7 +12,7 @@ from cached import Notebook, cached_tasks, reasons
 from polling import SOON
 
 import agentflow as af
-from agentflow._util.own_group import is_own_group
+from agentflow._util.system.own_group import is_own_group
 from agentflow.execution import code_origin
 from agentflow.execution.cache import folder
 

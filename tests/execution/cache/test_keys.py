@@ -12,9 +12,9 @@ from cached import Notebook, cached_tasks
 from notebook_functions import FOUND, NOT_STORED, service
 
 import agentflow as af
-from agentflow._util.bytecode import unknown_opcodes
 from agentflow.execution.cache.fingerprints.calls import code_digest
 from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.introspection.bytecode import unknown_opcodes
 
 
 @pytest.fixture

@@ -21,7 +21,6 @@ import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow._util.bytecode import unknown_opcodes
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
 from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.execution.cache.fingerprints.cache_key import positional_names, without_ignored
@@ -30,6 +29,7 @@ from agentflow.execution.cache.fingerprints.code_origin import installed_name, i
 from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget, is_code
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable, TooLarge, library_of
+from agentflow.introspection.bytecode import unknown_opcodes
 
 __all__ = ["Fingerprint", "Fingerprinter", "Mark", "code_digest"]
 

@@ -20,9 +20,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.code_reading import Use, reading_of
 from agentflow._util.live_handles import has_handles
-from agentflow._util.reach import ABSENT, cells_of, imported_name, members_along, value_of
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import TaskHandle
 from agentflow.execution.cache.fingerprints.cache_key import ALL_GLOBALS, ignored_by
@@ -36,6 +34,8 @@ from agentflow.execution.cache.fingerprints.code_origin import (
 from agentflow.execution.cache.fingerprints.configuration import cookies_given, part_used
 from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable, is_a
+from agentflow.introspection.code_reading import Use, reading_of
+from agentflow.introspection.reach import ABSENT, cells_of, imported_name, members_along, value_of
 
 __all__ = ["CodeHash", "Scope", "bindings_of", "only_writes", "variables_named"]
 

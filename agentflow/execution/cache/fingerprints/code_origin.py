@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from agentflow._compat import MOVED_AFTER_0_5
-from agentflow._util.packages import version_in_use
+from agentflow._util.system.packages import version_in_use
 from agentflow.errors.user_code import is_library
 from agentflow.execution.cache.fingerprints.files import Stamp, stamp_of
 from agentflow.execution.cache.observing.patches import original_of

@@ -19,8 +19,8 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
-from agentflow._util.slots import slots_of
 from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.introspection.slots import slots_of
 
 __all__ = ["client_parts", "configuration_of", "cookies_given", "login_cookies", "named_class", "part_used"]
 

@@ -13,13 +13,13 @@ import weakref
 from collections.abc import Callable, Collection
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow._util.bytecode import instructions, nested_code
-from agentflow._util.code_reading import Use
-from agentflow._util.reach import ABSENT
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash, only_writes
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.fingerprints.value_hash import Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
+from agentflow.introspection.bytecode import instructions, nested_code
+from agentflow.introspection.code_reading import Use
+from agentflow.introspection.reach import ABSENT
 from agentflow.objects.copying import has_immutable_items
 
 __all__ = ["LoaderInputs"]

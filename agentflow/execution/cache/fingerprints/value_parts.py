@@ -21,8 +21,6 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.live_handles import USES_HANDLE, LiveHandle
-from agentflow._util.memoized import MEMOIZED
-from agentflow._util.slots import slots_of
 from agentflow._util.tensors import bytes_of, is_dense
 from agentflow._util.text import a_kind
 from agentflow.execution.cache.fingerprints.cache_key import how_to_ignore
@@ -30,6 +28,8 @@ from agentflow.execution.cache.fingerprints.code_origin import is_local, version
 from agentflow.execution.cache.fingerprints.configuration import configuration_of
 from agentflow.execution.cache.fingerprints.files import File, stamp_of
 from agentflow.execution.cache.observing.lazy_values import states_behind
+from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.slots import slots_of
 from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.sizes import size_bytes
 

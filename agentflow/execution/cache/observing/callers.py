@@ -7,9 +7,9 @@ import sys
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow._util.code_reading import reading_of
-from agentflow._util.memoized import MEMOIZED
 from agentflow.errors.user_code import is_library, is_ours
+from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.memoized import MEMOIZED
 
 __all__ = [
     "KNOWN_MEMOS",

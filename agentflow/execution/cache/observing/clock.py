@@ -16,10 +16,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.bytecode import nested_code
-from agentflow._util.code_reading import Use, reading_of
-from agentflow._util.expressions import Expressions
-from agentflow._util.reach import ABSENT, cells_of, value_of
+from agentflow.introspection.bytecode import nested_code
+from agentflow.introspection.code_reading import Use, reading_of
+from agentflow.introspection.expressions import Expressions
+from agentflow.introspection.reach import ABSENT, cells_of, value_of
 
 __all__ = ["ClockUse", "clock_in", "parses_dates", "word_for_now"]
 

@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from agentflow._util.forks import free_in_children, in_children
+from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.errors.user_code import is_installed
 from agentflow.execution.cache.observing.inotify import Event, Inotify, Kind
 

@@ -16,7 +16,6 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.code_reading import reading_of
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.callers import memo_name
@@ -26,6 +25,7 @@ from agentflow.execution.cache.observing.hidden_reads import file_system_doubt
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.patches import bypasses_hook
 from agentflow.execution.cache.observing.randomness import only_pauses
+from agentflow.introspection.code_reading import reading_of
 
 __all__ = ["Hints", "hints_of", "hints_of_names", "is_opaque", "names_in", "places_in"]
 

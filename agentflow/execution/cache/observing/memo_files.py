@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from agentflow._util.forks import free_in_children, in_children
+from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.execution.cache.observing.facts import FILE, Aspect, Fact, look, state_of
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 

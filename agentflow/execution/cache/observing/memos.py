@@ -20,10 +20,7 @@ from collections.abc import Callable, Collection, Iterable
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.code_reading import reading_of
-from agentflow._util.forks import free_in_children
-from agentflow._util.memoized import MEMOIZED
-from agentflow._util.reach import reach
+from agentflow._util.system.forks import free_in_children
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.callers import (
     KNOWN_MEMOS,
@@ -36,6 +33,9 @@ from agentflow.execution.cache.observing.memo_files import forget_outdated, outd
 from agentflow.execution.definitions import links_to_data
 from agentflow.execution.once_per_process import Name, OncePerProcess, count_loads, version_here
 from agentflow.executors.pickling import kept_cache
+from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.reach import reach
 
 __all__ = ["Inputs", "Memo", "MemoUse", "memo_of"]
 

@@ -19,13 +19,13 @@ import types
 from collections.abc import Container, Iterable
 from typing import Any, Final
 
-from agentflow._util.bytecode import Span, span_of
-from agentflow._util.global_generators import global_generator
 from agentflow._util.patching import Patches
 from agentflow.execution.cache.observing.callers import Caller, caller, module_of
 from agentflow.execution.cache.observing.patches import listener
 from agentflow.execution.cache.observing.torch_draws import TorchDraws
 from agentflow.execution.global_state.numpy_generator import NUMPY, Router, follow_numpy, numpy_state
+from agentflow.introspection.bytecode import Span, span_of
+from agentflow.introspection.global_generators import global_generator
 
 __all__ = ["NUMPY", "PYTHON", "Draws", "observe_numpy", "only_pauses", "overwrites_entropy"]
 

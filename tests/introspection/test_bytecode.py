@@ -1,6 +1,6 @@
 """The instructions of a function read the same on every release of Python."""
 
-from agentflow._util.bytecode import instructions, unknown_opcodes
+from agentflow.introspection.bytecode import instructions, unknown_opcodes
 
 
 def operations(fn):

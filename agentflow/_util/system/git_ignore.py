@@ -12,7 +12,7 @@ import os
 from collections.abc import Sequence
 from typing import Final
 
-from agentflow._util.portable_files import open_descriptor
+from agentflow._util.system.portable_files import open_descriptor
 
 __all__ = ["GITIGNORE", "HEX_DIGIT", "ignore_in_git"]
 

@@ -15,7 +15,7 @@ import threading
 from collections.abc import Mapping
 from typing import Final, NamedTuple, TypeAlias
 
-from agentflow._util.forks import free_in_children
+from agentflow._util.system.forks import free_in_children
 from agentflow.errors.user_code import is_library
 
 __all__ = ["Packages", "Release", "installed_packages", "modules_of", "packages_in_use", "version_in_use"]

@@ -12,7 +12,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow._util.git_ignore import ignore_in_git
+from agentflow._util.system.git_ignore import ignore_in_git
 from agentflow.backup.restoring import restore_home, restore_machines
 from agentflow.backup.taking import back_up_home
 from agentflow.objects.files import FileStore
@@ -120,6 +120,6 @@ def test_a_cache_opens_where_no_gitignore_can_be_written(monkeypatch):
     def refuse(*_):  # permissions would not stop root
         raise OSError(errno.EROFS, "Read-only file system")
 
-    monkeypatch.setattr("agentflow._util.git_ignore.open_descriptor", refuse)
+    monkeypatch.setattr("agentflow._util.system.git_ignore.open_descriptor", refuse)
     fill_cache("cache")
     assert "cache/agentflow-cache.json" in untracked()

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import agentflow as af
-from agentflow._util.portable_files import locked, try_lock
+from agentflow._util.system.portable_files import locked, try_lock
 
 
 def test_the_lock_is_the_flock_that_earlier_releases_take(tmp_path):

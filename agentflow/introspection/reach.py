@@ -16,8 +16,8 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, 
 from types import BuiltinMethodType, CellType, FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypeVar
 
-from agentflow._util.code_reading import Use, reading_of
-from agentflow._util.global_names import global_names
+from agentflow.introspection.code_reading import Use, reading_of
+from agentflow.introspection.global_names import global_names
 
 __all__ = [
     "ABSENT",

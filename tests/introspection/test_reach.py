@@ -6,10 +6,10 @@ import sys
 import threading
 import types
 
-from agentflow._util.reach import CALLED, VARIABLES, reach
 from agentflow.cluster.thread_bound import is_bound_to_thread
 from agentflow.execution.definitions import functions_in
 from agentflow.executors.packing import find_culprit
+from agentflow.introspection.reach import CALLED, VARIABLES, reach
 
 
 def buried(value):

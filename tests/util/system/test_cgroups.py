@@ -2,7 +2,7 @@
 
 import pytest
 
-from agentflow._util import cgroups
+from agentflow._util.system import cgroups
 from agentflow.executors.spawning import core_count
 from agentflow.objects import memory_limit
 from agentflow.objects.memory_limit import MemoryLimit

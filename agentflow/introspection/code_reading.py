@@ -12,7 +12,13 @@ import types
 from collections.abc import Iterator, Sequence
 from typing import Final, Literal, NamedTuple
 
-from agentflow._util.bytecode import Instruction, code_digest, instructions, nested_code, string_literals
+from agentflow.introspection.bytecode import (
+    Instruction,
+    code_digest,
+    instructions,
+    nested_code,
+    string_literals,
+)
 
 __all__ = ["FRAME_READERS", "CodeAnalysis", "Use", "read_only_parameters", "reading_of"]
 

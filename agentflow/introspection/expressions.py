@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import accumulate
 from types import CodeType
 
-from agentflow._util.bytecode import Instruction, instructions
+from agentflow.introspection.bytecode import Instruction, instructions
 
 __all__ = ["Expressions"]
 

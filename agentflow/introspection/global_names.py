@@ -7,7 +7,7 @@ import re
 import types
 from typing import Final
 
-from agentflow._util.bytecode import instructions, nested_code, string_literals
+from agentflow.introspection.bytecode import instructions, nested_code, string_literals
 
 __all__ = ["assigned_globals", "global_names"]
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from agentflow._util.packages import packages_in_use
+from agentflow._util.system.packages import packages_in_use
 from agentflow.execution.cache.fingerprints.code_origin import version_of
 
 

@@ -1,0 +1,1 @@
+"""The operating system and the interpreter: files, permissions, limits, forks, packages and garbage collection."""
