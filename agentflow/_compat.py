@@ -14,6 +14,12 @@ from typing import Final
 
 MOVED_AFTER_0_5: Final[dict[str, str]] = {
     "agentflow._util.global_generators": "agentflow.introspection.global_generators",
+    "agentflow._util.sent_classes": "agentflow.serialization.sent_classes",
+    "agentflow._util.tensors": "agentflow.serialization.tensors",
+    "agentflow.executors.exceptions": "agentflow.serialization.exceptions",
+    "agentflow.executors.own_type": "agentflow.serialization.own_type",
+    "agentflow.executors.pickling": "agentflow.serialization.pickling",
+    "agentflow.executors.task_warnings": "agentflow.task_output.task_warnings",
 }
 """The moved modules that release 0.5 documented or could store. The keys of the cache still have their old names."""
 
@@ -133,7 +139,7 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
     "agentflow.execution.value_hash": "agentflow.execution.cache.fingerprints.value_hash",
     "agentflow.execution.value_parts": "agentflow.execution.cache.fingerprints.value_parts",
     "agentflow.executors.inline": "agentflow.executors.base",
-    "agentflow.executors.streams": "agentflow.executors.captured_output",
+    "agentflow.executors.streams": "agentflow.task_output.captured_output",
     "agentflow.forks": "agentflow._util.system.forks",
     "agentflow.git.program": "agentflow.git.commits",
     "agentflow.labs.algorithms.experiment": "agentflow.labs.algorithms.algorithm",

@@ -35,9 +35,9 @@ from agentflow.core.agents.machine import STREAM_WINDOW, AgentConfig, AgentStats
 from agentflow.core.agents.messages import AgentMessage, MessageType, as_type
 from agentflow.core.agents.subjects import as_subject
 from agentflow.errors import Closed, InvalidConfig, Refused
-from agentflow.executors.pickling import REDUCERS_BY_TYPE
 from agentflow.ids import NodeId
 from agentflow.introspection.cells import current_cell
+from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 
 if TYPE_CHECKING:
     import pandas as pd

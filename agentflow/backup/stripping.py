@@ -13,8 +13,8 @@ import pickletools
 from collections.abc import Callable
 from typing import IO, Final
 
-from agentflow.executors.exceptions import PACKED, strip_exception
 from agentflow.objects.value_files import Damaged, pack_value, split_value
+from agentflow.serialization.exceptions import PACKED, strip_exception
 
 __all__ = ["strip_errors"]
 

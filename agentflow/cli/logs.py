@@ -16,9 +16,9 @@ from agentflow.cluster.cluster import Cluster
 from agentflow.core.control.runs import RunState
 from agentflow.deploy.backend import BackendView
 from agentflow.errors import NoSuchTask
-from agentflow.executors.captured_output import unseen
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.observe.tables.rows import final_output
+from agentflow.task_output.captured_output import unseen
 
 __all__ = ["run_logs"]
 

@@ -11,7 +11,7 @@ from agentflow.deploy.backend import Backend
 from agentflow.errors import Unpicklable
 from agentflow.execution.compile import CallTable
 from agentflow.execution.future_arguments import FutureArgument, future_types
-from agentflow.executors.pickling import find_pickled
+from agentflow.serialization.pickling import find_pickled
 
 __all__ = ["check_handles", "handle_in"]
 

@@ -17,7 +17,7 @@ from agentflow.deploy.checks import check_readable
 from agentflow.deploy.realtime_backend import RealtimeBackend
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.observing.patches import note_handle_use
-from agentflow.executors.pickling import REDUCERS_BY_TYPE
+from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 
 if TYPE_CHECKING:
     from agentflow.agents.proxies.messages import Reference

@@ -49,7 +49,6 @@ from agentflow.execution.locks import ClusterLocks
 from agentflow.execution.memory_load import MemoryReporter
 from agentflow.executors import ProcessRunner, Runner, runner_for
 from agentflow.executors.choose import spans_machines, stays_in_process
-from agentflow.executors.packing import pack
 from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.objects import DividedStore, FileStore, MemoryStore, ObjectStore
 from agentflow.objects.memory_limit import MemoryLimit
@@ -57,6 +56,7 @@ from agentflow.observe.diagnosis import diagnose_cluster
 from agentflow.runtime.host import Host
 from agentflow.runtime.realtime import RealtimeDriver
 from agentflow.runtime.trace import Trace
+from agentflow.serialization.packing import pack
 from agentflow.transport.codec import CheckingCodec
 from agentflow.transport.network import Network
 

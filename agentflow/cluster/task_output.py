@@ -23,12 +23,12 @@ from agentflow._util.system.forks import free_in_children
 from agentflow.core.control.commands import TaskWarning
 from agentflow.core.nodes.messages import PRINTED_CHARS, Printed, Progress
 from agentflow.deploy.backend import Backend
-from agentflow.executors.captured_output import SharedCapture, capturing, render_carriage_returns, unseen
-from agentflow.executors.log_records import without_handled_records
-from agentflow.executors.task_warnings import without_warnings
 from agentflow.ids import AttemptId, RunId
 from agentflow.introspection.cells import is_notebook, variable_of
 from agentflow.observe.status.clusters import within
+from agentflow.task_output.captured_output import SharedCapture, capturing, render_carriage_returns, unseen
+from agentflow.task_output.log_records import without_handled_records
+from agentflow.task_output.task_warnings import without_warnings
 
 __all__ = ["POLL_SECS", "OutputLimit", "TaskOutput", "show_running", "showing_on_loop", "wait_showing"]
 

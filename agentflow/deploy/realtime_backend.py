@@ -22,10 +22,10 @@ from agentflow.errors import AgentflowError, Closed, Refused, Unpicklable
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.locks import ClusterLocks
 from agentflow.execution.slot_lending import is_in_task
-from agentflow.executors.task_warnings import ShownWarnings
 from agentflow.ids import NodeId
 from agentflow.runtime.realtime import RealtimeDriver
 from agentflow.runtime.wait import Waitable, wait_until
+from agentflow.task_output.task_warnings import ShownWarnings
 
 if TYPE_CHECKING:
     from agentflow.locks import LockInfo

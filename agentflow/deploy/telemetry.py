@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final, Protocol
 
 from agentflow.execution.launcher import RunnerLauncher
-from agentflow.execution.live_output import LiveOutput
 from agentflow.execution.losses import Losses
 from agentflow.execution.stacks import Stack
 from agentflow.execution.usage import (
@@ -22,6 +21,7 @@ from agentflow.execution.usage import (
     sample_threads,
 )
 from agentflow.ids import AttemptId, NodeId, RunId
+from agentflow.task_output.live_output import LiveOutput
 
 __all__ = ["CANNOT_WAIT", "NO_TELEMETRY", "LocalTelemetry", "Telemetry", "refresh_until_measured"]
 

@@ -30,17 +30,17 @@ from agentflow.execution.current_task import CurrentTask, enter, follow_librarie
 from agentflow.execution.global_state.calls import RunningCall
 from agentflow.execution.global_state.hooks import follow_global_state
 from agentflow.execution.global_state.rc_params import doubt_about_rc_params, give_rc_params
-from agentflow.execution.inline_charts import follow_inline_backend
 from agentflow.execution.losses import Losses
 from agentflow.execution.stacks import stack_here
 from agentflow.execution.tracing import spans_here
 from agentflow.executors.base import CPU_OF_CHILDREN, IS_WANTED
 from agentflow.executors.child_time import CHILD_TIME, FRESH_SECS
 from agentflow.executors.common_loop import on_common_loop
-from agentflow.executors.output_buffer import BufferPool
 from agentflow.executors.timeouts import Mark, MarkFile
 from agentflow.executors.worker_process import on_question
 from agentflow.ids import AttemptId, NodeId
+from agentflow.task_output.inline_charts import follow_inline_backend
+from agentflow.task_output.output_buffer import BufferPool
 
 __all__ = ["Attempt", "BatchContext", "LostTime"]
 

@@ -16,8 +16,8 @@ from agentflow.execution.attempt import BatchContext
 from agentflow.execution.cache.observing.observation import BatchObserver
 from agentflow.execution.call_runner import CallRunner, HeldInputs, Perform
 from agentflow.execution.current_task import enter
-from agentflow.executors import captured_output
 from agentflow.executors.base import CallOutcome, Clock, perform, sampled
+from agentflow.task_output import captured_output
 
 __all__ = ["batch_calls"]
 

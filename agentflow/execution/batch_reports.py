@@ -23,12 +23,12 @@ from agentflow.execution.call_runner import BatchLost, OrderReturned, SmallEnds,
 from agentflow.execution.shipping import Pickled
 from agentflow.execution.work import Work
 from agentflow.executors.base import CallOutcome
-from agentflow.executors.exceptions import copy_exception, pack_exception
-from agentflow.executors.packing import pack
 from agentflow.executors.remote import unpack_outcome
 from agentflow.ids import AttemptId
 from agentflow.objects.lending import Result, StoredValue
 from agentflow.objects.small_results import classes_in
+from agentflow.serialization.exceptions import copy_exception, pack_exception
+from agentflow.serialization.packing import pack
 
 __all__ = ["End", "ReportReader", "ReportWriter", "shifted"]
 

@@ -25,10 +25,10 @@ from agentflow.execution.arguments import Wrapper, shared_part
 from agentflow.execution.failures import shorten
 from agentflow.execution.global_state.calls import current
 from agentflow.execution.lazy_arguments import copy_call
-from agentflow.executors.exceptions import OUTCOMES, copy_exception, message_of
 from agentflow.introspection.code_reading import read_only_parameters
 from agentflow.objects.copying import IMMUTABLE, CopyContext, has_immutable_items
 from agentflow.objects.lending import RepeatedLoan
+from agentflow.serialization.exceptions import OUTCOMES, copy_exception, message_of
 
 __all__ = [
     "JOINED_SUFFIX",

@@ -18,7 +18,6 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from agentflow._util.sent_classes import reading_calls, reading_inputs
 from agentflow.core.control.commands import CALLS, Completion, ErrorReport, Settlement, TaskKind
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import Order, growth_of, sendable
@@ -45,9 +44,7 @@ from agentflow.execution.failures import LatestFailure, report_of, shorten, with
 from agentflow.execution.future_arguments import checked_futures, mark_futures, with_values
 from agentflow.execution.lazy_arguments import copy_call
 from agentflow.execution.losses import SLOW_COPY_SECS, Losses
-from agentflow.executors import captured_output
 from agentflow.executors.base import THREAD_TIME, CallOutcome
-from agentflow.executors.task_warnings import forget_shown
 from agentflow.executors.timeouts import CallTimedOut
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.objects import small_results
@@ -60,6 +57,9 @@ from agentflow.objects.shared_files import SharedFiles
 from agentflow.objects.shared_memory import MANY_READERS
 from agentflow.objects.sizes import size_bytes
 from agentflow.objects.temporary_values import TemporaryValue
+from agentflow.serialization.sent_classes import reading_calls, reading_inputs
+from agentflow.task_output import captured_output
+from agentflow.task_output.task_warnings import forget_shown
 
 CALL, ITEM, EXPAND, COMPLETED = TaskKind.CALL, TaskKind.ITEM, TaskKind.EXPAND, Settlement.COMPLETED
 """Aliases for the hot path: looking up an enum member costs more than calling an empty function."""

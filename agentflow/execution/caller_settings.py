@@ -24,12 +24,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from agentflow._util.system.forks import free_in_children
 from agentflow.execution.chart_settings import changed_rc_params
 from agentflow.execution.initializer import Initializer
-from agentflow.execution.log_levels import LogLevels
 from agentflow.execution.pandas_options import pandas_options
 from agentflow.execution.task_seeds import TaskSeeds
-from agentflow.execution.tqdm_bars import add_pandas_methods, has_pandas_methods
-from agentflow.executors.log_records import process_id
-from agentflow.executors.pickling import is_picklable
+from agentflow.serialization.pickling import is_picklable
+from agentflow.task_output.log_levels import LogLevels
+from agentflow.task_output.log_records import process_id
+from agentflow.task_output.tqdm_bars import add_pandas_methods, has_pandas_methods
 
 if TYPE_CHECKING:
     from agentflow.execution.shared_globals import GlobalsWatch

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Final
 
-from agentflow.executors.pickling import dumps, is_picklable
+from agentflow.serialization.pickling import dumps, is_picklable
 
 __all__ = ["changed_rc_params"]
 

@@ -19,7 +19,6 @@ from typing import Any
 
 import msgspec
 
-from agentflow._util.sent_classes import Classes, classes_in_use
 from agentflow._util.text import shorten
 from agentflow.core.control.commands import Cap, Grown, Rate, RetryDelay, Share, SubmitRun, TaskOptions
 from agentflow.core.control.rules import RULES
@@ -49,6 +48,7 @@ from agentflow.executors.base import THREAD_TIME
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.copying import CopyHints
 from agentflow.objects.shared_memory import MANY_READERS
+from agentflow.serialization.sent_classes import Classes, classes_in_use
 
 ITEMS_SUFFIX = "/items"
 

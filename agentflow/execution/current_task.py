@@ -16,12 +16,12 @@ from agentflow._util import validate
 from agentflow._util.patching import FOR_TASKS, Patches
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
-from agentflow.execution.tqdm_bars import TQDM_MODULES, patch_tqdm
-from agentflow.executors import captured_output
-from agentflow.executors.captured_output import Capture
-from agentflow.executors.log_records import route_records
-from agentflow.executors.output_buffer import BufferPool, OutputBuffer
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId
+from agentflow.task_output import captured_output
+from agentflow.task_output.captured_output import Capture
+from agentflow.task_output.log_records import route_records
+from agentflow.task_output.output_buffer import BufferPool, OutputBuffer
+from agentflow.task_output.tqdm_bars import TQDM_MODULES, patch_tqdm
 
 if TYPE_CHECKING:
     from agentflow.locks import BlockingLock

@@ -34,19 +34,19 @@ from agentflow.execution.engine_job import (
     Running,
 )
 from agentflow.execution.future_arguments import FutureArgument
-from agentflow.execution.live_output import LiveOutput, OutputBoard
 from agentflow.execution.shipping import Pickled
 from agentflow.execution.work import Work
 from agentflow.executors.adapters.base import Adapter, InputLost, Job, Returned
 from agentflow.executors.adapters.dispatcher import EngineCall
 from agentflow.executors.base import CallOutcome
-from agentflow.executors.log_records import process_id, settings
-from agentflow.executors.packing import pack
-from agentflow.executors.pickling import dumps
 from agentflow.executors.remote import SentOutcome, unpack_outcome
 from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId
 from agentflow.objects.engine_values import EngineValue
+from agentflow.serialization.packing import pack
+from agentflow.serialization.pickling import dumps
+from agentflow.task_output.live_output import LiveOutput, OutputBoard
+from agentflow.task_output.log_records import process_id, settings
 
 __all__ = ["EngineBatch"]
 

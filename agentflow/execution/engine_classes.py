@@ -15,9 +15,9 @@ from collections.abc import Mapping
 from types import FunctionType
 from typing import Any, Final
 
-from agentflow._util.sent_classes import Classes, definition_of, regard_as_copy
 from agentflow.execution.future_arguments import future_types
 from agentflow.execution.importer import IMPORTER
+from agentflow.serialization.sent_classes import Classes, definition_of, regard_as_copy
 
 __all__ = ["definitions_by_engine_id", "with_classes"]
 

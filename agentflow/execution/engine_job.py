@@ -19,7 +19,6 @@ from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
-from agentflow._util.sent_classes import reading_calls, reading_inputs
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.attempt import BatchContext
 from agentflow.execution.batch_calls import batch_calls
@@ -33,16 +32,12 @@ from agentflow.execution.current_task import follow_libraries, stamp_records
 from agentflow.execution.engine_classes import with_classes
 from agentflow.execution.future_arguments import values_by_name
 from agentflow.execution.global_state.hooks import follow_global_state
-from agentflow.execution.inline_charts import follow_inline_backend
-from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.pickle_pieces import Places, read_pieces
 from agentflow.execution.sent_calls import read_calls, table_of
 from agentflow.execution.sent_modules import importing_from
 from agentflow.execution.shipping import Pickled
 from agentflow.executors.adapters.base import Channel, InputLost
 from agentflow.executors.base import IS_WANTED, THREAD_TIME, CallOutcome
-from agentflow.executors.log_records import process_id
-from agentflow.executors.packing import pack
 from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.remote import pack_outcome, run_captured
 from agentflow.executors.timeouts import Alarms, MarkFile
@@ -51,6 +46,11 @@ from agentflow.objects.base import Key, ObjectStore, lost
 from agentflow.objects.lending import LARGE_BUFFER_BYTES, Result, StoredValue
 from agentflow.objects.parcels import Parcel
 from agentflow.objects.sizes import size_bytes
+from agentflow.serialization.packing import pack
+from agentflow.serialization.sent_classes import reading_calls, reading_inputs
+from agentflow.task_output.inline_charts import follow_inline_backend
+from agentflow.task_output.live_output import OutputBoard
+from agentflow.task_output.log_records import process_id
 
 LARGE_BYTES: Final = LARGE_BUFFER_BYTES
 """A smaller value travels with its call or its report, which costs less than a round trip to fetch it."""

@@ -26,7 +26,7 @@ from agentflow.errors.tracebacks import (
     traceback_with,
     users,
 )
-from agentflow.executors.exceptions import message_of, pack_exception, unpack_exception
+from agentflow.serialization.exceptions import message_of, pack_exception, unpack_exception
 
 __all__ = ["LatestFailure", "Raised", "error_from_report", "report_of", "shorten", "without_frames"]
 

@@ -31,8 +31,8 @@ from agentflow.core.scheduling.handles import arguments_of
 from agentflow.core.value_copies import library_of
 from agentflow.errors import Refused, Unpicklable
 from agentflow.execution.compile import CallTable
-from agentflow.executors.pickling import REDUCERS_BY_TYPE
 from agentflow.objects.copying import Copier, CopyContext, pinned, register_resolver, register_shared
+from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 
 __all__ = [
     "FutureArgument",

@@ -18,10 +18,10 @@ from collections.abc import Iterator
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow._util.sent_classes import is_copy, keep_attributes
 from agentflow._util.system.forks import free_in_children
-from agentflow.executors.pickling import dumps
 from agentflow.introspection.bytecode import instructions
+from agentflow.serialization.pickling import dumps
+from agentflow.serialization.sent_classes import is_copy, keep_attributes
 
 __all__ = ["InitializedGlobals"]
 

@@ -24,11 +24,11 @@ from agentflow._util.text import short_repr
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.execution.initialized_globals import InitializedGlobals
-from agentflow.executors.exceptions import message_of
 from agentflow.executors.leaks import detector
-from agentflow.executors.packing import pack
-from agentflow.executors.pickling import unpack_call
 from agentflow.objects.temporary_values import TemporaryValue
+from agentflow.serialization.exceptions import message_of
+from agentflow.serialization.packing import pack
+from agentflow.serialization.pickling import unpack_call
 
 __all__ = ["Initializer", "initializer_of"]
 

@@ -20,10 +20,10 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 from agentflow.core.scheduling.call_limits import function_name
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.executors.log_records import process_id
 from agentflow.executors.thread_pools import sharing_cores
 from agentflow.objects.copying import IMMUTABLE, CopyContext, register_copier, register_shared
 from agentflow.objects.sizes import size_bytes
+from agentflow.task_output.log_records import process_id
 
 __all__ = [
     "CallBatch",

@@ -22,7 +22,6 @@ from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.current_task import follow_libraries
 from agentflow.execution.global_state.calls import running_calls
 from agentflow.execution.global_state.hooks import follow_global_state
-from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks
 from agentflow.execution.losses import Losses, LossTable
 from agentflow.execution.stacks import OUTSIDE_CALL, Stack
@@ -30,6 +29,7 @@ from agentflow.execution.worker_runner import WorkerRunner
 from agentflow.executors import ExecutorRunner, InlineRunner, ProcessRunner, Runner, ThreadRunner
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.runtime.ports import ReportEnds
+from agentflow.task_output.live_output import OutputBoard
 
 _log = logging.getLogger("agentflow")
 

@@ -26,9 +26,9 @@ from agentflow.execution.cache.fingerprints.loader_inputs import LoaderInputs
 from agentflow.execution.cache.observing.patches import listener
 from agentflow.execution.global_state.calls import call_here
 from agentflow.executors.leaks import detector
-from agentflow.executors.pickling import is_found_by_name
 from agentflow.introspection.cells import program_path
 from agentflow.objects.copying import register_shared
+from agentflow.serialization.pickling import is_found_by_name
 
 __all__ = ["OncePerProcess", "count_loads", "once_per_process", "version_here"]
 

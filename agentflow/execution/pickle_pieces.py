@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
 from agentflow.core.value_copies import is_constant
-from agentflow.executors.packing import pack
-from agentflow.executors.pickling import is_found_by_name
 from agentflow.objects.parcels import Parcel
+from agentflow.serialization.packing import pack
+from agentflow.serialization.pickling import is_found_by_name
 
 __all__ = ["Piece", "Pieces", "Places", "read_pieces"]
 

@@ -15,7 +15,6 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from agentflow._util.sent_classes import reading_calls
 from agentflow.core.control.commands import Ended
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import Unpicklable
@@ -28,14 +27,12 @@ from agentflow.execution.call_runner import CallRunner, HeldInputs
 from agentflow.execution.caller_settings import CallerSettings
 from agentflow.execution.compile import CallTable
 from agentflow.execution.current_task import follow_libraries, stamp_records
-from agentflow.execution.inline_charts import follow_inline_backend
 from agentflow.execution.sent_calls import SentCalls, read_calls, table_of
 from agentflow.execution.shipping import InFile, Pickled, Shipped, Shipper, ship
 from agentflow.execution.work import Work
 from agentflow.executors.base import CallOutcome
 from agentflow.executors.nested_processes import globals_in_main
 from agentflow.executors.peak_memory import peak_meter
-from agentflow.executors.pickling import unpack
 from agentflow.executors.timeouts import Alarms
 from agentflow.executors.worker_process import on_idle, send_to_program
 from agentflow.ids import AttemptId
@@ -46,6 +43,9 @@ from agentflow.objects.lending import Result, StoredValue, keep
 from agentflow.objects.read_cache import ReadCache
 from agentflow.objects.temporary_values import TemporaryValue
 from agentflow.objects.value_files import Damaged, read_value
+from agentflow.serialization.pickling import unpack
+from agentflow.serialization.sent_classes import reading_calls
+from agentflow.task_output.inline_charts import follow_inline_backend
 
 __all__ = ["ProcessBatch", "ShippedBatch", "forget_shipped"]
 

@@ -19,13 +19,13 @@ from typing import IO, Final
 import msgspec
 
 from agentflow._util.system.packages import Release, packages_in_use
-from agentflow._util.versions import python_here
 from agentflow.errors.user_code import is_installed
 from agentflow.execution.importer import IMPORTER, Source
-from agentflow.executors.log_records import process_id
 from agentflow.executors.own_modules import OwnModules, module_attribute
 from agentflow.executors.variables import working_folder
 from agentflow.objects.value_files import seek_pickle
+from agentflow.serialization.versions import python_here
+from agentflow.task_output.log_records import process_id
 
 __all__ = ["CodeRecorder", "Origin", "RunCode", "code_in", "unpack_code"]
 

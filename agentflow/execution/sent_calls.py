@@ -6,7 +6,6 @@ from collections import ChainMap
 from collections.abc import Sequence
 from typing import Any, NamedTuple, cast
 
-from agentflow._util.sent_classes import Classes
 from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Call
@@ -14,6 +13,7 @@ from agentflow.execution.arguments import store_unpickled_calls
 from agentflow.execution.compile import CallTable
 from agentflow.ids import AttemptId
 from agentflow.objects.copying import CopyHints
+from agentflow.serialization.sent_classes import Classes
 
 __all__ = ["SentCalls", "pack_calls", "read_calls", "table_of", "taken_by"]
 

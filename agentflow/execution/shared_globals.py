@@ -25,10 +25,10 @@ from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.compile import CallTable, two_of_each
 from agentflow.execution.definitions import definitions_in, functions_called, functions_in, is_users_function
 from agentflow.execution.program_seeds import STATES, seeded_generators_in, seeded_objects_in
-from agentflow.executors.task_warnings import show_filtered
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_names import assigned_globals
 from agentflow.introspection.reach import ABSENT, CONTAINERS, cells_of, value_of
+from agentflow.task_output.task_warnings import show_filtered
 
 __all__ = ["GlobalsWatch", "SharedGlobals"]
 

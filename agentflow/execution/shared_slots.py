@@ -17,12 +17,13 @@ from typing import Final
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
 from agentflow.execution.call_runner import BatchLost, OrderReturned
-from agentflow.executors import ProcessRunner, Runner, ThreadRunner, captured_output
+from agentflow.executors import ProcessRunner, Runner, ThreadRunner
 from agentflow.executors.base import Call, CallOutcome, Clock, Done
 from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.shared_loop import ProcessLoop, SharedLoop
 from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId, NodeId
+from agentflow.task_output import captured_output
 
 __all__ = ["SharedSlots"]
 

@@ -12,16 +12,16 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
-from agentflow.executors.exceptions import reduce_stored
-from agentflow.executors.packing import CREATE_IN_TASK, pack
-from agentflow.executors.pickling import (
+from agentflow.objects.files import RemoteFiles
+from agentflow.objects.shared_files import SharedFiles
+from agentflow.serialization.exceptions import reduce_stored
+from agentflow.serialization.packing import CREATE_IN_TASK, pack
+from agentflow.serialization.pickling import (
     BufferCallback,
     is_picklable,
     with_class_versions,
     with_exception_reducer,
 )
-from agentflow.objects.files import RemoteFiles
-from agentflow.objects.shared_files import SharedFiles
 
 __all__ = ["remote_values", "shared_values"]
 

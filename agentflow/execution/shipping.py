@@ -18,12 +18,12 @@ from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.compile import CallTable, function_numbers
 from agentflow.execution.sent_calls import pack_calls, taken_by
 from agentflow.execution.stored_flow import SentHandles
-from agentflow.executors.packing import pack
 from agentflow.ids import AttemptId
 from agentflow.objects import ObjectStore
 from agentflow.objects.lending import LARGE_BUFFER_BYTES
 from agentflow.objects.temporary_values import TemporaryValue, write_value
 from agentflow.objects.value_files import pickle_value
+from agentflow.serialization.packing import pack
 
 __all__ = ["InFile", "Pickled", "Shipment", "Shipped", "Shipper", "ship"]
 

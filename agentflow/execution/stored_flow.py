@@ -18,8 +18,8 @@ from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, sub
 from agentflow.core.scheduling.handles import RunOutput, item_ids
 from agentflow.core.scheduling.workflow import outline
 from agentflow.execution.cache.unchanged import CodeMarks
-from agentflow.executors.pickling import dumps, unpack
 from agentflow.ids import TaskId
+from agentflow.serialization.pickling import dumps, unpack
 
 __all__ = ["Columns", "SentHandles", "pack_flow", "unpack_flow"]
 

@@ -26,7 +26,6 @@ from agentflow.execution.batch_calls import batch_calls
 from agentflow.execution.batch_run import BatchRun
 from agentflow.execution.call_runner import CallRunner, HeldInputs, InputsLost
 from agentflow.execution.current_task import CurrentTask, enter
-from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks, LockedWork
 from agentflow.execution.losses import LossTable
 from agentflow.execution.process_batch import ProcessBatch
@@ -35,19 +34,14 @@ from agentflow.execution.shipping import Shipper
 from agentflow.execution.slot_lending import set_slot
 from agentflow.execution.stacks import ANSWER_SECS, NO_ANSWER, ON_EXECUTOR, OUTSIDE_CALL, Stack, stack_here
 from agentflow.execution.work import Marked, Work
-from agentflow.executors import (
-    ExecutorRunner,
-    InlineRunner,
-    ProcessRunner,
-    Runner,
-    ThreadRunner,
-    captured_output,
-)
+from agentflow.executors import ExecutorRunner, InlineRunner, ProcessRunner, Runner, ThreadRunner
 from agentflow.executors.base import THREAD_TIME, Call, CallOutcome, Done
 from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.timeouts import Alarms, CallTimedOut, Stopwatch
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects.base import StoreUnavailable
+from agentflow.task_output import captured_output
+from agentflow.task_output.live_output import OutputBoard
 
 if TYPE_CHECKING:
     from agentflow.execution.engine_batch import EngineBatch

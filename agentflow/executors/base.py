@@ -21,8 +21,8 @@ import msgspec
 
 from agentflow.core.control.commands import TaskWarning
 from agentflow.errors import Closed
-from agentflow.executors.captured_output import Capture, render_carriage_returns
 from agentflow.introspection.global_names import global_names
+from agentflow.task_output.captured_output import Capture, render_carriage_returns
 
 Call: TypeAlias = Callable[[], Any]
 Clock: TypeAlias = Callable[[], float]

@@ -11,12 +11,12 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from typing import Any, Final, TypeAlias
 
 from agentflow.errors import InvalidConfig
-from agentflow.executors import captured_output
 from agentflow.executors.base import Clock, InlineRunner, Runner
 from agentflow.executors.engines import RayExecutor, engine_of
 from agentflow.executors.futures import ExecutorRunner
 from agentflow.executors.processes import ProcessRunner
 from agentflow.executors.threads import ThreadRunner, check_slots
+from agentflow.task_output import captured_output
 
 ExecutorSpec: TypeAlias = str | Executor | Runner | Callable[[str], Any]
 

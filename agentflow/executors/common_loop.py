@@ -19,10 +19,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
 from agentflow._util.system.forks import in_children
-from agentflow.executors import captured_output
 from agentflow.executors.base import CPU_ELSEWHERE, CallOutcome
-from agentflow.executors.log_records import keep_relay_in_context
 from agentflow.executors.shared_loop import MAX_THREADS, Steps
+from agentflow.task_output import captured_output
+from agentflow.task_output.log_records import keep_relay_in_context
 
 __all__ = ["on_common_loop"]
 

@@ -50,15 +50,15 @@ from functools import partial
 from typing import Any
 
 from agentflow.errors import Closed, Disconnected, PeerDown, Refused, TaskCancelled, Unpicklable
-from agentflow.executors import captured_output
 from agentflow.executors.adapters import adapter_for
 from agentflow.executors.adapters.dispatcher import MAX_LOSSES, Dispatcher, EngineCall, Flight
 from agentflow.executors.base import Call, CallOutcome, Clock, Done
 from agentflow.executors.engines import engine_of, has_given_up, names_of, problem_of
-from agentflow.executors.log_records import deliver
 from agentflow.executors.remote import SentCall, SentOutcome
 from agentflow.executors.threads import check_slots
 from agentflow.executors.timeouts import MarkFile
+from agentflow.task_output import captured_output
+from agentflow.task_output.log_records import deliver
 
 log = logging.getLogger("agentflow.executors")
 

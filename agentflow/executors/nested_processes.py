@@ -16,7 +16,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from agentflow._util.patching import BORROWED
-from agentflow.executors.pickling import dumps
+from agentflow.serialization.pickling import dumps
 
 _mains: list[ModuleType] = []
 """The engine's original `__main__`, kept alive because its code is still running."""

@@ -18,15 +18,15 @@ from typing import Any
 
 from agentflow._util.system.forks import in_children
 from agentflow.errors import PeerDown, TaskCancelled
-from agentflow.executors import captured_output
 from agentflow.executors.base import Call, CallOutcome, Clock, Done
 from agentflow.executors.leaks import next_allowance
 from agentflow.executors.own_modules import Reloads
-from agentflow.executors.packing import pack
 from agentflow.executors.remote import unpack_outcome
 from agentflow.executors.threads import ThreadRunner
 from agentflow.executors.variables import variables_here, working_folder
 from agentflow.executors.worker_process import ProcessDied, WorkerProcess
+from agentflow.serialization.packing import pack
+from agentflow.task_output import captured_output
 
 log = logging.getLogger("agentflow.executors")
 

@@ -15,15 +15,15 @@ import msgspec
 
 from agentflow._util.patching import BORROWED, FOR_TASKS
 from agentflow.errors import AgentflowError, RemoteError
-from agentflow.executors import captured_output
 from agentflow.executors.base import Call, CallOutcome, Clock, add_terminal_hint, perform
-from agentflow.executors.exceptions import pack_exception, unpack_exception
-from agentflow.executors.log_records import Relay, process_id, settings
 from agentflow.executors.nested_processes import pickle_main_by_value
-from agentflow.executors.packing import pack
 from agentflow.executors.peak_memory import peak_meter
-from agentflow.executors.pickling import dumps, unpack, unpack_call
 from agentflow.executors.timeouts import MarkFile
+from agentflow.serialization.exceptions import pack_exception, unpack_exception
+from agentflow.serialization.packing import pack
+from agentflow.serialization.pickling import dumps, unpack, unpack_call
+from agentflow.task_output import captured_output
+from agentflow.task_output.log_records import Relay, process_id, settings
 
 Packed: TypeAlias = tuple[bytes, bytes | None, tuple[Any, ...]]
 """The parts of an outcome: value, exception, and the rest."""

@@ -19,7 +19,6 @@ from types import CoroutineType
 from typing import Any, Final
 
 from agentflow.errors import TaskCancelled
-from agentflow.executors import captured_output
 from agentflow.executors.base import (
     CPU_ELSEWHERE,
     CPU_OF_CHILDREN,
@@ -30,11 +29,12 @@ from agentflow.executors.base import (
     Done,
     explain_unsent_global,
 )
-from agentflow.executors.packing import pack
-from agentflow.executors.pickling import unpack_call
 from agentflow.executors.processes import ProcessRunner
 from agentflow.executors.remote import pack_outcome, unpack_outcome
 from agentflow.executors.worker_process import receive_from_program, send_to_program
+from agentflow.serialization.packing import pack
+from agentflow.serialization.pickling import unpack_call
+from agentflow.task_output import captured_output
 
 __all__ = ["MAX_THREADS", "ProcessLoop", "SharedLoop", "Steps"]
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from queue import SimpleQueue
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.executors import captured_output
+from agentflow.task_output import captured_output
 
 __all__ = ["TaskThread", "ThreadStack"]
 

@@ -21,10 +21,10 @@ from typing import NoReturn, TypeAlias
 
 from agentflow._util.system.forks import ForkGuard
 from agentflow.errors import Closed, InvalidConfig
-from agentflow.executors import captured_output
 from agentflow.executors.base import THREAD_TIME, Call, CallOutcome, Clock, Done, perform
 from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.thread_stack import TaskThread, ThreadStack
+from agentflow.task_output import captured_output
 
 log = logging.getLogger("agentflow.executors")
 

@@ -27,13 +27,13 @@ from agentflow._util.patching import FOR_TASKS
 from agentflow._util.system import janitor
 from agentflow._util.system.forks import ForkGuard
 from agentflow.executors.leaks import detector
-from agentflow.executors.log_records import deliver, settings
 from agentflow.executors.nested_processes import globals_in_main, set_start_method
-from agentflow.executors.pickling import dumps, unpack_call
 from agentflow.executors.remote import Packed, pack_outcome, run_captured
 from agentflow.executors.spawning import loky_process, sigint_blocked, thread_limits, unblock_sigint
 from agentflow.executors.threads import end_child
 from agentflow.executors.variables import Changes, apply_changes, changes_between, variables_here
+from agentflow.serialization.pickling import dumps, unpack_call
+from agentflow.task_output.log_records import deliver, settings
 
 __all__ = [
     "ProcessDied",

@@ -24,7 +24,7 @@ from importlib.resources.abc import TraversableResources
 from typing import Any, Final
 
 from agentflow.errors import InvalidConfig
-from agentflow.executors.pickling import add_reducer
+from agentflow.serialization.pickling import add_reducer
 from agentflow.user_files.text import wide_encoding
 
 __all__ = ["SourceTree", "tree_of"]

@@ -7,8 +7,8 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
-from agentflow._util.sent_classes import Classes, classes_in_use
 from agentflow._util.system.forks import free_in_children
+from agentflow.serialization.sent_classes import Classes, classes_in_use
 
 __all__ = ["CACHE_BYTES", "ReadCache"]
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from agentflow._util.tensors import bytes_of, reduce_weights, set_attributes, storage_over
 from agentflow.objects.copying import Copier, CopyContext, Storage, copy_object, register_resolver
 from agentflow.objects.shared_memory import can_map
+from agentflow.serialization.tensors import bytes_of, reduce_weights, set_attributes, storage_over
 
 
 def _resolve(kind: type) -> Copier | None:

@@ -11,7 +11,6 @@ from concurrent.futures import CancelledError
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from agentflow._util.system.forks import ForkGuard
-from agentflow._util.versions import versions_here
 from agentflow.core.control.commands import ClientCommand, TaskOptions
 from agentflow.core.nodes.master import MasterConfig
 from agentflow.core.record import Record
@@ -22,8 +21,6 @@ from agentflow.errors import Closed, InvalidConfig, Refused
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.compile import CallTable
 from agentflow.execution.locks import ClusterLocks
-from agentflow.execution.log_levels import LogLevels
-from agentflow.executors.pickling import has_bytecode, is_picklable
 from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.objects import ObjectStore
 from agentflow.observe.explaining import Machines
@@ -41,6 +38,9 @@ from agentflow.runtime.loops import LoopThread
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.runtime.trace import Trace
 from agentflow.runtime.wait import wait_until
+from agentflow.serialization.pickling import has_bytecode, is_picklable
+from agentflow.serialization.versions import versions_here
+from agentflow.task_output.log_levels import LogLevels
 from agentflow.transport.network import Network
 from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Role, Roster, Tally
 

@@ -27,7 +27,6 @@ from agentflow.core.nodes.plane_clock import PlaneClock
 from agentflow.core.raft import Entry, RaftMachine
 from agentflow.core.raft.report import copy_of
 from agentflow.errors import AgentflowError
-from agentflow.execution.live_output import KEPT_CHARS, RecentOutputs
 from agentflow.execution.losses import Losses
 from agentflow.ids import Index, NodeId, RunId
 from agentflow.remote.merged_trace import MergedTrace
@@ -39,6 +38,7 @@ from agentflow.remote.operations import (
     pack,
     unpack_answer,
 )
+from agentflow.task_output.live_output import KEPT_CHARS, RecentOutputs
 
 __all__ = ["MasterMirror", "Mirrors", "PlaneReplica"]
 

@@ -17,11 +17,11 @@ from typing import Final
 import msgspec
 
 from agentflow._util.text import plural
-from agentflow._util.versions import PYTHON, differences
 from agentflow.core.control.commands import ClientCommand, KeyCas, KeySet, SubmitRun
 from agentflow.errors import InvalidConfig, QueueFull, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import NodeId
+from agentflow.serialization.versions import PYTHON, differences
 
 __all__ = ["MAKE_ROOM", "TABLES_BYTES", "WorkerVersions", "check_sizes"]
 

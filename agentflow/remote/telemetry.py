@@ -8,7 +8,6 @@ from collections.abc import Callable, Collection, Mapping
 
 from agentflow.deploy.telemetry import CANNOT_WAIT, Telemetry, refresh_until_measured
 from agentflow.errors import AgentflowError, TimedOut
-from agentflow.execution.live_output import LiveOutput, OutputBoard
 from agentflow.execution.losses import Losses
 from agentflow.execution.stacks import ANSWER_SECS, NO_ANSWER, Stack
 from agentflow.execution.usage import Usage
@@ -16,6 +15,7 @@ from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.remote.home import Home
 from agentflow.remote.mirrors import Mirrors
 from agentflow.remote.operations import StackReport, StackRequest
+from agentflow.task_output.live_output import LiveOutput, OutputBoard
 
 __all__ = ["RemoteTelemetry"]
 

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 from agentflow.core.stable import written
 from agentflow.core.value_copies import alike
 from agentflow.errors import InvalidConfig
-from agentflow.executors.pickling import dumps, unpack
+from agentflow.serialization.pickling import dumps, unpack
 
 __all__ = ["StableDisk", "StableMemory"]
 

@@ -19,9 +19,7 @@ from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.call_runner import CallRunner
 from agentflow.execution.importer import IMPORTER
 from agentflow.execution.launcher import RunnerLauncher
-from agentflow.execution.live_output import OutputBoard
 from agentflow.execution.locks import ClusterLocks, UnsharedLocks
-from agentflow.execution.log_levels import LevelFollower
 from agentflow.executors import ExecutorSpec, ProcessRunner, Runner, runner_for
 from agentflow.executors.nested_processes import pickle_main_by_value
 from agentflow.ids import AttemptId, NodeId
@@ -34,6 +32,8 @@ from agentflow.runtime.ports import ReportEnds
 from agentflow.server.guest_process import GuestProcess
 from agentflow.server.lifecycle import log_to_stderr
 from agentflow.server.projects import Projects
+from agentflow.task_output.live_output import OutputBoard
+from agentflow.task_output.log_levels import LevelFollower
 
 __all__ = ["worker_launcher"]
 

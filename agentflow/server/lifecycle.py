@@ -12,12 +12,12 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from agentflow.executors.captured_output import mark_worker_process
 from agentflow.ids import NodeId
 from agentflow.monitoring.logs import LineHandler, TaskRecords, write_with
 from agentflow.monitoring.traces import begin_traces, end_traces
 from agentflow.server.master import MasterProcess
 from agentflow.server.node import NodeProcess
+from agentflow.task_output.captured_output import mark_worker_process
 from agentflow.transport.tcp import Role
 
 __all__ = ["log_to_stderr", "run_until_ended"]
@@ -38,7 +38,7 @@ def log_to_stderr(node: NodeId, *, json: bool = False) -> None:
     """Send agentflow's log to standard error, and leave other loggers to the tasks.
 
     The process has no user program to install handlers, so the tasks' records are printed, and are captured with
-    their attempts' output. The loggers get their levels from each run; see `execution.log_levels`.
+    their attempts' output. The loggers get their levels from each run; see `task_output.log_levels`.
 
     Parameters
     ----------

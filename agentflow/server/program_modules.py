@@ -18,11 +18,11 @@ from collections.abc import Mapping, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 
 import agentflow
-from agentflow._util.versions import python_here
 from agentflow.errors.user_code import is_installed
 from agentflow.execution.importer import IMPORTER, Source, is_current
 from agentflow.execution.run_code import RunCode
 from agentflow.executors.own_modules import OwnModules, module_attribute
+from agentflow.serialization.versions import python_here
 
 __all__ = ["Decision", "ProgramModules"]
 

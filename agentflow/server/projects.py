@@ -17,7 +17,6 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from agentflow._util.system.packages import Packages
-from agentflow._util.versions import python_here
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import Refused
 from agentflow.errors.user_code import is_installed, is_library
@@ -33,6 +32,7 @@ from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.home import Home
 from agentflow.remote.run_variables import read_variables
 from agentflow.runtime.ports import ReportEnds
+from agentflow.serialization.versions import python_here
 from agentflow.server.guest_process import GuestProcess
 from agentflow.server.program_modules import Decision, ProgramModules
 from agentflow.server.surroundings import Occupancy, Surroundings, move_into

@@ -19,9 +19,9 @@ from agentflow._util.views import Viewable
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
-from agentflow.executors.pickling import dumps
 from agentflow.introspection.cells import cell_sources, register_cell
 from agentflow.runtime.trace import Trace, canonical
+from agentflow.serialization.pickling import dumps
 from agentflow.simulation.recipe import Recipe
 
 PROMISE = "deterministic"

@@ -17,8 +17,8 @@ from types import ModuleType
 from typing import Any, TypeVar
 
 from agentflow.core.remote_nodes import BoundToProcess
-from agentflow.executors.pickling import dumps, unpack
 from agentflow.executors.spawning import sigint_blocked
+from agentflow.serialization.pickling import dumps, unpack
 
 __all__ = ["in_processes"]
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Any, TextIO
 
-from agentflow.executors.stream_proxies import proxy_for
+from agentflow.task_output.stream_proxies import proxy_for
 
 __all__ = ["aloud", "quietly"]
 

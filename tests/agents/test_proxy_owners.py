@@ -20,11 +20,11 @@ from polling import SOON
 import agentflow as af
 from agentflow.agents.proxies import channel, server
 from agentflow.agents.proxies.agent import AgentProxy
-from agentflow.executors.pickling import dumps
+from agentflow.serialization.pickling import dumps
 
 OWNER = """
 import asyncio, os, sys, agentflow as af
-from agentflow.executors.pickling import dumps
+from agentflow.serialization.pickling import dumps
 cluster = af.Cluster(masters=1, workers=0)
 agent = cluster.agent("a")
 @agent.on

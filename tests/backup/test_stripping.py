@@ -16,10 +16,10 @@ from agentflow.errors import TaskFailed
 from agentflow.execution.batches import EveryItem, failed_item, outcomes_in
 from agentflow.execution.failures import Raised
 from agentflow.execution.shared_values import shared_values
-from agentflow.executors.own_type import with_own_type
-from agentflow.executors.pickling import dumps
 from agentflow.objects.lending import StoredValue
 from agentflow.objects.value_files import Damaged, pack_value, pickle_value, unpack_value
+from agentflow.serialization.own_type import with_own_type
+from agentflow.serialization.pickling import dumps
 
 KEY = "made-up-key"
 OLD = Path(__file__).parent / "testdata"

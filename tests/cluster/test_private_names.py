@@ -25,7 +25,7 @@ import agentflow as af
 from agentflow.execution import pandas_options
 from agentflow.execution.joblib_calls import _has_callbacks
 from agentflow.executors.own_modules import Reloads
-from agentflow.executors.pickling import dumps
+from agentflow.serialization.pickling import dumps
 
 pytestmark = pytest.mark.timeout(600)
 

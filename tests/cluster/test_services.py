@@ -17,8 +17,9 @@ from polling import SOON, async_until, until
 
 import agentflow as af
 from agentflow.execution import shared_slots
-from agentflow.execution.live_output import OutputBoard
-from agentflow.executors import captured_output, common_loop
+from agentflow.executors import common_loop
+from agentflow.task_output import captured_output
+from agentflow.task_output.live_output import OutputBoard
 
 
 @pytest.fixture(scope="module", autouse=True)

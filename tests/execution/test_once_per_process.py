@@ -13,8 +13,8 @@ from polling import until
 
 import agentflow as af
 from agentflow.errors import InvalidConfig
-from agentflow.executors.packing import pack
-from agentflow.executors.pickling import unpack
+from agentflow.serialization.packing import pack
+from agentflow.serialization.pickling import unpack
 
 MODEL = """
 import agentflow as af

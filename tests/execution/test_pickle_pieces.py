@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from agentflow.execution.pickle_pieces import Pieces, read_pieces
-from agentflow.executors.pickling import dumps
+from agentflow.serialization.pickling import dumps
 
 
 class Box:

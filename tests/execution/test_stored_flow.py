@@ -5,7 +5,7 @@ from __future__ import annotations
 import agentflow as af
 from agentflow.execution.cache.unchanged import marks_of
 from agentflow.execution.compile import compile_flow
-from agentflow.executors.pickling import dumps, unpack
+from agentflow.serialization.pickling import dumps, unpack
 
 ITEMS = range(1000)
 

@@ -11,7 +11,7 @@ import sys
 import pytest
 
 import agentflow as af
-from agentflow.executors.pickling import dumps
+from agentflow.serialization.pickling import dumps
 
 CELL = """
 import abc, dataclasses, functools, math, typing

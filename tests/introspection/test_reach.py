@@ -8,8 +8,8 @@ import types
 
 from agentflow.cluster.thread_bound import is_bound_to_thread
 from agentflow.execution.definitions import functions_in
-from agentflow.executors.packing import find_culprit
 from agentflow.introspection.reach import CALLED, VARIABLES, reach
+from agentflow.serialization.packing import find_culprit
 
 
 def buried(value):

@@ -9,8 +9,8 @@ from opentelemetry.trace import StatusCode
 
 import agentflow as af
 from agentflow.execution.compile import CallTable
-from agentflow.executors.pickling import dumps
 from agentflow.monitoring.traces import node_resource
+from agentflow.serialization.pickling import dumps
 from agentflow.transport.codec import MessageCodec
 
 TRACER = trace.get_tracer("the user's")

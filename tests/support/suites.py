@@ -99,7 +99,7 @@ EXTENDED = {
     "executors/test_contract.py",
     "executors/test_adapters.py",
     "executors/test_engines.py",
-    "executors/test_log_records.py",
+    "task_output/test_log_records.py",
     "executors/test_nesting.py",
     "executors/test_processes.py",
     "external/test_dask_suite.py",

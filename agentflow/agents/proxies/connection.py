@@ -19,8 +19,8 @@ from agentflow.agents.proxies.messages import Cancel, Outcome, Reference, Reply,
 from agentflow.agents.proxies.server import start_thread
 from agentflow.errors import PeerDown
 from agentflow.execution.tracing import spans_here
-from agentflow.executors.pickling import dumps
 from agentflow.runtime.loops import LoopThread
+from agentflow.serialization.pickling import dumps
 
 __all__ = ["Arguments", "Connection", "connection_to"]
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Any, Final, Literal, NamedTuple
 
 from agentflow.agents.proxies.channel import Address
-from agentflow.executors.exceptions import pack_exception, unpack_exception
-from agentflow.executors.pickling import dumps, unpack
+from agentflow.serialization.exceptions import pack_exception, unpack_exception
+from agentflow.serialization.pickling import dumps, unpack
 
 __all__ = ["CLOSED", "Cancel", "Outcome", "Reference", "Reply", "Request"]
 

@@ -23,7 +23,7 @@ from agentflow.agents.proxies.messages import CLOSED, Cancel, Outcome, Reference
 from agentflow.agents.stream import Stream, parts_of
 from agentflow.errors import Closed
 from agentflow.execution.tracing import spans_here
-from agentflow.executors.pickling import unpack
+from agentflow.serialization.pickling import unpack
 
 __all__ = ["ProxyServer", "owned_here", "start_thread"]
 

@@ -17,7 +17,6 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from agentflow._util.sent_classes import reading_inputs
 from agentflow._util.text import a_kind, shorten
 from agentflow.core.control.commands import CALLS, TaskKind
 from agentflow.core.nodes.messages import Order, sendable
@@ -40,6 +39,7 @@ from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import ObjectStore
 from agentflow.objects.engine_values import ON_ENGINE, EngineValue
 from agentflow.objects.temporary_values import TemporaryValue, plain_value
+from agentflow.serialization.sent_classes import reading_inputs
 
 __all__ = ["NO_VALUE", "Checks", "Serving", "checks_of", "record_all"]
 

@@ -13,7 +13,7 @@ from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_ours
 from agentflow.execution.cache.fingerprints.cache_key import function_in, how_to_ignore
-from agentflow.executors.task_warnings import NOT_CACHED, NotCached
+from agentflow.task_output.task_warnings import NOT_CACHED, NotCached
 
 __all__ = ["is_intended", "warn_of_no_cache", "warnings_about"]
 

@@ -20,13 +20,13 @@ from agentflow.core.control.commands import FIRST_CACHED
 from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.cache.fingerprints.code_origin import is_local, version_of
 from agentflow.execution.cache.folder import folder_at
-from agentflow.executors.pickling import dumps_with
 from agentflow.ids import AttemptId
 from agentflow.objects.base import ObjectStore, lost
 from agentflow.objects.copying import register_shared
 from agentflow.objects.lending import StoredValue, keep
 from agentflow.objects.read_cache import CACHE_BYTES, ReadCache
 from agentflow.objects.value_files import Damaged, pack_value, pickle_value, unpack_value
+from agentflow.serialization.pickling import dumps_with
 
 __all__ = [
     "CachedValue",

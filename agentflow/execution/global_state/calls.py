@@ -24,11 +24,11 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.definitions import links_to_data
 from agentflow.execution.global_state.threads import inherited
-from agentflow.executors import captured_output
 from agentflow.executors.timeouts import Mark
 from agentflow.introspection.bytecode import may_be_acquiring
 from agentflow.introspection.reach import reach
 from agentflow.runtime.watchdog import innermost_frame
+from agentflow.task_output import captured_output
 
 __all__ = [
     "LOCK",

@@ -10,7 +10,6 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
-from agentflow.executors.packing import pack
 from agentflow.labs.exercises.connection import (
     SEEDS,
     WALL_TIME_FACTOR,
@@ -21,6 +20,7 @@ from agentflow.labs.exercises.connection import (
 )
 from agentflow.labs.exercises.mirrors import Mirrors
 from agentflow.labs.exercises.teacher_code import by_value, classes_used_by, package_of, watch_modules
+from agentflow.serialization.packing import pack
 
 __all__ = ["SEEDS", "Limits", "Stopped", "StudentProcess", "Ungradable"]
 

@@ -18,9 +18,9 @@ from agentflow.check.properties import Property
 from agentflow.check.shared_state import SharedState
 from agentflow.errors import Unpicklable
 from agentflow.errors.user_code import is_library_module, is_user_source
-from agentflow.executors.packing import pack
 from agentflow.labs.exercises.class_outline import fingerprint
 from agentflow.labs.exercises.connection import Connection, Ungradable
+from agentflow.serialization.packing import pack
 
 __all__ = ["TeacherCode", "by_value", "classes_used_by", "package_of", "watch_modules"]
 

@@ -11,7 +11,6 @@ from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import AttemptRow, RunState
 from agentflow.deploy.started import Started
 from agentflow.deploy.telemetry import NO_TELEMETRY, Telemetry
-from agentflow.execution.live_output import LiveOutput
 from agentflow.observe.status.arguments import call_text
 from agentflow.observe.status.clusters import PATIENCE_SECS, within
 from agentflow.observe.status.failures import causes_of
@@ -24,6 +23,7 @@ from agentflow.observe.status.run_time.timeline import pauses_of
 from agentflow.observe.status.run_time.verdict import explained
 from agentflow.observe.status.statuses import AttemptStatus, Cause, RunStatus
 from agentflow.observe.tables.rows import final_output
+from agentflow.task_output.live_output import LiveOutput
 
 
 def run_status(run: RunFacts) -> RunStatus:

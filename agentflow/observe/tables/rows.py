@@ -34,9 +34,9 @@ from agentflow.deploy.started import Started
 from agentflow.deploy.telemetry import Telemetry
 from agentflow.deploy.waiting import Account
 from agentflow.deploy.waiting.depths import depths
-from agentflow.execution.live_output import LiveOutput
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId, in_order
 from agentflow.observe.tables import schemas
+from agentflow.task_output.live_output import LiveOutput
 
 if TYPE_CHECKING:
     from agentflow.locks import LockInfo

@@ -20,9 +20,9 @@ from typing import Final
 import msgspec
 
 from agentflow._util.system.forks import in_children
-from agentflow._util.versions import versions_here
 from agentflow.errors import Closed
 from agentflow.ids import NodeId
+from agentflow.serialization.versions import versions_here
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp.addresses import next_address_delay
 from agentflow.transport.tcp.credentials import Credentials

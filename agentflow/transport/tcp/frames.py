@@ -152,7 +152,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     id: NodeId
     life: str
     versions: dict[str, str] = {}
-    """The versions of Python and of libraries. See `agentflow._util.versions`."""
+    """The versions of Python and of libraries. See `agentflow.serialization.versions`."""
 
 
 class Roster(msgspec.Struct, frozen=True, array_like=True):

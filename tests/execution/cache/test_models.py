@@ -13,10 +13,10 @@ from cached import Notebook, cached_tasks
 import agentflow as af
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.value_hash import Budget
-from agentflow.executors.pickling import dumps
 from agentflow.objects.lending import keep
 from agentflow.objects.shared_memory import can_map
 from agentflow.objects.sizes import size_bytes
+from agentflow.serialization.pickling import dumps
 
 torch = pytest.importorskip("torch")
 nn = torch.nn

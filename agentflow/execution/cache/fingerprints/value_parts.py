@@ -21,7 +21,6 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.live_handles import USES_HANDLE, LiveHandle
-from agentflow._util.tensors import bytes_of, is_dense
 from agentflow._util.text import a_kind
 from agentflow.execution.cache.fingerprints.cache_key import how_to_ignore
 from agentflow.execution.cache.fingerprints.code_origin import is_local, version_of
@@ -32,6 +31,7 @@ from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.slots import slots_of
 from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.sizes import size_bytes
+from agentflow.serialization.tensors import bytes_of, is_dense
 
 __all__ = [
     "METHODS",

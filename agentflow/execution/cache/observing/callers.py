@@ -35,6 +35,12 @@ _BOOKKEEPERS: Final = (
     ),
     *("filelock.", "matplotlib.font_manager.", "multiprocessing.util.", "numba.", "threadpoolctl."),
     *(f"agentflow.{each}." for each in ("executors", "locks", "objects", "remote", "storage", "transport")),
+    "agentflow.serialization.",
+    # Not all of `task_output`: a progress bar iterates for the user, and so reads the call's inputs.
+    *(
+        f"agentflow.task_output.{each}."
+        for each in ("captured_output", "log_records", "output_buffer", "task_warnings")
+    ),
 )
 """The modules whose files are neither a call's input nor its output."""
 

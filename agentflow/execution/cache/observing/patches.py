@@ -23,7 +23,7 @@ from agentflow._util.live_handles import USES_HANDLE
 from agentflow._util.patching import Patches
 from agentflow.errors.user_code import is_installed
 from agentflow.execution.global_state.threads import follow_threads, inherited
-from agentflow.executors.pickling import REDUCERS_BY_TYPE
+from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 
 __all__ = [
     "Hook",

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from agentflow.core.control.commands import MAX_WARNINGS, TaskWarning
-from agentflow.executors.task_warnings import ShownWarnings
+from agentflow.task_output.task_warnings import ShownWarnings
 
 PROGRAM = """
 import asyncio, sys, warnings

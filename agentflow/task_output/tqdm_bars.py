@@ -20,7 +20,7 @@ from typing import Any, Final
 from agentflow._util.numeric import number
 from agentflow._util.patching import BORROWED, FOR_TASKS
 from agentflow._util.system.forks import free_in_children
-from agentflow.executors.output_buffer import OutputBuffer
+from agentflow.task_output.output_buffer import OutputBuffer
 
 __all__ = ["TQDM_MODULES", "add_pandas_methods", "has_pandas_methods", "patch_tqdm"]
 

@@ -31,9 +31,9 @@ from typing import Any, Final, NamedTuple
 from agentflow._util.patching import FOR_TASKS
 from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.core.control.commands import MAX_WARNINGS, TaskWarning
-from agentflow.executors.output_buffer import BufferPool, OutputBuffer
-from agentflow.executors.stream_proxies import proxy_for
-from agentflow.executors.task_warnings import printed_warning
+from agentflow.task_output.output_buffer import BufferPool, OutputBuffer
+from agentflow.task_output.stream_proxies import proxy_for
+from agentflow.task_output.task_warnings import printed_warning
 
 LIMIT = 64 * 1024
 """The number of characters that are kept of one task's output."""

@@ -12,11 +12,8 @@ from hypothesis import strategies as st
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.masters import master_config
-from agentflow.execution.live_output import ENTRY_CHARS, LiveOutput, OutputBoard, RecentOutputs
 from agentflow.execution.usage import Sample, UsageMeter
-from agentflow.executors import output_buffer, peak_memory
-from agentflow.executors.captured_output import Capture, split_parts, unseen
-from agentflow.executors.output_buffer import HALF_BYTES, BufferPool, read_buffer
+from agentflow.executors import peak_memory
 from agentflow.executors.peak_memory import PeakMeter
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors
@@ -30,6 +27,10 @@ from agentflow.remote.operations import (
 )
 from agentflow.remote.record_codec import pack_records
 from agentflow.remote.telemetry import RemoteTelemetry
+from agentflow.task_output import output_buffer
+from agentflow.task_output.captured_output import Capture, split_parts, unseen
+from agentflow.task_output.live_output import ENTRY_CHARS, LiveOutput, OutputBoard, RecentOutputs
+from agentflow.task_output.output_buffer import HALF_BYTES, BufferPool, read_buffer
 
 SIZES = st.lists(
     st.sampled_from([0, 1, 700, HALF_BYTES - 1, HALF_BYTES, 2 * HALF_BYTES + 1, 200_000]), max_size=6

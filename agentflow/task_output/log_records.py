@@ -25,10 +25,10 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.patching import BORROWED, FOR_TASKS
 from agentflow._util.system.forks import free_in_children, in_children
-from agentflow.executors import captured_output
-from agentflow.executors.exceptions import pack_exception, unpack_exception
-from agentflow.executors.pickling import dumps, is_picklable
-from agentflow.executors.task_warnings import module_of, show_filtered
+from agentflow.serialization.exceptions import pack_exception, unpack_exception
+from agentflow.serialization.pickling import dumps, is_picklable
+from agentflow.task_output import captured_output
+from agentflow.task_output.task_warnings import module_of, show_filtered
 
 _log = logging.getLogger("agentflow.executors")
 

@@ -7,8 +7,8 @@ import weakref
 
 import pytest
 
-from agentflow.executors import captured_output
 from agentflow.simulation.quiet import quietly
+from agentflow.task_output import captured_output
 
 
 @contextlib.contextmanager

@@ -19,8 +19,10 @@ import msgspec
 from agentflow._util.system.forks import free_in_children
 from agentflow._util.text import shorten
 from agentflow.core.nodes.messages import sendable
-from agentflow.executors.captured_output import join_parts, render_carriage_returns
-from agentflow.executors.output_buffer import (
+from agentflow.ids import AttemptId
+from agentflow.objects.scratch import Scratch
+from agentflow.task_output.captured_output import join_parts, render_carriage_returns
+from agentflow.task_output.output_buffer import (
     ATTEMPT,
     BUFFER_BYTES,
     HEADER,
@@ -30,8 +32,6 @@ from agentflow.executors.output_buffer import (
     read_buffer,
     writer_of,
 )
-from agentflow.ids import AttemptId
-from agentflow.objects.scratch import Scratch
 
 __all__ = ["KEPT_CHARS", "LiveOutput", "OutputBoard", "RecentOutputs"]
 

@@ -13,8 +13,9 @@ from multiprocessing.reduction import ForkingPickler
 import pytest
 
 import agentflow as af
-from agentflow.executors import ExecutorRunner, ProcessRunner, log_records
+from agentflow.executors import ExecutorRunner, ProcessRunner
 from agentflow.monitoring.logs import TaskRecords
+from agentflow.task_output import log_records
 
 
 class Keep(logging.Handler):

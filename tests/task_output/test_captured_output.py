@@ -11,8 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agentflow.executors import ThreadRunner, captured_output
-from agentflow.executors.captured_output import Capture
+from agentflow.executors import ThreadRunner
+from agentflow.task_output import captured_output
+from agentflow.task_output.captured_output import Capture
 
 
 @given(st.lists(st.text(max_size=30), max_size=30), st.integers(2, 60))

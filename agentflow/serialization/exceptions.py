@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 
 from agentflow.errors import AgentflowError, RemoteError, TaskFailed
 from agentflow.errors.tracebacks import Place, places_of, traceback_of
-from agentflow.executors.pickling import dumps, is_picklable, unpack, with_exception_reducer
+from agentflow.serialization.pickling import dumps, is_picklable, unpack, with_exception_reducer
 
 MAX_CHAINED = 50
 """The maximum number of chained exceptions that are sent. The earliest causes are dropped."""

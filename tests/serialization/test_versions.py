@@ -9,10 +9,9 @@ import warnings
 import pytest
 
 import agentflow as af
-from agentflow._util import versions
-from agentflow.executors import pickling
 from agentflow.objects.value_files import unpickle
 from agentflow.remote.submission_checks import WorkerVersions
+from agentflow.serialization import pickling, versions
 
 OURS = {"Python": "3.12", "numpy": "2.1.0"}
 
@@ -51,9 +50,7 @@ def test_an_old_pickle_of_this_python_is_accepted():
 def test_versions_are_found_without_importing_the_libraries():
     import numpy as np
 
-    source = (
-        "import sys, agentflow._util.versions as v; print(v.versions_here()['numpy'], 'numpy' in sys.modules)"
-    )
+    source = "import sys, agentflow.serialization.versions as v; print(v.versions_here()['numpy'], 'numpy' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", source], text=True).split() == [
         np.__version__,
         "False",

@@ -24,15 +24,15 @@ from contextvars import ContextVar
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 from agentflow._util.patching import BORROWED
-from agentflow._util.sent_classes import reading_calls, reduce_class
 from agentflow._util.system.garbage import gc_paused
-from agentflow._util.tensors import reduce_weights
-from agentflow._util.versions import check_bytecode, python_here
 from agentflow.introspection.cells import cell_lines, register_cell
 from agentflow.introspection.global_generators import global_generator, module_of_generator
 from agentflow.introspection.global_names import global_names
 from agentflow.introspection.late_annotations import cloud_pickler
 from agentflow.introspection.memoized import MEMOIZED
+from agentflow.serialization.sent_classes import reading_calls, reduce_class
+from agentflow.serialization.tensors import reduce_weights
+from agentflow.serialization.versions import check_bytecode, python_here
 
 _T = TypeVar("_T")
 

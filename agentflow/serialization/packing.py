@@ -13,8 +13,8 @@ from typing import Any
 
 from agentflow._util.text import a_kind
 from agentflow.errors import Unpicklable
-from agentflow.executors.pickling import BufferCallback, PickleLinks, dumps, is_picklable
 from agentflow.introspection.reach import SCALARS, Links, Part, parts_of
+from agentflow.serialization.pickling import BufferCallback, PickleLinks, dumps, is_picklable
 
 _SHOWN_STEPS = 6
 """A message names this many steps of the path to the part that fails."""

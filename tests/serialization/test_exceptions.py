@@ -18,8 +18,8 @@ import pytest
 import sqlalchemy
 
 from agentflow.errors import RemoteError
-from agentflow.executors import exceptions
-from agentflow.executors.exceptions import pack_exception, unpack_exception
+from agentflow.serialization import exceptions
+from agentflow.serialization.exceptions import pack_exception, unpack_exception
 
 
 class Demanding(Exception):

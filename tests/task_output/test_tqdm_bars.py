@@ -8,8 +8,8 @@ import pytest
 from agentflow._util.patching import FOR_TASKS
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.current_task import current_task, enter, follow_libraries
-from agentflow.execution.live_output import OutputBoard
-from agentflow.executors import captured_output
+from agentflow.task_output import captured_output
+from agentflow.task_output.live_output import OutputBoard
 
 tqdm = pytest.importorskip("tqdm").tqdm
 

@@ -12,7 +12,7 @@ from concurrent.futures import CancelledError
 from typing import Any, Final
 
 from agentflow.errors import AgentflowError, CommandFailed, TaskFailed, UpstreamFailed
-from agentflow.executors.exceptions import allocate_exception, pack_exception, unpack_exception
+from agentflow.serialization.exceptions import allocate_exception, pack_exception, unpack_exception
 
 __all__ = ["with_own_type"]
 

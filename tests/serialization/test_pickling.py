@@ -12,8 +12,8 @@ from functools import partial
 import pytest
 
 from agentflow.errors import Unpicklable
-from agentflow.executors.packing import find_culprit, pack
-from agentflow.executors.pickling import unpack
+from agentflow.serialization.packing import find_culprit, pack
+from agentflow.serialization.pickling import unpack
 
 LOCK = threading.Lock()
 
@@ -189,7 +189,7 @@ def test_a_value_that_contains_itself_is_searched_to_an_end():
 
 def test_a_class_of_a_module_that_is_loaded_on_first_use_is_pickled_by_name():
     program = (
-        "import numpy; from agentflow.executors.pickling import has_bytecode; "
+        "import numpy; from agentflow.serialization.pickling import has_bytecode; "
         "assert not has_bytecode(numpy.recarray)"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
