@@ -48,7 +48,7 @@ def nothing_left_behind(watched):
 def unseeded_program():
     """Keep the seed of an earlier test, or of Hypothesis, from causing a warning about tasks that draw."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("agentflow.execution.program_seeds.is_seeded", lambda generator: False)
+        patch.setattr("agentflow.execution.submission.program_seeds.is_seeded", lambda generator: False)
         yield
 
 

@@ -29,8 +29,8 @@ from agentflow.agents.thread import HandlerThread
 from agentflow.core.agents.handle_messages import Done, Mail, Outcome, Part, Wish
 from agentflow.core.agents.messages import SCALAR, AgentMessage, as_type, copied
 from agentflow.errors import Closed, RequestTimeout
-from agentflow.execution.failures import report_of
-from agentflow.execution.tracing import spans_here
+from agentflow.execution.telemetry.tracing import spans_here
+from agentflow.execution.worker.failures import report_of
 
 __all__ = ["Consumer", "Handling", "current", "current_agent"]
 

@@ -23,7 +23,7 @@ from agentflow.core.agents.handle_messages import OneWay, Post, Refuse
 from agentflow.core.agents.messages import AgentMessage, MessageType, as_type
 from agentflow.core.machine import Local
 from agentflow.errors import InvalidConfig, Refused
-from agentflow.execution.tracing import spans_here
+from agentflow.execution.telemetry.tracing import spans_here
 from agentflow.ids import NodeId
 
 __all__ = ["Outbox", "milliseconds"]

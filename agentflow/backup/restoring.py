@@ -22,7 +22,7 @@ from agentflow.backup.incarnation import first_write, jump, save_to, start_token
 from agentflow.core.control.identity import ClusterIdentity, values_url
 from agentflow.core.raft import Write
 from agentflow.errors import InvalidConfig
-from agentflow.execution.shared_values import remote_values
+from agentflow.execution.submission.shared_values import remote_values
 from agentflow.ids import NodeId
 from agentflow.objects import Key
 from agentflow.remote.home import FORMAT, SETTINGS, Home, new_cluster_id

@@ -27,7 +27,7 @@ from agentflow.core.control.identity import values_url
 from agentflow.core.control.plane import Plane
 from agentflow.core.raft.quorum import majority
 from agentflow.errors import InvalidConfig, NoQuorum, Refused
-from agentflow.execution.shared_values import remote_values
+from agentflow.execution.submission.shared_values import remote_values
 from agentflow.ids import RunId
 from agentflow.objects.folder_writes import check_folder
 from agentflow.objects.url_files import missing_folder

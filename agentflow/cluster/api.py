@@ -47,9 +47,9 @@ from agentflow.deploy.custom_nodes import check_factory
 from agentflow.deploy.telemetry import Telemetry
 from agentflow.errors import InvalidConfig, TimedOut
 from agentflow.errors.tracebacks import level_of_caller
-from agentflow.execution.compile import Keep
-from agentflow.execution.current_task import current_task
-from agentflow.execution.failures import Raised
+from agentflow.execution.submission.compile import Keep
+from agentflow.execution.task_context.current_task import current_task
+from agentflow.execution.worker.failures import Raised
 from agentflow.ids import CLIENT, AttemptId, NodeId, RunId, TaskId
 from agentflow.locks.checks import checked_key
 from agentflow.observe.diagnosis import diagnose_cluster, diagnose_message, diagnose_run, diagnose_task

@@ -27,8 +27,8 @@ from agentflow.core.scheduling.tasks import YIELDING_OPTIONS
 from agentflow.core.scheduling.workflow import map_columns
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
-from agentflow.execution.arguments import Wrapper
-from agentflow.execution.batches import EveryItem, map_in_batches
+from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.submission.batches import EveryItem, map_in_batches
 from agentflow.ids import TaskId
 from agentflow.introspection.late_annotations import signature_of
 from agentflow.objects.copying import CopyContext

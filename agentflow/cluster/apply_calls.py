@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from agentflow.core.scheduling import Call
-from agentflow.execution.arguments import Wrapper
+from agentflow.execution.submission.arguments import Wrapper
 
 __all__ = ["LikePandas", "WithGroup", "WithValue"]
 

@@ -17,7 +17,7 @@ from agentflow.cluster.run_manager import RunManager
 from agentflow.core.scheduling import TaskHandle, Workflow
 from agentflow.errors import AgentflowError, MissingExtra, Refused, TaskFailed
 from agentflow.errors.tracebacks import level_of_caller
-from agentflow.execution.dask_tasks import DaskData
+from agentflow.execution.engines.dask_tasks import DaskData
 from agentflow.ids import TaskId
 from agentflow.observe.waiting import Watcher
 

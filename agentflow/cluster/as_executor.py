@@ -34,13 +34,13 @@ from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_limits import calls_at_once
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import AgentflowError, NoQuorum, Unknown
-from agentflow.execution.batches import InBatches, as_yielded
 from agentflow.execution.cache.keys import Repeats
-from agentflow.execution.caller_settings import CallerSettings
-from agentflow.execution.dask_tasks import DaskData, batch_execute_tasks
+from agentflow.execution.engines.dask_tasks import DaskData, batch_execute_tasks
 from agentflow.execution.global_state.hooks import lend_turn_for
-from agentflow.execution.slot_lending import level_here
-from agentflow.execution.tracing import spans_here
+from agentflow.execution.submission.batches import InBatches, as_yielded
+from agentflow.execution.task_context.caller_settings import CallerSettings
+from agentflow.execution.telemetry.tracing import spans_here
+from agentflow.execution.worker.slot_lending import level_here
 from agentflow.executors.processes import close_at_exit
 from agentflow.runtime.wait import interrupt_safe_future
 

@@ -20,7 +20,7 @@ from agentflow.execution.cache.folder import folder_at
 from agentflow.execution.cache.keys import KeyMaker
 from agentflow.execution.cache.outdated import Outdated, outdated
 from agentflow.execution.cache.private_files import TrustedPath
-from agentflow.execution.caller_settings import CallerSettings
+from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.objects.memory_limit import bytes_in
 
 if TYPE_CHECKING:

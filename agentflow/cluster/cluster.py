@@ -43,7 +43,7 @@ from agentflow.deploy.realtime_backend import LeftRunning, RealtimeBackend
 from agentflow.deploy.worker_spec import MASTERS, MAX_TASKS, SEED, WORKERS
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.errors.tracebacks import level_of_caller
-from agentflow.execution.initializer import initializer_of
+from agentflow.execution.task_context.initializer import initializer_of
 from agentflow.ids import NodeId
 from agentflow.introspection.cells import current_kernel
 from agentflow.introspection.late_annotations import signature_of

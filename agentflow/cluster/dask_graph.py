@@ -22,7 +22,7 @@ from agentflow.core.scheduling import TaskHandle, Workflow
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.core.value_copies import library_of
 from agentflow.errors import Refused
-from agentflow.execution.dask_tasks import DaskCall, DaskData, DaskNode
+from agentflow.execution.engines.dask_tasks import DaskCall, DaskData, DaskNode
 from agentflow.objects.sizes import size_bytes
 
 try:

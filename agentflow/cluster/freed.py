@@ -37,9 +37,9 @@ from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.serving import Serving
 from agentflow.execution.cache.unchanged import has_other_code
-from agentflow.execution.call_runner import InputsLost
-from agentflow.execution.compile import ITEMS_SUFFIX
-from agentflow.execution.current_task import CurrentTask, enter
+from agentflow.execution.submission.compile import ITEMS_SUFFIX
+from agentflow.execution.task_context.current_task import CurrentTask, enter
+from agentflow.execution.worker.call_runner import InputsLost
 from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 from agentflow.objects.files import DividedStore
 from agentflow.objects.lending import Result

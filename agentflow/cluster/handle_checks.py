@@ -9,8 +9,8 @@ from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.deploy.backend import Backend
 from agentflow.errors import Unpicklable
-from agentflow.execution.compile import CallTable
-from agentflow.execution.future_arguments import FutureArgument, future_types
+from agentflow.execution.engines.future_arguments import FutureArgument, future_types
+from agentflow.execution.submission.compile import CallTable
 from agentflow.serialization.pickling import find_pickled
 
 __all__ = ["check_handles", "handle_in"]

@@ -24,8 +24,7 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.call_limits import function_name
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.cache.keys import Repeats
-from agentflow.execution.caller_settings import CallerSettings
-from agentflow.execution.joblib_calls import (
+from agentflow.execution.submission.joblib_calls import (
     CallBatch,
     Delayed,
     JoblibTask,
@@ -34,6 +33,7 @@ from agentflow.execution.joblib_calls import (
     unwrap,
     with_maps_by_name,
 )
+from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.objects.sizes import size_bytes
 from agentflow.observe.waiting import JobCounts
 

@@ -19,7 +19,7 @@ from agentflow.cluster.submit import (
 from agentflow.core.scheduling import Option, Workflow
 from agentflow.core.scheduling.signatures import takes_keyword
 from agentflow.errors import InvalidConfig
-from agentflow.execution.compile import Keep
+from agentflow.execution.submission.compile import Keep
 
 __all__ = ["Job", "job_of_apply", "job_of_map", "job_of_starmap", "job_of_submit", "pop_return_exceptions"]
 

@@ -42,11 +42,11 @@ from agentflow.deploy.telemetry import LocalTelemetry, Telemetry
 from agentflow.deploy.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.errors import InvalidConfig, TimedOut
 from agentflow.execution.admission import AdmissionGate
-from agentflow.execution.call_runner import CallRunner
-from agentflow.execution.compile import CallTable
-from agentflow.execution.launcher import RunnerLauncher
-from agentflow.execution.locks import ClusterLocks
-from agentflow.execution.memory_load import MemoryReporter
+from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.telemetry.memory_load import MemoryReporter
+from agentflow.execution.worker.call_runner import CallRunner
+from agentflow.execution.worker.launcher import RunnerLauncher
+from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.executors import ProcessRunner, Runner, runner_for
 from agentflow.executors.choose import spans_machines, stays_in_process
 from agentflow.ids import CLIENT, NodeId, RunId

@@ -30,7 +30,7 @@ from agentflow.errors import (
     Unknown,
 )
 from agentflow.errors.tracebacks import detached
-from agentflow.execution.slot_lending import LEND_AFTER_SECS, is_in_task
+from agentflow.execution.worker.slot_lending import LEND_AFTER_SECS, is_in_task
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.objects.engine_values import fetching_until
 from agentflow.observe.diagnosis import diagnose_run

@@ -27,8 +27,8 @@ from agentflow.execution.cache.run_facts import RunHints, findings_of, keep_find
 from agentflow.execution.cache.unchanged import CodeMarks, unchanged, warn_of_doubts
 from agentflow.execution.cache.unstored import is_intended
 from agentflow.execution.cache.values import CachedValue, receipt_of
-from agentflow.execution.caller_settings import CallerSettings
-from agentflow.execution.compile import ITEMS_SUFFIX, CallTable, Keep, kept_tasks
+from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep, kept_tasks
+from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.ids import AttemptId, TaskId
 
 __all__ = ["Reusable", "reusable", "some_of", "tables_of"]

@@ -18,11 +18,11 @@ import msgspec
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.workflow import with_stored_calls
-from agentflow.execution.arguments import Wrapper
 from agentflow.execution.cache.keys import CallKey, RunKeys
 from agentflow.execution.cache.unchanged import note_retry
-from agentflow.execution.compile import CallTable
-from agentflow.execution.definitions import (
+from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.definitions import (
     definitions_in,
     edited_names,
     functions_in,
@@ -30,7 +30,7 @@ from agentflow.execution.definitions import (
     layers_of,
     superseded,
 )
-from agentflow.execution.stored_flow import unpack_flow
+from agentflow.execution.submission.stored_flow import unpack_flow
 from agentflow.ids import TaskId
 from agentflow.objects.base import Key
 from agentflow.objects.lending import StoredValue

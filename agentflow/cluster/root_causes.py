@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling.handles import item_ids
-from agentflow.execution.batches import JOINED_SUFFIX
+from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.ids import RunId, TaskId
 
 __all__ = ["RootCauses", "recorded_root"]

@@ -51,9 +51,9 @@ from agentflow.errors import (
 )
 from agentflow.errors.tracebacks import level_of_caller, without_ours
 from agentflow.execution.cache.unchanged import CodeMarks
-from agentflow.execution.call_runner import Missing
-from agentflow.execution.compile import task_id_of, task_ids_of
-from agentflow.execution.slot_lending import is_in_task, lending, order_here
+from agentflow.execution.submission.compile import task_id_of, task_ids_of
+from agentflow.execution.worker.call_runner import Missing
+from agentflow.execution.worker.slot_lending import is_in_task, lending, order_here
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.objects.base import UNREAD
 from agentflow.observe.diagnosis import diagnose_task

@@ -12,8 +12,8 @@ from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.scheduling import MapHandle
 from agentflow.core.scheduling.handles import item_ids
-from agentflow.execution.batches import JOINED_SUFFIX
-from agentflow.execution.compile import ITEMS_SUFFIX
+from agentflow.execution.submission.batches import JOINED_SUFFIX
+from agentflow.execution.submission.compile import ITEMS_SUFFIX
 
 __all__ = [
     "final_map",

@@ -65,18 +65,18 @@ from agentflow.execution.cache.run_facts import RunHints, hints_of_flow, needs_o
 from agentflow.execution.cache.unchanged import CodeMarks, differing_part, marks_of, note_retry
 from agentflow.execution.cache.unstored import warn_of_no_cache
 from agentflow.execution.cache.values import is_evicted, loaded, put_hit
-from agentflow.execution.call_runner import InputsLost
-from agentflow.execution.caller_settings import CallerSettings
-from agentflow.execution.compile import ITEMS_SUFFIX, CallTable, Keep, compile_flow
-from agentflow.execution.copied_generators import warn_of_copied_generators
-from agentflow.execution.definitions import Definitions, definitions_in
-from agentflow.execution.failures import Raised
-from agentflow.execution.future_arguments import future_types, mark_futures
-from agentflow.execution.initializer import Initializer
-from agentflow.execution.lost_writes import LostWrites
-from agentflow.execution.shared_globals import SharedGlobals
-from agentflow.execution.slot_lending import level_here
-from agentflow.execution.tracing import spans_here
+from agentflow.execution.engines.future_arguments import future_types, mark_futures
+from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep, compile_flow
+from agentflow.execution.submission.copied_generators import warn_of_copied_generators
+from agentflow.execution.submission.definitions import Definitions, definitions_in
+from agentflow.execution.submission.lost_writes import LostWrites
+from agentflow.execution.submission.shared_globals import SharedGlobals
+from agentflow.execution.task_context.caller_settings import CallerSettings
+from agentflow.execution.task_context.initializer import Initializer
+from agentflow.execution.telemetry.tracing import spans_here
+from agentflow.execution.worker.call_runner import InputsLost
+from agentflow.execution.worker.failures import Raised
+from agentflow.execution.worker.slot_lending import level_here
 from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 from agentflow.objects.base import Key
 from agentflow.objects.lending import StoredValue

@@ -22,8 +22,8 @@ from agentflow.core.scheduling import Workflow
 from agentflow.deploy.backend import Backend
 from agentflow.errors import AgentflowError, Closed, NoSuchTask
 from agentflow.execution.cache.unchanged import CodeMarks
-from agentflow.execution.definitions import Definitions
-from agentflow.execution.shared_globals import GlobalsWatch
+from agentflow.execution.submission.definitions import Definitions
+from agentflow.execution.submission.shared_globals import GlobalsWatch
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.runtime.wait import InterruptSafeCondition, interrupt_safe_future
 

@@ -36,7 +36,7 @@ from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import Closed, InvalidConfig, NoQuorum, NotLeader, Refused, Unknown
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_user_source
-from agentflow.execution.caller_settings import CallerSettings
+from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.executors.own_modules import module_attribute
 from agentflow.introspection.cells import current_cell
 from agentflow.introspection.code_reading import reading_of

@@ -26,9 +26,9 @@ from agentflow.core.control.runs import RunState
 from agentflow.core.nodes.messages import sendable
 from agentflow.core.scheduling import MapHandle, Workflow
 from agentflow.errors import AgentflowError, NoSuchTask, ObjectLost, Unpicklable
-from agentflow.execution.compile import CallTable, task_id_of
-from agentflow.execution.slot_lending import order_here
-from agentflow.execution.stored_flow import unpack_flow
+from agentflow.execution.submission.compile import CallTable, task_id_of
+from agentflow.execution.submission.stored_flow import unpack_flow
+from agentflow.execution.worker.slot_lending import order_here
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.introspection.cells import program_path
 from agentflow.objects import ObjectStore

@@ -21,7 +21,6 @@ import msgspec
 from agentflow._util.text import seconds
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import InvalidConfig
-from agentflow.execution.batches import InBatches
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
@@ -29,6 +28,7 @@ from agentflow.execution.cache.folder import Entry
 from agentflow.execution.cache.keys import digest_of
 from agentflow.execution.cache.outdated import changes_since
 from agentflow.execution.cache.plan import Plan
+from agentflow.execution.submission.batches import InBatches
 from agentflow.ids import TaskId
 from agentflow.introspection.code_reading import reading_of
 

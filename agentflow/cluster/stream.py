@@ -37,8 +37,8 @@ from agentflow.core.scheduling.call_limits import calls_at_once
 from agentflow.core.scheduling.map_items import length_of
 from agentflow.core.scheduling.task_options import GivenOptions, name_of
 from agentflow.errors import AgentflowError, Refused, TaskFailed, UpstreamFailed
-from agentflow.execution.batches import as_yielded
 from agentflow.execution.cache.keys import Repeats
+from agentflow.execution.submission.batches import as_yielded
 from agentflow.observe.waiting import JobCounts
 
 __all__ = ["Stream", "start_stream"]

@@ -15,8 +15,8 @@ from agentflow.core.scheduling.task_options import keywords_of, name_of
 from agentflow.core.scheduling.workflow import keep_index
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
-from agentflow.execution.arguments import Wrapper
-from agentflow.execution.batches import map_in_batches
+from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.submission.batches import map_in_batches
 from agentflow.introspection.late_annotations import signature_of
 
 __all__ = [

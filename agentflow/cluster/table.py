@@ -18,9 +18,9 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.handles import item_ids
 from agentflow.errors import AgentflowError
 from agentflow.errors.tracebacks import level_of_caller
-from agentflow.execution.arguments import Wrapper
-from agentflow.execution.batches import JOINED_SUFFIX, InBatches, Outcome, outcomes_in
-from agentflow.execution.compile import ITEMS_SUFFIX
+from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.submission.batches import JOINED_SUFFIX, InBatches, Outcome, outcomes_in
+from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.ids import TaskId
 from agentflow.objects.base import UNREAD
 from agentflow.objects.copying import CopyContext

@@ -14,8 +14,8 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import TaskFailure
 from agentflow.core.scheduling import Call
 from agentflow.errors import AgentflowError, TaskCancelled, TaskFailed, TaskSkipped, UpstreamFailed
-from agentflow.execution.batches import JOINED_SUFFIX, failed_item
-from agentflow.execution.failures import Raised, error_from_report
+from agentflow.execution.submission.batches import JOINED_SUFFIX, failed_item
+from agentflow.execution.worker.failures import Raised, error_from_report
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.introspection.cells import variable_of, with_cell_names
 from agentflow.serialization.own_type import with_own_type

@@ -14,7 +14,7 @@ from typing import Final
 
 from agentflow.core.control.handover import may_resume
 from agentflow.deploy.backend import Backend
-from agentflow.execution.slot_lending import capped_attempt_here, lending
+from agentflow.execution.worker.slot_lending import capped_attempt_here, lending
 from agentflow.ids import RunId
 
 __all__ = ["awaiting_part", "waiting_for_part"]

@@ -14,9 +14,9 @@ from agentflow.deploy.custom_nodes import NodeFactory
 from agentflow.deploy.deployment import Deployment
 from agentflow.deploy.started import Started
 from agentflow.deploy.telemetry import NO_TELEMETRY, Telemetry
-from agentflow.execution.call_runner import CallRunner
-from agentflow.execution.compile import CallTable
-from agentflow.execution.locks import Locks
+from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.worker.call_runner import CallRunner
+from agentflow.execution.worker.locks import Locks
 from agentflow.ids import NodeId, RunId
 from agentflow.runtime.wait import Waitable
 from agentflow.transport.network import Network

@@ -19,9 +19,9 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.master import Master
 from agentflow.deploy.backend import Backend, Callback
 from agentflow.errors import AgentflowError, Closed, Refused, Unpicklable
-from agentflow.execution.call_runner import CallRunner
-from agentflow.execution.locks import ClusterLocks
-from agentflow.execution.slot_lending import is_in_task
+from agentflow.execution.worker.call_runner import CallRunner
+from agentflow.execution.worker.locks import ClusterLocks
+from agentflow.execution.worker.slot_lending import is_in_task
 from agentflow.ids import NodeId
 from agentflow.runtime.realtime import RealtimeDriver
 from agentflow.runtime.wait import Waitable, wait_until

@@ -9,10 +9,9 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from typing import Final, Protocol
 
-from agentflow.execution.launcher import RunnerLauncher
-from agentflow.execution.losses import Losses
-from agentflow.execution.stacks import Stack
-from agentflow.execution.usage import (
+from agentflow.execution.telemetry.losses import Losses
+from agentflow.execution.telemetry.stacks import Stack
+from agentflow.execution.telemetry.usage import (
     SAMPLE_SECS,
     Sample,
     Usage,
@@ -20,6 +19,7 @@ from agentflow.execution.usage import (
     sample_runner,
     sample_threads,
 )
+from agentflow.execution.worker.launcher import RunnerLauncher
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.task_output.live_output import LiveOutput
 

@@ -20,7 +20,7 @@ from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.scheduling import TaskPriority
 from agentflow.deploy.waiting import Account
-from agentflow.execution.launcher import RunnerLauncher
+from agentflow.execution.worker.launcher import RunnerLauncher
 from agentflow.ids import AttemptId, NodeId
 from agentflow.locks.tally import LockTally
 from agentflow.monitoring.metrics_counts import TraceCounts

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.execution.batches import JOINED_SUFFIX
+from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.ids import TaskId
 from agentflow.observe.diagnosis import diagnose_run, diagnose_task, snapshot_of
 from agentflow.observe.explaining import Explanation, Finding

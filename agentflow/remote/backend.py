@@ -18,9 +18,9 @@ from agentflow.deploy.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
 from agentflow.deploy.realtime_backend import RealtimeBackend, display_name
 from agentflow.deploy.telemetry import Telemetry
 from agentflow.errors import Closed, InvalidConfig, Refused
-from agentflow.execution.call_runner import CallRunner
-from agentflow.execution.compile import CallTable
-from agentflow.execution.locks import ClusterLocks
+from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.worker.call_runner import CallRunner
+from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.objects import ObjectStore
 from agentflow.observe.explaining import Machines

@@ -15,7 +15,7 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.masters import master_config
 from agentflow.errors import NoQuorum, Refused, TimedOut
-from agentflow.execution.locks import ClusterLocks, UnsharedLocks
+from agentflow.execution.worker.locks import ClusterLocks, UnsharedLocks
 from agentflow.ids import NodeId
 from agentflow.observe.diagnosis import diagnose_cluster
 from agentflow.remote.backend import RemoteBackend, Site

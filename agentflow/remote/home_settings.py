@@ -21,7 +21,7 @@ from agentflow.deploy.checks import checked_bytes, checked_seed, worker_specs
 from agentflow.deploy.masters import master_names
 from agentflow.deploy.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.errors import InvalidConfig
-from agentflow.execution.locks import ClusterLocks
+from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.remote.defaults import HEALTH, raft_config
 from agentflow.remote.home import FORMAT, HomeSettings, WorkerSettings, new_cluster_id
 

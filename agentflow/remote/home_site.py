@@ -18,9 +18,9 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.checks import check_setting_types, checked_masters
 from agentflow.deploy.masters import master_config
 from agentflow.errors import Closed, InvalidConfig, Refused, TimedOut
-from agentflow.execution.compile import CallTable
-from agentflow.execution.locks import ClusterLocks
-from agentflow.execution.run_code import CodeRecorder
+from agentflow.execution.processes.run_code import CodeRecorder
+from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.ids import NodeId
 from agentflow.observe.diagnosis import diagnose_cluster
 from agentflow.observe.explaining import Machines

@@ -27,7 +27,7 @@ from agentflow.core.nodes.plane_clock import PlaneClock
 from agentflow.core.raft import Entry, RaftMachine
 from agentflow.core.raft.report import copy_of
 from agentflow.errors import AgentflowError
-from agentflow.execution.losses import Losses
+from agentflow.execution.telemetry.losses import Losses
 from agentflow.ids import Index, NodeId, RunId
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.operations import (

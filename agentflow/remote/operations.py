@@ -15,9 +15,9 @@ import msgspec
 from agentflow.core.nodes.messages import Order
 from agentflow.core.raft import ConfigChange, Entry, Transfer
 from agentflow.core.raft.report import RaftReport
-from agentflow.execution.losses import Losses
-from agentflow.execution.stacks import Stack
-from agentflow.execution.usage import Usage
+from agentflow.execution.telemetry.losses import Losses
+from agentflow.execution.telemetry.stacks import Stack
+from agentflow.execution.telemetry.usage import Usage
 from agentflow.ids import AttemptId, Index, NodeId, RunId, Term
 from agentflow.task_output.live_output import LiveOutput
 from agentflow.transport.tcp import Tally

@@ -21,7 +21,7 @@ from typing import Final
 from agentflow._util.system.janitor import MARK_VARIABLE
 from agentflow._util.system.portable_files import make_folder
 from agentflow.errors import Refused
-from agentflow.execution.run_code import code_in, unpack_code
+from agentflow.execution.processes.run_code import code_in, unpack_code
 from agentflow.executors.variables import variables_here
 from agentflow.objects.folder_writes import write_failed, write_file
 from agentflow.remote.home import CLIENT_FILE, Home

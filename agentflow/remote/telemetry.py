@@ -8,9 +8,9 @@ from collections.abc import Callable, Collection, Mapping
 
 from agentflow.deploy.telemetry import CANNOT_WAIT, Telemetry, refresh_until_measured
 from agentflow.errors import AgentflowError, TimedOut
-from agentflow.execution.losses import Losses
-from agentflow.execution.stacks import ANSWER_SECS, NO_ANSWER, Stack
-from agentflow.execution.usage import Usage
+from agentflow.execution.telemetry.losses import Losses
+from agentflow.execution.telemetry.stacks import ANSWER_SECS, NO_ANSWER, Stack
+from agentflow.execution.telemetry.usage import Usage
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.remote.home import Home
 from agentflow.remote.mirrors import Mirrors

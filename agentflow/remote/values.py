@@ -19,7 +19,7 @@ from agentflow._util.system.portable_files import make_folder
 from agentflow.core.control.identity import values_url
 from agentflow.core.nodes.standing import Standing
 from agentflow.errors import InvalidConfig, Refused
-from agentflow.execution.shared_values import remote_values, shared_values
+from agentflow.execution.submission.shared_values import remote_values, shared_values
 from agentflow.ids import NodeId
 from agentflow.objects import Key, ObjectStore, StoreStats
 from agentflow.objects.files import RemoteFiles

@@ -30,8 +30,8 @@ from agentflow._util.system.forks import in_children
 from agentflow.core.control.commands import Completion, Settlement
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Notice, never_ran
-from agentflow.execution.launcher import Activity, RunnerLauncher
-from agentflow.execution.stacks import ANSWER_SECS, NO_ANSWER, Stack
+from agentflow.execution.telemetry.stacks import ANSWER_SECS, NO_ANSWER, Stack
+from agentflow.execution.worker.launcher import Activity, RunnerLauncher
 from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId, NodeId
 from agentflow.monitoring.traces import end_traces

@@ -16,10 +16,10 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Notice
 from agentflow.deploy.worker_spec import MAX_TASKS
 from agentflow.execution.admission import AdmissionGate
-from agentflow.execution.call_runner import CallRunner
-from agentflow.execution.importer import IMPORTER
-from agentflow.execution.launcher import RunnerLauncher
-from agentflow.execution.locks import ClusterLocks, UnsharedLocks
+from agentflow.execution.processes.importer import IMPORTER
+from agentflow.execution.worker.call_runner import CallRunner
+from agentflow.execution.worker.launcher import RunnerLauncher
+from agentflow.execution.worker.locks import ClusterLocks, UnsharedLocks
 from agentflow.executors import ExecutorSpec, ProcessRunner, Runner, runner_for
 from agentflow.executors.nested_processes import pickle_main_by_value
 from agentflow.ids import AttemptId, NodeId
@@ -60,7 +60,7 @@ def worker_launcher(
     Parameters
     ----------
     objects : SharedFiles or RemoteFiles
-        The store shared with the clients; see `execution.shared_values`.
+        The store shared with the clients; see `execution.submission.shared_values`.
     name : str
         The worker's id.
     slots : int

@@ -19,8 +19,8 @@ from importlib.machinery import ModuleSpec, PathFinder
 
 import agentflow
 from agentflow.errors.user_code import is_installed
-from agentflow.execution.importer import IMPORTER, Source, is_current
-from agentflow.execution.run_code import RunCode
+from agentflow.execution.processes.importer import IMPORTER, Source, is_current
+from agentflow.execution.processes.run_code import RunCode
 from agentflow.executors.own_modules import OwnModules, module_attribute
 from agentflow.serialization.versions import python_here
 

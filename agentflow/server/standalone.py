@@ -21,7 +21,7 @@ from agentflow._util.system.git_ignore import ignore_in_git
 from agentflow.core.nodes.standing import Objection, Standing
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig, NoResponders
-from agentflow.execution.locks import ClusterLocks
+from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.ids import NodeId
 from agentflow.objects.files import RemoteFiles
 from agentflow.remote.defaults import HEALTH, raft_config

@@ -16,10 +16,10 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.deployment import EPOCHS_PER_LIFE
 from agentflow.deploy.masters import ignore_reply
 from agentflow.deploy.worker_spec import WorkerSpec
-from agentflow.execution.launcher import RunnerLauncher
-from agentflow.execution.locks import record_lease
-from agentflow.execution.memory_load import MemoryReporter
-from agentflow.execution.usage import UsageMeter, sample_processes
+from agentflow.execution.telemetry.memory_load import MemoryReporter
+from agentflow.execution.telemetry.usage import UsageMeter, sample_processes
+from agentflow.execution.worker.launcher import RunnerLauncher
+from agentflow.execution.worker.locks import record_lease
 from agentflow.ids import AttemptId, NodeId
 from agentflow.locks.tally import LockTally
 from agentflow.objects.files import RemoteFiles

@@ -28,7 +28,7 @@ from agentflow.deploy.custom_nodes import NodeFactory
 from agentflow.deploy.deployment import Deployment
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.execution.cache.keys import Repeats
-from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.ids import CLIENT, NodeId, RunId, TaskId
 from agentflow.observe.explaining import arrivals
 from agentflow.runtime.wait import Waitable

@@ -23,7 +23,7 @@ from agentflow.core.nodes.messages import Progress
 from agentflow.core.scheduling import Workflow
 from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import ObjectLost
-from agentflow.execution.compile import compile_flow
+from agentflow.execution.submission.compile import compile_flow
 from agentflow.ids import CLIENT, AttemptId
 from agentflow.simulation.world import World
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 from agentflow.core.leases import Holder
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import LockHeld, Refused
-from agentflow.execution.current_task import current_task
+from agentflow.execution.task_context.current_task import current_task
 from agentflow.ids import NodeId
 from agentflow.locks.checks import checked_holders, checked_key, checked_metadata, permit_key, seconds
 from agentflow.locks.info import LockInfo, loss_of

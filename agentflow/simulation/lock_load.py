@@ -8,7 +8,7 @@ from typing import Final
 
 from agentflow.check.verdict import Verdict, violated
 from agentflow.core.scheduling import Workflow
-from agentflow.execution.compile import compile_flow
+from agentflow.execution.submission.compile import compile_flow
 from agentflow.ids import CLIENT
 from agentflow.simulation.world import World
 

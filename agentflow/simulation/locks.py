@@ -15,7 +15,7 @@ import msgspec
 from agentflow.core.leases import Holder, LeaseChange, LeaseEvent
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import LockHeld
-from agentflow.execution.locks import facts_of, record_lease
+from agentflow.execution.worker.locks import facts_of, record_lease
 from agentflow.executors.base import CallOutcome
 from agentflow.ids import CLIENT, AttemptId, NodeId
 from agentflow.locks.info import LockInfo, forced, info_of, loss_of

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from agentflow.agents.agent import AgentCommunication
 from agentflow.agents.bus import Bus
-from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.ids import NodeId, RunId
 from agentflow.runtime.host import Host
 from agentflow.runtime.virtual import VirtualDriver

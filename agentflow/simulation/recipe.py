@@ -14,7 +14,7 @@ from typing import Any, Protocol, Self
 import msgspec
 
 from agentflow.core.control.commands import SubmitRun
-from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.ids import RunId
 from agentflow.objects.base import ObjectStore
 from agentflow.objects.memory import MemoryStore

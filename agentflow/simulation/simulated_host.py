@@ -16,10 +16,10 @@ from agentflow.core.machine import Machine
 from agentflow.core.nodes.messages import Order
 from agentflow.deploy.deployment import Deployment
 from agentflow.errors import InvariantViolated
-from agentflow.execution.batch_run import BatchRun, time_limit_secs
 from agentflow.execution.cache.observing.observation import PATCHES
-from agentflow.execution.call_runner import CallRunner, HeldInputs
-from agentflow.execution.current_task import CurrentTask, enter
+from agentflow.execution.task_context.current_task import CurrentTask, enter
+from agentflow.execution.worker.batch_run import BatchRun, time_limit_secs
+from agentflow.execution.worker.call_runner import CallRunner, HeldInputs
 from agentflow.executors import perform
 from agentflow.executors.base import CallOutcome
 from agentflow.executors.timeouts import CallTimedOut

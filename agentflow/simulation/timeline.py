@@ -18,7 +18,7 @@ from agentflow.check import Operation, Outcome, Property, State, Verdict
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, InvariantViolated, Refused
-from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.objects.memory import MemoryStore
 from agentflow.runtime.trace import Trace
 from agentflow.simulation.backend import VirtualBackend, VirtualRunManager

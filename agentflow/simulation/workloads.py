@@ -17,7 +17,7 @@ from agentflow.core.raft import ConfigChange, ConfState, Transfer, Transition
 from agentflow.core.raft.quorum import majority
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import InvalidConfig
-from agentflow.execution.compile import compile_flow
+from agentflow.execution.submission.compile import compile_flow
 from agentflow.ids import CLIENT, NodeId
 from agentflow.simulation.world import Workload, World
 

@@ -25,7 +25,7 @@ from agentflow.core.raft import RaftMachine
 from agentflow.core.raft.events import Role
 from agentflow.core.system_model import ASYNCHRONOUS
 from agentflow.errors import Refused
-from agentflow.execution.call_runner import CallRunner
+from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.ids import CLIENT, AttemptId, NodeId
 from agentflow.objects.memory import MemoryStore
 from agentflow.runtime.injector import Injector, faulty

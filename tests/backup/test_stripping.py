@@ -13,9 +13,9 @@ import pytest
 
 from agentflow.backup import stripping
 from agentflow.errors import TaskFailed
-from agentflow.execution.batches import EveryItem, failed_item, outcomes_in
-from agentflow.execution.failures import Raised
-from agentflow.execution.shared_values import shared_values
+from agentflow.execution.submission.batches import EveryItem, failed_item, outcomes_in
+from agentflow.execution.submission.shared_values import shared_values
+from agentflow.execution.worker.failures import Raised
 from agentflow.objects.lending import StoredValue
 from agentflow.objects.value_files import Damaged, pack_value, pickle_value, unpack_value
 from agentflow.serialization.own_type import with_own_type

@@ -14,7 +14,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow.execution.caller_settings import CallerSettings
+from agentflow.execution.task_context.caller_settings import CallerSettings
 
 SALES = pd.DataFrame({"shop": np.arange(60) % 7, "amount": np.arange(60.0)})
 

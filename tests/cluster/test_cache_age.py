@@ -13,7 +13,7 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.cluster.run import progress_of
 from agentflow.execution.cache import keys, serving
-from agentflow.execution.caller_settings import CallerSettings
+from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.notebook.pictures.run import run_svg
 from agentflow.observe.status import run_status
 

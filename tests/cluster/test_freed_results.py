@@ -12,7 +12,7 @@ import pytest
 import agentflow as af
 from agentflow.cluster.freed import FreedResult, restored_id
 from agentflow.cluster.run import progress_of
-from agentflow.execution.compile import compile_flow
+from agentflow.execution.submission.compile import compile_flow
 
 
 @dataclasses.dataclass
@@ -53,7 +53,7 @@ def sim():
 
 @pytest.fixture(autouse=True)
 def small_allowance(monkeypatch):
-    monkeypatch.setattr("agentflow.execution.compile.ALLOWANCE_BYTES", 1_000_000)
+    monkeypatch.setattr("agentflow.execution.submission.compile.ALLOWANCE_BYTES", 1_000_000)
 
 
 def test_below_the_allowance_a_run_keeps_everything_however_large_its_final_results(sim):

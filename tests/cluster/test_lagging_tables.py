@@ -59,7 +59,7 @@ def test_a_retry_gives_a_returned_workflow_the_new_code(sim, tmp_path):
     ids=["result", "rerun", "another run"],
 )
 def test_a_freed_result_is_computed_again(sim, monkeypatch, read):
-    monkeypatch.setattr("agentflow.execution.compile.ALLOWANCE_BYTES", 100)
+    monkeypatch.setattr("agentflow.execution.submission.compile.ALLOWANCE_BYTES", 100)
     flow = af.Workflow("bytes")
     flow.add(len, flow.add(bytes.upper, flow.add(bytes, 5000)))
     run = sim.submit(flow).wait()

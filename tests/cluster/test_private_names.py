@@ -22,8 +22,8 @@ from fresh_process import fresh_process, in_fresh_process
 from polling import SOON
 
 import agentflow as af
-from agentflow.execution import pandas_options
-from agentflow.execution.joblib_calls import _has_callbacks
+from agentflow.execution.submission.joblib_calls import _has_callbacks
+from agentflow.execution.task_context import pandas_options
 from agentflow.executors.own_modules import Reloads
 from agentflow.serialization.pickling import dumps
 

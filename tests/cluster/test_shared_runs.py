@@ -11,12 +11,12 @@ from polling import SOON
 
 import agentflow as af
 from agentflow.cluster.shared_runs import read_run
-from agentflow.execution.shared_values import shared_values
+from agentflow.execution.submission.shared_values import shared_values
 
 OTHER = """
 import pickle, sys, types
 from agentflow.cluster.shared_runs import read_run
-from agentflow.execution.shared_values import shared_values
+from agentflow.execution.submission.shared_values import shared_values
 
 manager = types.SimpleNamespace(cluster=None, backend=None)
 run = read_run(shared_values(sys.argv[1]), pickle.load(sys.stdin.buffer), manager)

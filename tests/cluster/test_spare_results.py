@@ -18,7 +18,7 @@ PART_BYTES = 100_000
 
 @pytest.fixture(autouse=True)
 def room_for_four_parts(monkeypatch):
-    monkeypatch.setattr("agentflow.execution.compile.ALLOWANCE_BYTES", 450_000)
+    monkeypatch.setattr("agentflow.execution.submission.compile.ALLOWANCE_BYTES", 450_000)
     monkeypatch.setattr(memory, "DISK_RESERVE_BYTES", 0)
 
 

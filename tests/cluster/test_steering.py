@@ -6,7 +6,7 @@ import pytest
 from polling import until
 
 import agentflow as af
-from agentflow.execution import memory_load
+from agentflow.execution.telemetry import memory_load
 
 
 def status_of(cluster, worker):

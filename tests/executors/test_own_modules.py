@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from agentflow.execution.importer import Importer
+from agentflow.execution.processes.importer import Importer
 from agentflow.executors.own_modules import Reloads
 
 

@@ -8,7 +8,7 @@ module exists only in the notebook's folder. The notebook is killed if its resid
 the cluster has a cache in that folder, which all machines see.
 
 The status is 0 if the result is right and less than 5 MB crossed the notebook's link. It needs Linux with user
-namespaces, `ip`, `unshare` and `nsenter`. `tests/executors/test_adapters.py` has a small version for Dask and Ray.
+namespaces, `ip`, `unshare` and `nsenter`. `tests/execution/engines/test_adapters.py` has a small version for Dask and Ray.
 """
 
 from __future__ import annotations

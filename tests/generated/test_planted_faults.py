@@ -71,7 +71,7 @@ FAULTS = {
     "warning": "warnings.warn('needless')",
     "internal error": "logging.getLogger('agentflow').error('in the loop', exc_info=KeyError())",
     "leak": "probes.trial.patience_secs = 0\ntempfile.mkdtemp()",
-    "AttributeError": "thresholds.shrink('execution.compile:RENAMED_BYTES', 1)",
+    "AttributeError": "thresholds.shrink('execution.submission.compile:RENAMED_BYTES', 1)",
     "crash": "os.kill(os.getpid(), signal.SIGKILL)",
 }
 

@@ -9,7 +9,7 @@ import sys
 
 import msgspec
 
-ALLOWANCE = "execution.compile:ALLOWANCE_BYTES"
+ALLOWANCE = "execution.submission.compile:ALLOWANCE_BYTES"
 
 BYTES = (64, 2_000, 30_000)
 COUNTS = (2, 5, 12)
@@ -42,11 +42,11 @@ THRESHOLDS = {
     "execution.cache.pack_set:SYNCED_BYTES": (1,),
     "execution.cache.plan:TASK_SECS": (1e-6, 0.02),
     "execution.cache.survey:REMEMBERED_BYTES": BYTES,
-    "execution.engine_calls:INLINE_CODE_BYTES": BYTES,
+    "execution.engines.engine_calls:INLINE_CODE_BYTES": BYTES,
     "execution.cache.fingerprints.calls:ARGUMENT_BYTES": (64, 2_000),
-    "execution.lazy_arguments:LAZY_FROM_ITEMS": COUNTS,
+    "execution.worker.lazy_arguments:LAZY_FROM_ITEMS": COUNTS,
     "execution.cache.observing.facts:HASHED_BYTES": (1,),
-    "execution.shipping:SHARED_BYTES": BYTES,
+    "execution.processes.shipping:SHARED_BYTES": BYTES,
     "executors.adapters.on_dask:SCATTER_BYTES": BYTES,
     "objects.bulk_copies:OWN_LAYOUT_FROM": COUNTS,
     "objects.copying:BULK_BYTES": (64, 2_000),

@@ -15,7 +15,7 @@ import pytest
 import agentflow as af
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
-from agentflow.execution.attempt import Attempt, BatchContext
+from agentflow.execution.worker.attempt import Attempt, BatchContext
 from agentflow.monitoring.log_lines import JsonFormatter
 
 ETL = logging.getLogger("etl")
@@ -172,7 +172,7 @@ def test_a_task_in_another_process_stamps_its_records_there():
 
 NODE = """
 import contextlib, io, logging
-from agentflow.execution.current_task import enter
+from agentflow.execution.task_context.current_task import enter
 from agentflow.core.nodes.messages import Order
 from agentflow.server.lifecycle import log_to_stderr
 

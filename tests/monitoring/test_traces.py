@@ -8,7 +8,7 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import StatusCode
 
 import agentflow as af
-from agentflow.execution.compile import CallTable
+from agentflow.execution.submission.compile import CallTable
 from agentflow.monitoring.traces import node_resource
 from agentflow.serialization.pickling import dumps
 from agentflow.transport.codec import MessageCodec

@@ -24,7 +24,11 @@ mutant(
     SUBTLE,
     "a_cut_batch_stores_what_it_holds",
     "drops the values that a batch holds when it is cut short",
-    ("agentflow.execution.batch_run", "        self._store_held()\n        ends = [", "        ends = ["),
+    (
+        "agentflow.execution.worker.batch_run",
+        "        self._store_held()\n        ends = [",
+        "        ends = [",
+    ),
     killers=FUZZER,
 )
 mutant(

@@ -22,8 +22,8 @@ from agentflow.core.control.commands import Settlement, TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.standing import Standing
 from agentflow.errors import StorageFailed
-from agentflow.execution.call_runner import CallRunner
-from agentflow.execution.compile import compile_flow
+from agentflow.execution.submission.compile import compile_flow
+from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.executors.base import CallOutcome
 from agentflow.objects import FileStore, url_files
 from agentflow.objects.files import RemoteFiles

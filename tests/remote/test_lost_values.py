@@ -11,7 +11,7 @@ import pytest
 import agentflow as af
 from agentflow.backup.taking import back_up_home
 from agentflow.cluster.cluster import observe_home
-from agentflow.execution.compile import compile_flow
+from agentflow.execution.submission.compile import compile_flow
 from agentflow.objects.base import file_name
 
 SOON = 120

@@ -14,7 +14,7 @@ import pytest
 import agentflow as af
 from agentflow.core.leases import LeaseEvent
 from agentflow.deploy.masters import ignore_reply
-from agentflow.execution.shared_values import shared_values
+from agentflow.execution.submission.shared_values import shared_values
 
 PROGRAM = Path(__file__).with_name("worker_process.py")
 

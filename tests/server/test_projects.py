@@ -13,9 +13,9 @@ import pytest
 from polling import until
 
 import agentflow as af
-from agentflow.execution import run_code
-from agentflow.execution.compile import CallTable
-from agentflow.execution.shared_values import shared_values
+from agentflow.execution.processes import run_code
+from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.shared_values import shared_values
 
 UTILS = """
 import os, pathlib, time

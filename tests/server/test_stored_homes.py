@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import agentflow as af
-from agentflow.execution.shared_values import shared_values
+from agentflow.execution.submission.shared_values import shared_values
 
 TESTDATA = Path(__file__).with_name("testdata")
 

@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 
-from agentflow.execution.shared_values import shared_values
+from agentflow.execution.submission.shared_values import shared_values
 from agentflow.server.launcher import worker_launcher
 
 

@@ -45,7 +45,7 @@ def test_freed_values_are_those_of_a_plain_loop_whenever_they_are_read(seed, mon
         return data_load._with_durations(command, rng), table
 
     rng = random.Random(seed)
-    monkeypatch.setattr("agentflow.execution.compile.ALLOWANCE_BYTES", 1 << 20)
+    monkeypatch.setattr("agentflow.execution.submission.compile.ALLOWANCE_BYTES", 1 << 20)
     monkeypatch.setattr("agentflow.cluster.run_manager.compile_flow", compile_with_durations)
     sim = af.Simulation(
         masters=3, workers=0, seed=seed, health=HEALTH, config=af.RaftConfig.fast(), compact_after=40

@@ -12,7 +12,7 @@ OUTSIDE_FILES = (
     "tests/agents/test_nats.py",
     "tests/e2e/",
     "tests/e2e_live/",
-    "tests/executors/test_adapters.py",
+    "tests/execution/engines/test_adapters.py",
     "tests/git/test_service.py",
     "tests/locks/test_pgbouncer.py",
     "tests/manifests/test_control_plane.py",

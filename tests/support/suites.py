@@ -97,7 +97,7 @@ EXTENDED = {
     "execution/cache/test_observing.py",
     "execution/cache/test_patches.py",
     "executors/test_contract.py",
-    "executors/test_adapters.py",
+    "execution/engines/test_adapters.py",
     "executors/test_engines.py",
     "task_output/test_log_records.py",
     "executors/test_nesting.py",

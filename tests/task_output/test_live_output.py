@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.deploy.masters import master_config
-from agentflow.execution.usage import Sample, UsageMeter
+from agentflow.execution.telemetry.usage import Sample, UsageMeter
 from agentflow.executors import peak_memory
 from agentflow.executors.peak_memory import PeakMeter
 from agentflow.remote.merged_trace import MergedTrace

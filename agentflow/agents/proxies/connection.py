@@ -18,7 +18,7 @@ from agentflow.agents.proxies.channel import SILENCE_SECS, Address, Channel, con
 from agentflow.agents.proxies.messages import Cancel, Outcome, Reference, Reply, Request
 from agentflow.agents.proxies.server import start_thread
 from agentflow.errors import PeerDown
-from agentflow.execution.tracing import spans_here
+from agentflow.execution.telemetry.tracing import spans_here
 from agentflow.runtime.loops import LoopThread
 from agentflow.serialization.pickling import dumps
 

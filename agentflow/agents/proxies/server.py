@@ -22,7 +22,7 @@ from agentflow.agents.proxies.channel import SILENCE_SECS, Channel, Listener
 from agentflow.agents.proxies.messages import CLOSED, Cancel, Outcome, Reference, Reply, Request
 from agentflow.agents.stream import Stream, parts_of
 from agentflow.errors import Closed
-from agentflow.execution.tracing import spans_here
+from agentflow.execution.telemetry.tracing import spans_here
 from agentflow.serialization.pickling import unpack
 
 __all__ = ["ProxyServer", "owned_here", "start_thread"]

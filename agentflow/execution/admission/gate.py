@@ -17,8 +17,8 @@ from agentflow.execution.admission.line import Line, Ticket
 from agentflow.execution.admission.meter import RESOLUTION_SECS, Meter
 from agentflow.execution.admission.mixed import uncounted
 from agentflow.execution.admission.widths import Profile, adapt
-from agentflow.execution.arguments import Wrapper
-from agentflow.execution.compile import CallTable
+from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.submission.compile import CallTable
 from agentflow.executors.base import Call, Done
 from agentflow.executors.spawning import core_count, has_gil
 from agentflow.executors.thread_stack import ThreadStack

@@ -20,7 +20,7 @@ import msgspec
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.value_hash import Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.execution.importer import SourceLoader
+from agentflow.execution.processes.importer import SourceLoader
 from agentflow.executors.own_modules import module_attribute
 from agentflow.task_output.log_records import process_id
 

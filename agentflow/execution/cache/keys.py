@@ -38,8 +38,8 @@ from agentflow.execution.cache.observing.facts import broken
 from agentflow.execution.cache.observing.hints import Hints, names_in
 from agentflow.execution.cache.survey import Reach, Survey, Watch, file_digest
 from agentflow.execution.cache.values import CachedValue, Receipt
-from agentflow.execution.caller_settings import CallerSettings
-from agentflow.execution.task_seeds import seeds_of
+from agentflow.execution.task_context.caller_settings import CallerSettings
+from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import AttemptId, TaskId
 
 __all__ = [

@@ -9,7 +9,7 @@ from agentflow._util.system.garbage import gc_paused
 from agentflow.core.scheduling import TaskDependencyGraph, TriggerRule, Workflow
 from agentflow.execution.cache.keys import KeyMaker, Repeats, RunKeys
 from agentflow.execution.cache.values import CachedValue, Receipt
-from agentflow.execution.caller_settings import CallerSettings
+from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.ids import TaskId
 
 __all__ = ["AFTER_FAILURE", "TASK_SECS", "Plan", "in_order", "plan_flow"]

@@ -25,7 +25,7 @@ from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.survey import memos_in
-from agentflow.execution.once_per_process import OncePerProcess
+from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.ids import AttemptId, TaskId
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.objects.base import ObjectStore

@@ -22,7 +22,6 @@ from agentflow.core.control.commands import CALLS, TaskKind
 from agentflow.core.nodes.messages import Order, sendable
 from agentflow.core.scheduling.handles import item_position
 from agentflow.errors import InvalidConfig, ObjectLost
-from agentflow.execution.batches import InBatches
 from agentflow.execution.cache.ambient import doubt_here
 from agentflow.execution.cache.far_writes import Written
 from agentflow.execution.cache.fingerprints.cache_key import ignored_by_task
@@ -34,7 +33,8 @@ from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.packs import Record
 from agentflow.execution.cache.pending import PendingEntries, Staged, why_unwritten
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
-from agentflow.execution.compile import ITEMS_SUFFIX, CallTable
+from agentflow.execution.submission.batches import InBatches
+from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import ObjectStore
 from agentflow.objects.engine_values import ON_ENGINE, EngineValue

@@ -25,7 +25,6 @@ import msgspec
 
 from agentflow._util.system.forks import free_in_children
 from agentflow.errors import InvalidConfig
-from agentflow.execution.arguments import Wrapper
 from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash, bindings_of
 from agentflow.execution.cache.fingerprints.code_origin import is_local
@@ -38,7 +37,8 @@ from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
 from agentflow.execution.cache.observing.memos import Inputs, Memo, memo_of
 from agentflow.execution.cache.writes import WrittenVariable
-from agentflow.execution.once_per_process import OncePerProcess
+from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.objects.copying import IMMUTABLE
 

@@ -23,7 +23,7 @@ from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, Mark
 from agentflow.execution.cache.keys import CallDigests, CallKey, anonymous, combined, digest_of
 from agentflow.execution.cache.plan import in_order
-from agentflow.execution.task_seeds import seeds_of
+from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import TaskId
 from agentflow.introspection.code_reading import reading_of
 

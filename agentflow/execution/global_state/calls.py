@@ -22,8 +22,8 @@ from agentflow._util.patching import FOR_TASKS
 from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling.task_options import name_of
-from agentflow.execution.definitions import links_to_data
 from agentflow.execution.global_state.threads import inherited
+from agentflow.execution.submission.definitions import links_to_data
 from agentflow.executors.timeouts import Mark
 from agentflow.introspection.bytecode import may_be_acquiring
 from agentflow.introspection.reach import reach

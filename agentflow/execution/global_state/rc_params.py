@@ -13,9 +13,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from agentflow._util.patching import FOR_TASKS
-from agentflow.execution.chart_settings import changed_rc_params
 from agentflow.execution.global_state.calls import RunningCall, TurnShare, call_here
 from agentflow.execution.global_state.figures import share_figures
+from agentflow.execution.task_context.chart_settings import changed_rc_params
 
 __all__ = ["doubt_about_rc_params", "follow_settings", "give_rc_params"]
 

@@ -1,7 +1,7 @@
 """Adapters for the engines that can keep values between calls: Dask and Ray.
 
 `base` has the interface, and `on_dask` (with `dask_worker`) and `on_ray` implement it. `dispatcher` takes calls through an adapter, off the
-caller's thread. What the calls and values contain is decided above, in `execution.engine_calls`.
+caller's thread. What the calls and values contain is decided above, in `execution.engines.engine_calls`.
 """
 
 from __future__ import annotations

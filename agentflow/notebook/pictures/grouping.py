@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from agentflow.execution.compile import ITEMS_SUFFIX
+from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.notebook.graph_layout import levels
 from agentflow.notebook.pictures.functions import abridged
 from agentflow.observe.status.functions import without_numbers

@@ -14,7 +14,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.poison import STILL_CONNECTED
 from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode
 from agentflow.deploy.waiting import Reason
-from agentflow.execution.stacks import Stack
+from agentflow.execution.telemetry.stacks import Stack
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId
 from agentflow.introspection.cells import place_in_code
 from agentflow.observe.explaining.findings import Explanation, Finding, format_error, some, with_full_stop

@@ -19,9 +19,9 @@ from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
 from agentflow.core.scheduling.handles import item_ids, substitute
 from agentflow.core.scheduling.task_options import name_of
-from agentflow.execution.arguments import Wrapper
-from agentflow.execution.compile import ITEMS_SUFFIX
-from agentflow.execution.joblib_calls import JoblibTask
+from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.submission.compile import ITEMS_SUFFIX
+from agentflow.execution.submission.joblib_calls import JoblibTask
 from agentflow.introspection.late_annotations import signature_of
 from agentflow.objects.base import Key
 from agentflow.objects.copying import IMMUTABLE

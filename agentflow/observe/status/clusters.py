@@ -16,7 +16,7 @@ from agentflow.core.raft.events import Role
 from agentflow.core.record import Record
 from agentflow.deploy.backend import BackendView
 from agentflow.deploy.waiting.depths import depths
-from agentflow.execution.usage import Usage
+from agentflow.execution.telemetry.usage import Usage
 from agentflow.ids import in_order
 from agentflow.observe.diagnosis import diagnose_cluster
 from agentflow.observe.explaining.findings import Finding

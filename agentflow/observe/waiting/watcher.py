@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, Protocol, Self
 
 from agentflow._util.views import find
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.execution.slot_lending import is_in_task
+from agentflow.execution.worker.slot_lending import is_in_task
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.status.clusters import within
 from agentflow.observe.status.run_facts import RunFacts

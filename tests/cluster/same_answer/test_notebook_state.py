@@ -11,7 +11,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow.execution.copied_generators import CopiedGenerator
+from agentflow.execution.submission.copied_generators import CopiedGenerator
 
 ITEMS = range(5)
 FAILED = (af.TaskFailed, af.UpstreamFailed)

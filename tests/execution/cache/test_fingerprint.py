@@ -20,7 +20,7 @@ from agentflow.execution.cache.fingerprints import value_hash
 from agentflow.execution.cache.fingerprints.calls import ARGUMENT_BYTES, Fingerprinter
 from agentflow.execution.cache.survey import Survey
 from agentflow.execution.cache.unchanged import marks_of, unchanged
-from agentflow.execution.compile import compile_flow
+from agentflow.execution.submission.compile import compile_flow
 
 PRELUDE = """
 import abc, array, collections, contextlib, dataclasses, datetime, decimal, enum, fractions, functools, logging, math

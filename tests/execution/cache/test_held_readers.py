@@ -12,7 +12,7 @@ from agentflow.execution.cache.unchanged import ComputedAgain
 
 PRELUDE = """
 import functools, os
-from agentflow.execution.batches import InBatches
+from agentflow.execution.submission.batches import InBatches
 def apply(reader, *_): return reader(at)
 def task(): return held(at)
 flow = af.Workflow("reading")

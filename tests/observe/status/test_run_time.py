@@ -14,7 +14,7 @@ from agentflow.core.control.runs import StateCode
 from agentflow.deploy.waiting import Cause, Reason, Stretch, Wait
 from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.global_state.calls import TURN
-from agentflow.execution.losses import Losses
+from agentflow.execution.telemetry.losses import Losses
 from agentflow.observe.status import AttemptStatus, RunStatus, run_status
 from agentflow.observe.status.run_time.measures import Setting
 from agentflow.observe.status.run_time.timeline import critical_secs

@@ -13,8 +13,8 @@ from typing import Any, Final, TypeVar
 from agentflow._util.text import short_repr
 from agentflow.core.scheduling import Call
 from agentflow.errors import InvalidConfig
-from agentflow.execution.arguments import Wrapper
 from agentflow.execution.cache.fingerprints.code_origin import installed_name, is_local
+from agentflow.execution.submission.arguments import Wrapper
 from agentflow.introspection.late_annotations import signature_of
 
 __all__ = [

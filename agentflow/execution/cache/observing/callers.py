@@ -45,7 +45,7 @@ _BOOKKEEPERS: Final = (
 """The modules whose files are neither a call's input nor its output."""
 
 _HOOKS: Final = ("agentflow.execution.cache.observing", "agentflow.execution.global_state")
-_BOUNDARY: Final = "agentflow.execution.attempt"
+_BOUNDARY: Final = "agentflow.execution.worker.attempt"
 
 Definition: TypeAlias = tuple[str, str, int]
 

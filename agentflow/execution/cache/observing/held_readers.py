@@ -18,7 +18,7 @@ from agentflow.execution.cache.fingerprints.value_hash import is_code
 from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.hooks import HOOKS
 from agentflow.execution.cache.observing.patches import bypasses_hook, hooked
-from agentflow.execution.definitions import links_to_data
+from agentflow.execution.submission.definitions import links_to_data
 from agentflow.introspection.global_names import global_names
 from agentflow.introspection.reach import CONTAINERS, Links, cells_of, parts_of, reach
 

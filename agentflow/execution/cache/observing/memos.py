@@ -30,8 +30,8 @@ from agentflow.execution.cache.observing.callers import (
 )
 from agentflow.execution.cache.observing.facts import shown
 from agentflow.execution.cache.observing.memo_files import forget_outdated, outdated_in
-from agentflow.execution.definitions import links_to_data
-from agentflow.execution.once_per_process import Name, OncePerProcess, count_loads, version_here
+from agentflow.execution.submission.definitions import links_to_data
+from agentflow.execution.task_context.once_per_process import Name, OncePerProcess, count_loads, version_here
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import reach

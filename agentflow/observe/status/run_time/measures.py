@@ -10,7 +10,7 @@ import msgspec
 
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.deploy.waiting import Cause, Reason, Stretch
-from agentflow.execution.losses import Losses
+from agentflow.execution.telemetry.losses import Losses
 from agentflow.observe.status.run_time.timeline import covered_secs, run_clock, without_pauses
 from agentflow.observe.status.statuses import BAD_ENDS, AttemptStatus, RunStatus
 

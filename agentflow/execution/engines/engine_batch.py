@@ -1,0 +1,316 @@
+"""The worker's side of a batch on Dask or Ray. `engine_calls` packs it, and `engine_job` runs it."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import pickle
+import threading
+import weakref
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from agentflow.core.control.commands import Completion, Ended, TaskKind, TaskWarning
+from agentflow.core.nodes.messages import Order
+from agentflow.core.scheduling import TaskPriority
+from agentflow.core.scheduling.signatures import name_of
+from agentflow.errors import Unpicklable
+from agentflow.execution.cache.far_writes import FarFolder
+from agentflow.execution.cache.private_files import unlink
+from agentflow.execution.cache.serving import Serving
+from agentflow.execution.engines.engine_calls import Arguments, Packer
+from agentflow.execution.engines.engine_classes import definitions_by_engine_id
+from agentflow.execution.engines.engine_job import (
+    LARGE_BYTES,
+    EngineJob,
+    FolderUnseen,
+    LeftOnEngine,
+    Progress,
+    Running,
+)
+from agentflow.execution.engines.future_arguments import FutureArgument
+from agentflow.execution.processes.batch_reports import ReportReader, shifted
+from agentflow.execution.processes.shipping import Pickled
+from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
+from agentflow.execution.worker.call_runner import BatchLost, CallRunner
+from agentflow.execution.worker.work import Work
+from agentflow.executors.adapters.base import Adapter, InputLost, Job, Returned
+from agentflow.executors.adapters.dispatcher import EngineCall
+from agentflow.executors.base import CallOutcome
+from agentflow.executors.remote import SentOutcome, unpack_outcome
+from agentflow.executors.timeouts import Alarms
+from agentflow.ids import AttemptId
+from agentflow.objects.engine_values import EngineValue
+from agentflow.serialization.packing import pack
+from agentflow.serialization.pickling import dumps
+from agentflow.task_output.live_output import LiveOutput, OutputBoard
+from agentflow.task_output.log_records import process_id, settings
+
+__all__ = ["EngineBatch"]
+
+QUIET_BYTES: Final = 1 << 29
+"""So much of an engine's intermediate results may pass through this process before it warns."""
+
+_fetched: Final[weakref.WeakKeyDictionary[Adapter, int]] = weakref.WeakKeyDictionary()
+"""The bytes of intermediate results that have left each engine only to be written to files."""
+
+_unseen: Final[weakref.WeakKeyDictionary[Adapter, set[str]]] = weakref.WeakKeyDictionary()
+"""The cache folders that some worker of each engine does not see.
+
+Threads share this and `_fetched` without a lock. A lost update costs a round trip, or delays a warning.
+"""
+
+
+class _Received(NamedTuple):
+    """A job's progress, the references of its values, and when that arrived."""
+
+    progress: Progress
+    references: Sequence[Any]
+    now: float
+
+
+class EngineBatch(EngineCall):
+    """Sends orders to an engine as one job, and converts its reports to completions.
+
+    The runner prepares and reads it on one thread at a time. Messages and timeouts come on others, and `_lock` guards the
+    completions.
+
+    Parameters
+    ----------
+    work : Work
+        A single order or a batch.
+    adapter : Adapter
+        The engine.
+    calls : CallRunner
+        Looks up the calls and their inputs.
+    board : OutputBoard
+        Receives the output of calls that run on another machine.
+    report : callable
+        Receives the completions that precede those of `finish`.
+    """
+
+    def __init__(
+        self,
+        work: Work,
+        adapter: Adapter,
+        calls: CallRunner,
+        board: OutputBoard,
+        report: Callable[[Sequence[Ended]], None],
+    ) -> None:
+        self._work = work
+        self._adapter = adapter
+        self._calls = calls
+        self._board = board
+        self._report = report
+        self._reports = ReportReader(work, self._adopt)
+        self._context = functools.cache(work.sent_context)
+        self._lock = threading.Lock()
+        self._inputs: list[EngineValue | FutureArgument] = []
+        self._arguments = Arguments()
+        self._references: Sequence[Any] = ()
+        """Those of the reports that are being completed."""
+        self._execution = b""
+        self._probe = ""
+        self._was_sent = False
+
+    @property
+    def running(self) -> AttemptId | None:
+        """The first attempt that is not reported yet. The engine may be ahead of it."""
+        return self._reports.running
+
+    # --- Sending ----------------------------------------------------------------------------------------------
+
+    @property
+    def may_resubmit(self) -> bool:  # noqa: D102
+        # Unless the job lacked an input, one of its calls may have ended the process. They then run again alone.
+        is_unbegun = not self._execution and any(each.is_lost for each in self._inputs)
+        return len(self._work.orders) == 1 or is_unbegun
+
+    def prepare(self, capture: int) -> Job:  # noqa: D102
+        work, adapter, calls = self._work, self._adapter, self._calls
+        first, table = work.orders[0], calls.table(work.orders[0])
+        cache = self._far_folder(table)
+        packer = Packer(adapter, calls, table, may_read_cache=cache is not None)
+        self._arguments = packer.arguments
+        try:
+            packer.add(work.orders)
+        finally:  # an error is that of the first order
+            self._return_after(max(packer.count, 1))
+        orders = work.orders
+        if cache is not None:
+            keys = {each.attempt: Serving(calls.objects, each, table).key for each in orders}
+            cache = msgspec.structs.replace(cache, keys=keys)
+        job = EngineJob(
+            orders=msgspec.msgpack.encode(orders),
+            calls=packer.pack(self._context()),
+            values=packer.values,
+            futures=[each.name for each in packer.futures],
+            definitions=definitions_by_engine_id() if packer.futures else {},
+            code=packer.code(),
+            cache=cache,
+            reads_cache=packer.reads_cache,
+            is_suspect=self._was_sent or first.number > 1,
+            sender=process_id(),
+            program=dumps(settings()),
+            capture=capture,
+            speed=calls.speed() or 1.0,
+            max_bytes=calls.max_result_bytes,
+            leaves_values=calls.objects.holds_engine_values,
+            is_copied=adapter.copies_values and len(orders) == 1,
+        )
+        self._was_sent = True
+        self.has_begun, self._inputs = False, [*packer.inputs, *packer.futures]
+        references = [*packer.references, *(each.future for each in packer.futures)]
+        call = table.calls[first.call]
+        name = "task" if call is None else name_of(call.fn)
+        wishes = _priority(first), dict(first.resources), table.settings.annotations
+        return Job(name, job, references, self._receive, len(orders), *wishes)
+
+    def _return_after(self, count: int) -> None:
+        """Give the orders after the first few back to the masters."""
+        work = self._work
+        with self._lock:
+            rest, work.orders = work.orders[count:], work.orders[:count]
+            for each in rest:
+                del self._reports.left[each.attempt]
+            self._report(self._calls.give_back(rest))
+
+    def _far_folder(self, table: CallTable) -> FarFolder | None:
+        """Return the run's cache without keys, unless the engine's workers cannot use it."""
+        keys = table.cache
+        if keys is None or keys.path in _unseen.get(self._adapter, ()):
+            return None
+        with contextlib.suppress(OSError, Unpicklable):  # this process then uses it, and reports its errors
+            if not self._probe:
+                self._probe = keys.folder.new_probe()
+                weakref.finalize(self, unlink, self._probe)
+            return FarFolder(keys.path, self._probe, pack(keys.classes, "a class"), {})
+        return None
+
+    def lose(self, positions: tuple[int, ...]) -> None:  # noqa: D102
+        for at in positions:
+            self._inputs[at].lose()
+
+    # --- Receiving --------------------------------------------------------------------------------------------
+
+    def _receive(self, posted: Returned) -> None:
+        message = pickle.loads(posted.report)
+        self.has_begun = message.is_running if isinstance(message, Running) else True
+        if isinstance(message, Progress):  # storing its results may block
+            Alarms.aside(self._report_early, _Received(message, posted.references, self._calls.clock()))
+        elif isinstance(message, LiveOutput):
+            self._board.put(message)
+        elif isinstance(message, int) and self._work.stopwatch is not None:
+            self._work.stopwatch.mark(message)
+
+    def _report_early(self, received: _Received) -> None:
+        with self._lock:
+            if self._work.is_wanted and self._is_first_execution(received.progress):
+                self._report(self._complete(received))
+
+    def read(self, returned: Returned) -> SentOutcome:  # noqa: D102
+        found = pickle.loads(returned.report)
+        if isinstance(found, FolderUnseen) and (keys := self._calls.table(self._work.orders[0]).cache):
+            _unseen.setdefault(self._adapter, set()).add(keys.path)
+        if isinstance(found, InputLost):
+            raise found
+        packed, logged, pid = found
+        outcome = unpack_outcome(*packed)
+        if outcome.error is None:
+            outcome.value = _Received(outcome.value, returned.references, self._calls.clock())
+        return SentOutcome(outcome, logged, pid)
+
+    def finish(self, outcome: CallOutcome) -> Sequence[Ended]:
+        """Complete the remaining attempts after the job has ended."""
+        received, outcome.value = outcome.value, None
+        with self._lock:
+            self._arguments.hold_briefly()
+            self._inputs, self._arguments = [], Arguments()
+            if self._probe:
+                unlink(self._probe)
+            if outcome.error is None and self._is_first_execution(received.progress):
+                return self._complete(received)
+            outcome.error = outcome.error or BatchLost(f"its worker of {self._adapter.name} died")
+            completions = self._reports.complete_rest(outcome)
+            self._reports.left.clear()
+            return completions
+
+    def expire(self, attempt: AttemptId, outcome: CallOutcome) -> Completion | None:
+        """Return the completion of an attempt that has exceeded its timeout, unless it has ended. Report the others."""
+        with self._lock:
+            left = self._reports.left
+            if attempt not in left:
+                return None
+            self._work.expired[attempt], self._work.is_wanted, self.has_begun = outcome, False, True
+            completions = {each.attempt: each for each in self._reports.complete_rest(outcome)}
+            own = completions.pop(attempt)
+            for each in completions:
+                del left[each]
+            self._report(list(completions.values()))
+            return own
+
+    def _is_first_execution(self, progress: Progress) -> bool:
+        """Return whether reports continue the earlier ones. The tasks of another execution may have read other values."""
+        self._execution = self._execution or progress.execution
+        return self._execution == progress.execution
+
+    def _complete(self, received: _Received) -> Sequence[Ended]:
+        (ends, sent_at, _), self._references, now = received
+        try:
+            return self._reports.receive(
+                [shifted(end, now - sent_at) for end in ends if end[0] in self._reports.left]
+            )
+        finally:
+            self._references = ()
+
+    def _adopt(self, order: Order, payload: Any, outcome: CallOutcome) -> None:
+        if type(payload) is Pickled:
+            outcome.warnings += self._count_fetched(order, len(payload.data), "objects=")
+            return
+        assert type(payload) is LeftOnEngine, "a job ships nothing else"
+        at, size, length, written = payload
+        outcome.value = EngineValue(
+            self._adapter,
+            self._references[at],
+            size,
+            length=length,
+            written=written,
+            is_final=self._is_final(order),
+        )
+        table = self._calls.table(order)
+        table.left_on_engines[order.task] = order.attempt
+        if written is None and table.cache is not None:
+            outcome.warnings += self._count_fetched(order, size, "cache=")
+
+    def _count_fetched(self, order: Order, size: int, store: str) -> tuple[TaskWarning, ...]:
+        """Count a result that this process writes to a store. Return a warning as the total passes `QUIET_BYTES`."""
+        if size < LARGE_BYTES or self._is_final(order):  # the program would read that anyway
+            return ()
+        before, name = _fetched.get(self._adapter, 0), self._adapter.name
+        _fetched[self._adapter] = before + size
+        if not before <= QUIET_BYTES < before + size:
+            return ()
+        remedy = (
+            "give cache= a folder that its workers see at the same path, or " if store == "cache=" else ""
+        )
+        text = (
+            f"over {QUIET_BYTES >> 20} MiB of intermediate results have passed from {name} through this program, "
+            f"because it writes the files of {store}. To leave them on {name}, {remedy}run this job on "
+            f"af.Cluster(executor=...) without {store}"
+        )
+        return (TaskWarning(text, (("builtins", "UserWarning"),), "agentflow", 0, __name__),)
+
+    def _is_final(self, order: Order) -> bool:
+        table, at = self._calls.table(order), order.call
+        if order.kind is not TaskKind.CALL:  # the readers of an item are those of its map
+            at = table.position[table.name_at(at).removesuffix(ITEMS_SUFFIX)]
+        return not table.count_readers(at)
+
+
+def _priority(order: Order) -> int:
+    """Return a job's priority on the engine. Within a task's own priority, work that has been begun goes first."""
+    # A reader may free its inputs, and the others hold up further tasks while they wait.
+    is_begun = order.inputs or order.locks or order.is_capped or order.reach_secs
+    return 2 * (order.priority - TaskPriority.MEDIUM) + bool(is_begun)

@@ -1,0 +1,350 @@
+"""Runs a batch of orders in a worker process: `ProcessBatch` is the worker's side, and `ShippedBatch` the process's."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import glob
+import math
+import os
+import threading
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, Final, cast
+
+import msgspec
+
+from agentflow.core.control.commands import Ended
+from agentflow.core.nodes.messages import Order
+from agentflow.errors import Unpicklable
+from agentflow.execution.cache.observing.observation import Findings
+from agentflow.execution.processes.batch_reports import End, ReportReader, ReportWriter
+from agentflow.execution.processes.sent_calls import SentCalls, read_calls, table_of
+from agentflow.execution.processes.shipping import InFile, Pickled, Shipped, Shipper, ship
+from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.task_context.caller_settings import CallerSettings
+from agentflow.execution.task_context.current_task import follow_libraries, stamp_records
+from agentflow.execution.worker.attempt import BatchContext
+from agentflow.execution.worker.batch_calls import batch_calls
+from agentflow.execution.worker.batch_run import BatchRun
+from agentflow.execution.worker.call_runner import CallRunner, HeldInputs
+from agentflow.execution.worker.work import Work
+from agentflow.executors.base import CallOutcome
+from agentflow.executors.nested_processes import globals_in_main
+from agentflow.executors.peak_memory import peak_meter
+from agentflow.executors.timeouts import Alarms
+from agentflow.executors.worker_process import on_idle, send_to_program
+from agentflow.ids import AttemptId
+from agentflow.introspection.global_generators import reseed
+from agentflow.objects import Key, ObjectStore
+from agentflow.objects.base import lost
+from agentflow.objects.lending import Result, StoredValue, keep
+from agentflow.objects.read_cache import ReadCache
+from agentflow.objects.temporary_values import TemporaryValue
+from agentflow.objects.value_files import Damaged, read_value
+from agentflow.serialization.pickling import unpack
+from agentflow.serialization.sent_classes import reading_calls
+from agentflow.task_output.inline_charts import follow_inline_backend
+
+__all__ = ["ProcessBatch", "ShippedBatch", "forget_shipped"]
+
+RECALL_SUFFIX: Final = "-recalled"
+"""A file with a batch's prefix and this suffix recalls it. The process does not read its pipe during a batch."""
+
+
+class ProcessBatch:
+    """Sends orders to a process and converts its replies to completions; see `ProcessRunner.start_prepared`.
+
+    The slot's thread owns it. Other threads read `running` and call `recall`; `_lock` guards the file for that.
+
+    Parameters
+    ----------
+    work : Work
+        A single order or a batch.
+    calls : CallRunner
+        Looks up the calls.
+    shipper : Shipper
+        Packs calls and inputs.
+    """
+
+    def __init__(self, work: Work, calls: CallRunner, shipper: Shipper) -> None:
+        self._work = work
+        self._calls = calls
+        self._shipper = shipper
+        self._reports = ReportReader(work, self._adopt)
+        self._files: list[TemporaryValue] = []
+        """The files that the process may still read: its inputs, and the results that it has reported."""
+        self._settings: CallerSettings | None = None
+        """Keeps the file of their initializer."""
+        self._prefix = ""
+        self._lock = threading.Lock()
+        self._recall_file: Path | None = None
+        self._is_whole = False
+
+    @property
+    def running(self) -> AttemptId | None:
+        """The first attempt that is not reported yet. The process may be ahead of it."""
+        return self._reports.running
+
+    def prepare(self) -> Callable[[], Any]:
+        """Return the call for the process."""
+        orders, calls, context = self._work.orders, self._calls, self._work.sent_context()
+        table = calls.table(orders[0])
+        try:
+            shipment = self._shipper.shipment(orders, table)
+        except Unpicklable:
+            if len(orders) > 1:
+                raise
+            # With its arguments resolved it needs fewer objects to be picklable, and the error names the culprit.
+            self._is_whole = True
+            return calls.attempt_of(orders[0], context, pickled=True)
+        self._files = shipment.files
+        self._settings = settings = table.settings
+        with contextlib.suppress(OSError):  # without a temporary folder, all results go through the pipe
+            self._prefix = calls.objects.scratch.new_path()
+            if settings.initializer:
+                settings = settings._replace(
+                    initializer=settings.initializer.for_batch(calls.objects.scratch.new_path)
+                )
+        return ShippedBatch(
+            msgspec.msgpack.encode(orders),
+            shipment.calls,
+            shipment.values,
+            context,
+            self._prefix,
+            (calls.clock(), time.monotonic(), calls.speed()),
+            calls.max_result_bytes,
+            settings,
+            table.snapshot_secs,
+        )
+
+    def recall(self) -> None:
+        """Make the process return the other orders when its current call ends."""
+        # Without the file the batch runs to its end, which only delays the urgent task.
+        with self._lock, contextlib.suppress(OSError):
+            if self._prefix and self._recall_file is None:
+                (path := Path(self._prefix + RECALL_SUFFIX)).touch()
+                self._recall_file = path
+
+    def receive(self, ends: list[End]) -> Sequence[Ended]:
+        """Complete the attempts that the process has reported."""
+        return self._reports.receive(ends)
+
+    def finish(self, outcome: CallOutcome) -> Sequence[Ended]:
+        """Complete the remaining attempts after the process has replied or died."""
+        if outcome.error is None and not self._is_whole:
+            completions = self.receive(outcome.value)
+        else:
+            completions = self._reports.complete_rest(outcome)
+            self._remove_unreported()
+        with self._lock:
+            self._files, self._prefix = [], ""
+            if self._recall_file is not None:
+                self._recall_file.unlink(missing_ok=True)
+        return completions
+
+    def _adopt(self, order: Order, payload: Any, outcome: CallOutcome) -> None:
+        if type(payload) is InFile:
+            outcome.value = TemporaryValue(*payload)
+            self._files.append(outcome.value)
+
+    def _remove_unreported(self) -> None:
+        """Delete the files that a process wrote before it died."""
+        reported = {each.path for each in self._files}
+        for path in glob.glob(f"{glob.escape(self._prefix)}.*") if self._prefix else ():
+            if path not in reported:
+                with contextlib.suppress(FileNotFoundError):  # the cluster was closed meanwhile
+                    os.unlink(path)
+
+
+# --- in the worker process ----------------------------------------------------------------------------------
+
+CACHED_BYTES: Final = 1 << 28
+"""The size of a process's cache for calls, and for values that it has read more than once."""
+
+_ALARMS: Final = Alarms()
+
+_decode_orders: Final = msgspec.msgpack.Decoder(list[Order]).decode
+
+
+class ShippedBatch(msgspec.Struct, frozen=True):
+    """The callable that a worker sends to its process. It returns the reports that it has not sent already.
+
+    Attributes
+    ----------
+    orders : bytes
+        The orders, as MessagePack.
+    calls, values
+        As in `Shipment`.
+    context : BatchContext
+        What the attempts share.
+    prefix : str
+        The path prefix for result files; empty if no files can be written.
+    clock : tuple of float
+        The cluster's time, the monotonic clock at the same moment, and the cluster's speed.
+    max_bytes : int or None
+        The cluster's `max_result_bytes`.
+    settings : CallerSettings
+        The run's library settings.
+    snapshot_secs : float
+        As in `CallTable`.
+    """
+
+    orders: bytes
+    calls: list[Shipped]
+    values: dict[AttemptId, Shipped]
+    context: BatchContext
+    prefix: str
+    clock: tuple[float, float, float]
+    max_bytes: int | None
+    settings: CallerSettings
+    snapshot_secs: float = 0.0
+
+    def __call__(self) -> list[End]:
+        """Run the orders."""
+        stamp_records()
+        follow_libraries()
+        follow_inline_backend()
+        _cache().forget_where(lambda path, _: not os.path.exists(path))
+        orders = _decode_orders(self.orders)
+        parts = [read_part(each) for each in self.calls]
+        table = table_of(orders, parts)
+        table.settings, table.snapshot_secs = self.settings, self.snapshot_secs
+        # A timeout kills this process, so the results of earlier calls must be sent well before that.
+        shortest = min([each.timeout or math.inf for each in orders]) / (self.clock[2] or 1.0)
+        with contextlib.ExitStack() as stack:
+            tasks = _Tasks(self, orders, table, stack)
+            reports = ReportWriter(orders, tasks.ship)
+            batch = BatchRun(orders, reports.finish, send_to_program, self.max_bytes, self._is_recalled)
+            if len(orders) > 1:
+                batch.collect_small(reports.finish_small)
+            return batch.run(tasks.perform, _ALARMS, shortest / 2)
+
+    def _is_recalled(self) -> bool:
+        return bool(self.prefix) and os.path.exists(self.prefix + RECALL_SUFFIX)
+
+
+class _Tasks:
+    """Calls the tasks of a shipped batch, and ships their results.
+
+    The process's main thread owns it. The thread that cuts the batch short also calls `ship`, for other attempts.
+    """
+
+    def __init__(
+        self, batch: ShippedBatch, orders: Sequence[Order], table: CallTable, stack: contextlib.ExitStack
+    ) -> None:
+        self._batch = batch
+        self._table = table
+        self._in_main = stack.enter_context(contextlib.ExitStack())
+        self._function: object = None
+        self._meter = peak_meter()
+        self._meter.leave(0.0)  # each task is measured, instead of the whole call
+        now, monotonic, speed = batch.clock
+        values = cast("ObjectStore", _ShippedValues(table, batch.values))
+        runner = CallRunner(values, clock=lambda: now + (time.monotonic() - monotonic) * speed)
+        self._perform = stack.enter_context(
+            batch_calls(runner, orders, batch.context, cpu_clock=time.process_time)
+        )
+
+    def perform(self, order: Order, given: HeldInputs | None) -> CallOutcome:
+        call = self._table.calls[order.call]
+        if call is not None and call.fn is not self._function:
+            self._function = call.fn
+            reseed()  # or after an earlier function's seed, every process would draw the same numbers
+            self._in_main.close()
+            self._in_main.enter_context(globals_in_main(call.fn))
+        self._meter.reset()
+        outcome = self._perform(order, given)
+        outcome.peak_bytes = self._meter.read(outcome.finished - outcome.started)
+        return outcome
+
+    def ship(self, order: Order, result: Result | StoredValue, findings: Findings | None) -> Shipped:
+        shipped = ship(result.value, "the result", functools.partial(self._path, order))
+        self._batch.values[order.attempt] = shipped
+        return shipped
+
+    def _path(self, order: Order) -> str:
+        if not self._batch.prefix:
+            raise OSError("the cluster has no temporary folder")
+        return f"{self._batch.prefix}.{order.attempt}"
+
+
+class _ShippedValues:
+    """A read-only store for `CallRunner.perform`, holding a batch's calls, its inputs and its results so far.
+
+    The process's main thread owns it.
+    """
+
+    def __init__(self, table: CallTable, values: dict[AttemptId, Shipped]) -> None:
+        self._table = table
+        self._values: dict[Any, Shipped] = values
+
+    def __contains__(self, key: Key) -> bool:
+        return key[1] in self._values
+
+    def on_engine(self, key: Key) -> None:
+        """Return None: a value on Dask or Ray was fetched before it was shipped."""
+
+    def get(self, key: Key) -> CallTable:
+        assert key[0] == "payload", "values are read by `kept`"
+        return self._table
+
+    def kept(self, key: Key) -> StoredValue:
+        if key[1] not in self._values:
+            raise lost(key)
+        shipped = self._values[key[1]]
+        if not isinstance(shipped, InFile):
+            return StoredValue(unpack(shipped.data) if isinstance(shipped, Pickled) else shipped)
+        cache = _cache()
+        known = cache.get(shipped.path)
+        if type(known) is StoredValue:
+            return known
+        try:
+            value, _, pages = read_value(shipped.path, checked=False)
+        except (FileNotFoundError, Damaged):
+            del self._values[key[1]]
+            raise lost(key, f"is gone from {shipped.path}") from None
+        # Most values have only one reader in this process, so a value is cached only on its second read.
+        if known is None:
+            cache.add(shipped.path, _SEEN, _SEEN_BYTES)
+            return StoredValue(value)
+        kept = keep(value, shipped.size)
+        del pages  # kept alive until here, so that `keep` can reuse the mapped arrays
+        cache.add(shipped.path, kept, shipped.size)
+        return kept
+
+
+_SEEN: Final = object()
+_SEEN_BYTES: Final = CACHED_BYTES // 256
+"""The nominal size of `_SEEN`, the cache entry for a file that was read once. It limits such entries to 256."""
+
+
+@functools.cache
+def _cache() -> ReadCache[str, object]:
+    """Return this process's cache of calls and values, by the paths of their files."""
+    cache: ReadCache[str, object] = ReadCache(CACHED_BYTES)
+    on_idle(lambda: cache.forget_where(lambda path, size: True))
+    return cache
+
+
+def forget_shipped() -> None:
+    """Clear this process's cache of calls and values, before their modules are imported again."""
+    _cache().forget_where(lambda *_: True)
+
+
+def read_part(shipped: Shipped) -> SentCalls:
+    """Unpack the output of `pack_calls`."""
+    if isinstance(shipped, Pickled):
+        with reading_calls() as classes:
+            return read_calls(*unpack(shipped.data), classes=classes)
+    assert isinstance(shipped, InFile), "calls are always pickled"
+    known = _cache().get(shipped.path)
+    if isinstance(known, SentCalls):
+        return known
+    with reading_calls() as classes:
+        columns, _, pages = read_value(shipped.path, checked=False)
+    part = read_calls(*columns, classes=classes)
+    del pages  # kept alive until here, so that `store_unpickled_calls` can reuse the mapped arrays
+    _cache().add(shipped.path, part, shipped.size)
+    return part

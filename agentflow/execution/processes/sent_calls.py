@@ -1,0 +1,88 @@
+"""Some of a run's calls as another process receives them, and the table that it makes of them."""
+
+from __future__ import annotations
+
+from collections import ChainMap
+from collections.abc import Sequence
+from typing import Any, NamedTuple, cast
+
+from agentflow.core.control.commands import TaskKind
+from agentflow.core.nodes.messages import Order
+from agentflow.core.scheduling import Call
+from agentflow.execution.submission.arguments import store_unpickled_calls
+from agentflow.execution.submission.compile import CallTable
+from agentflow.ids import AttemptId
+from agentflow.objects.copying import CopyHints
+from agentflow.serialization.sent_classes import Classes
+
+__all__ = ["SentCalls", "pack_calls", "read_calls", "table_of", "taken_by"]
+
+
+class SentCalls(NamedTuple):
+    """A subset of a run's calls, by position."""
+
+    calls: dict[int, Call | None]
+    lent: dict[int, CopyHints]
+    position: dict[str, int]
+    classes: Classes
+
+
+def pack_calls(
+    table: CallTable, positions: Sequence[int], calls: Sequence[Call | None], *, is_reused: bool
+) -> tuple[Any, ...]:
+    """Return the calls at some positions as tuples, which pickle faster than objects.
+
+    `is_reused` means that several attempts will use the unpickled arguments, so each needs its own copy.
+    """
+    rows = [None if call is None else (call.fn, call.args, call.kwargs, call.has_handles) for call in calls]
+    names = {
+        name: task
+        for at, call in zip(positions, calls, strict=True)
+        if call is not None and call.has_handles
+        for name, task in table.taken_by(at).items()
+    }
+    changeable = [i for i, at in enumerate(positions) if at in table.lent] if is_reused else []
+    return list(positions), rows, names, changeable
+
+
+def read_calls(
+    positions: list[int], rows: list[Any], names: dict[str, int], changeable: list[int], *, classes: Classes
+) -> SentCalls:
+    """Rebuild calls from the output of `pack_calls`."""
+    calls = [None if row is None else Call(*row) for row in rows]
+    lent = store_unpickled_calls(calls, changeable)
+    return SentCalls(
+        dict(zip(positions, calls, strict=True)),
+        {positions[at]: hints for at, hints in lent.items()},
+        names,
+        classes,
+    )
+
+
+def table_of(orders: Sequence[Order], parts: Sequence[SentCalls]) -> CallTable:
+    """Combine parts into a table that covers only the calls of these orders."""
+    if len(parts) == 1:
+        calls, lent, position, _ = parts[0]
+        table = CallTable(cast("list[Call | None]", calls), position, {}, {}, lent)
+    else:
+        calls, lent = {}, {}
+        for at in {order.call for order in orders}:
+            part = next(each for each in parts if at in each.calls)
+            calls[at] = part.calls[at]
+            if at in part.lent:
+                lent[at] = part.lent[at]
+        positions = ChainMap(*[each.position for each in parts])
+        table = CallTable(cast("list[Call | None]", calls), positions, {}, {}, lent)
+    table.classes = {key: each for part in parts for key, each in part.classes.items()}
+    return table
+
+
+def taken_by(order: Order, table: CallTable) -> list[tuple[int, AttemptId]]:
+    """Return the `inputs` whose results an order reads, as opposed to those that it only waits for.
+
+    For an item of a dynamic map, the first is the source of the item.
+    """
+    is_item = order.kind is not TaskKind.CALL
+    taken = set(table.taken_by(order.call, is_item=is_item).values())
+    read = [each for each in order.inputs if each[0] in taken]
+    return [order.inputs[0], *read] if is_item else read

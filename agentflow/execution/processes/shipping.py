@@ -1,0 +1,192 @@
+"""Serializes ("ships") calls and values for worker processes on this machine, and their results for the way back.
+
+A small value goes through the pipe. A large one is written to a temporary file once and mapped by each
+process that needs it, so it never passes through the program's process. If the disk is full, large values go
+through the pipe too.
+"""
+
+from __future__ import annotations
+
+import functools
+import threading
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from agentflow.core.control.commands import TaskKind
+from agentflow.core.nodes.messages import Order
+from agentflow.errors import ObjectLost, Unpicklable
+from agentflow.execution.processes.sent_calls import pack_calls, taken_by
+from agentflow.execution.submission.compile import CallTable, function_numbers
+from agentflow.execution.submission.stored_flow import SentHandles
+from agentflow.ids import AttemptId
+from agentflow.objects import ObjectStore
+from agentflow.objects.lending import LARGE_BUFFER_BYTES
+from agentflow.objects.temporary_values import TemporaryValue, write_value
+from agentflow.objects.value_files import pickle_value
+from agentflow.serialization.packing import pack
+
+__all__ = ["InFile", "Pickled", "Shipment", "Shipped", "Shipper", "ship"]
+
+SHARED_BYTES: Final = 1 << 18
+"""If the calls of one function share this many bytes, they are shipped once per run instead of with each batch."""
+
+_NUMBERS: Final = frozenset({type(None), bool, float, int})
+
+
+class Pickled(NamedTuple):
+    """A value as a pickle."""
+
+    data: bytes
+
+
+class InFile(NamedTuple):
+    """A value in a temporary file."""
+
+    path: str
+    size: int
+
+
+Shipped: TypeAlias = Pickled | InFile | bool | int | float | str | None
+
+
+def ship(value: Any, subject: str, new_path: Callable[[], str]) -> Shipped:
+    """Serialize a value for another process, or raise `Unpicklable` naming `subject` and the part that fails."""
+    kind = type(value)
+    if kind in _NUMBERS or (kind is str and len(value) < LARGE_BUFFER_BYTES):
+        plain: Shipped = value
+        return plain
+    pickled, buffers = _pickle(value, subject)
+    if not buffers and len(pickled) < LARGE_BUFFER_BYTES:
+        return Pickled(pickled)
+    try:
+        path = new_path()
+        return InFile(path, write_value(path, pickled, buffers))
+    except OSError:  # fall back to the pipe; the receiver reports it if memory runs out too
+        return Pickled(pack(value, subject) if buffers else pickled)
+
+
+def _pickle(value: Any, subject: str) -> tuple[bytes, list[memoryview]]:
+    return pickle_value(value, functools.partial(pack, subject=subject))
+
+
+class Shipment(NamedTuple):
+    """The data that a process needs to run some orders.
+
+    Attributes
+    ----------
+    calls : list
+        Subsets of the run's calls, from `pack_calls`.
+    values : dict
+        The inputs, except those that are lost or that the orders themselves produce.
+    files : list of TemporaryValue
+        The files that these refer to. Keep them alive until the process has finished the orders.
+    """
+
+    calls: list[Shipped]
+    values: dict[AttemptId, Shipped]
+    files: list[TemporaryValue]
+
+
+class _Function:
+    """The positions of one function's calls in a run, and their shipped form if they are shipped once for the run.
+
+    `lock` guards `is_examined` and `whole`.
+    """
+
+    def __init__(self) -> None:
+        self.positions: list[int] = []
+        self.lock = threading.Lock()
+        self.is_examined = False
+        self.whole: Shipped | TemporaryValue = None
+
+
+class Shipper:
+    """Prepares the shipments of one worker. Any thread may use it.
+
+    Parameters
+    ----------
+    objects : ObjectStore
+        The store that holds the inputs.
+    """
+
+    def __init__(self, objects: ObjectStore) -> None:
+        self._objects = objects
+
+    def shipment(self, orders: Sequence[Order], table: CallTable) -> Shipment:
+        """Pack the calls and inputs of orders; raise `Unpicklable` if one of them cannot be pickled."""
+        files: list[TemporaryValue] = []
+
+        def sent(part: Shipped | TemporaryValue) -> Shipped:
+            if not isinstance(part, TemporaryValue):
+                return part
+            files.append(part)
+            return InFile(part.path, part.size)
+
+        calls = [sent(part) for part in self._calls(orders, table)]
+        values: dict[AttemptId, Shipped] = {}
+        ship_input = functools.partial(self._ship_owned, subject="an input")
+        made_here = {order.attempt for order in orders}
+        for attempt in {
+            each for order in orders if order.inputs for _, each in taken_by(order, table)
+        } - made_here:
+            try:
+                values[attempt] = sent(self._objects.shipped(("value", attempt), ship_input))
+            except ObjectLost:
+                continue  # the task that needs it reports the loss
+        return Shipment(calls, values, files)
+
+    def _calls(self, orders: Sequence[Order], table: CallTable) -> list[Shipped | TemporaryValue]:
+        """Ship the calls of these orders. If a function's calls share much data, ship all of them once."""
+        shipped = table.shipped
+        functions: list[_Function] = shipped.get(Shipper) or shipped.setdefault(Shipper, _functions_of(table))
+        parts: list[Shipped | TemporaryValue] = []
+        positions = dict.fromkeys([order.call for order in orders])
+        for function in dict.fromkeys(map(functions.__getitem__, positions)):
+            with function.lock:
+                if not function.is_examined:
+                    is_late = any(order.kind is not TaskKind.CALL for order in orders)
+                    function.whole = self._whole(function, table, is_late=is_late)
+                    function.is_examined = True
+            if function.whole is not None:
+                parts.append(function.whole)
+        if own := [at for at in positions if functions[at].whole is None]:
+            parts.append(self._ship_owned(self._part(table, own, is_reused=len(orders) > 1), "the call"))
+        return parts
+
+    def _whole(self, function: _Function, table: CallTable, *, is_late: bool) -> Shipped | TemporaryValue:
+        """Ship all calls of a function if they share a large argument, closure or global; else return None."""
+        first, last = function.positions[0], function.positions[-1]
+        if first == last and not is_late:
+            return None
+
+        def size(*positions: int) -> int:
+            pickled, buffers = _pickle(self._part(table, positions, is_reused=False), "the call")
+            return len(pickled) + sum(each.nbytes for each in buffers)
+
+        try:
+            alone = size(first)
+            if alone < SHARED_BYTES or (
+                first != last and alone + size(last) - size(first, last) < SHARED_BYTES
+            ):
+                return None
+            return self._ship_owned(self._part(table, function.positions, is_reused=True), "the call")
+        except Unpicklable:
+            return None  # shipped batch by batch, only the task that cannot be pickled fails
+
+    def _part(self, table: CallTable, positions: Sequence[int], *, is_reused: bool) -> tuple[Any, ...]:
+        calls = SentHandles().replace_in(list(table.calls_at(list(positions))))
+        return pack_calls(table, positions, calls, is_reused=is_reused)
+
+    def _ship_owned(self, value: Any, subject: str) -> Shipped | TemporaryValue:
+        """Ship a value. If it needs a file, the file is deleted when the returned object is freed."""
+        shipped = ship(value, subject, self._objects.scratch.new_path)
+        return TemporaryValue(*shipped) if isinstance(shipped, InFile) else shipped
+
+
+def _functions_of(table: CallTable) -> list[_Function]:
+    """Return the `_Function` for each position of a table."""
+    numbers = function_numbers(table.calls) or (0,) * len(table.calls)
+    functions = [_Function() for _ in range(max(numbers) + 1)]
+    for at, number in enumerate(numbers):
+        functions[number].positions.append(at)
+    return [functions[number] for number in numbers]

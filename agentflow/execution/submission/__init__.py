@@ -1,0 +1,8 @@
+"""Turns a workflow into a graph for the masters and a table of calls for the workers.
+
+- `compile` does that, with the snapshots of `arguments`. `batches` implements `chunksize=`, and `joblib_calls` turns the
+  calls of joblib and scikit-learn into tasks.
+- `stored_flow` and `shared_values` store a run for other processes. `definitions` finds redefined functions, for a retry.
+- Three modules warn of results that would differ from a loop's: `copied_generators`, `lost_writes`, and `shared_globals`
+  with `program_seeds`.
+"""

@@ -1,0 +1,675 @@
+"""Compiles a workflow into a submission for the masters and a table of calls for the object store.
+
+Functions and arguments never enter the Raft log. They are stored as the run's *payload*, and the submission
+holds only the graph, the task options and the payload's key. Both identify a task by its *position*, its
+index in the list of tasks.
+
+Stored payloads refer to `_read_table` and `_read_table_with_code` by name, so these must not be renamed or
+moved.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+import operator
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from agentflow._util.text import shorten
+from agentflow.core.control.commands import Cap, Grown, Rate, RetryDelay, Share, SubmitRun, TaskOptions
+from agentflow.core.control.rules import RULES
+from agentflow.core.nodes.messages import sendable
+from agentflow.core.scheduling import Call, MapHandle, TaskHandle, TaskNode, Workflow
+from agentflow.core.scheduling.call_columns import CallColumns, ItemPositions
+from agentflow.core.scheduling.call_limits import check_async, function_name, is_waiting, parse_rate
+from agentflow.core.scheduling.check_graph import link
+from agentflow.core.scheduling.handles import HasOutput, find_handles, item_ids
+from agentflow.core.scheduling.memory_order import memory_order
+from agentflow.core.scheduling.task_options import ids_of, name_of
+from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
+from agentflow.core.scheduling.workflow import calls_in, waits_for_whole_source
+from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
+from agentflow.execution.cache.keys import RunKeys
+from agentflow.execution.cache.observing.hints import Hints
+from agentflow.execution.cache.reused_items import ReusedItems
+from agentflow.execution.cache.run_facts import RunHints
+from agentflow.execution.cache.unchanged import CodeMarks
+from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
+from agentflow.execution.submission.batches import JOINED_SUFFIX
+from agentflow.execution.submission.stored_flow import Columns, SentHandles, pack_flow
+from agentflow.execution.task_context.caller_settings import CallerSettings
+from agentflow.execution.task_context.task_seeds import TaskSeeds, seeds_of
+from agentflow.execution.worker.locks import checked_locks
+from agentflow.executors.base import THREAD_TIME
+from agentflow.ids import AttemptId, TaskId
+from agentflow.objects.copying import CopyHints
+from agentflow.objects.shared_memory import MANY_READERS
+from agentflow.serialization.sent_classes import Classes, classes_in_use
+
+ITEMS_SUFFIX = "/items"
+
+NAME_CHARS = 100
+"""The length to which the name of a function is shortened."""
+
+ALLOWANCE_BYTES = 1 << 30
+ALLOWANCE_SHARE = 0.25
+"""Without `keep=`, a run retains results that no task needs up to these bytes, or this share of the memory if less."""
+
+Keep = bool | None | str | TaskHandle | MapHandle | Iterable[Any]
+
+
+def task_id_of(task: Any) -> TaskId:
+    """Return the task id for a handle or a string."""
+    if isinstance(task, TaskHandle | MapHandle):
+        return task.id
+    if isinstance(task, str):
+        return task
+    raise InvalidConfig(f"name a task by its id or its handle, not by {task!r}", field="task")
+
+
+class CallTable:
+    """The calls of one run, with their arguments as they were at submission.
+
+    The submitting thread owns it until it is stored. Then all threads share it, and fill its caches in single operations.
+
+    The contents must not be modified; each task gets copies of its arguments.
+
+    Attributes
+    ----------
+    calls : sequence
+        By position, a `Call`, or None for a task without a function.
+    lent : dict
+        By position, the hints for copying the calls that have mutable arguments.
+    position : dict
+        The position of each task id.
+    ends : dict
+        The final tasks, which have no dependents, by name. A map's name maps to the list of its tasks.
+    about : tuple, bytes or None
+        The submitted workflow and the marks of its code. In an unpickled table, the output of `pack_flow` for
+        them.
+    traceparent : str
+        The run's trace context, if it is traced. The spans of attempts are children of that span.
+    settings : CallerSettings
+        The library settings at submission.
+    cache : RunKeys or None
+        The keys of the run's results, if it uses a cache.
+    reused : ReusedItems or None
+        Without a cache, the results that its dynamic maps may take from an earlier run.
+    hints : RunHints or None
+        The hints for observing its calls, if they may use files.
+    classes : dict
+        In an unpickled table, the user's classes that were pickled with it.
+    code : bytes
+        The packed `RunCode` of the program that submitted the run to a home; otherwise empty.
+    shipped : dict
+        What was sent of this table to processes and to each engine. It is a cache, which any thread may fill or clear.
+    left_on_engines : dict
+        For each task that has left its result on Dask or Ray, by its position in the run, the attempt.
+    snapshot_secs : float
+        For a single call, the CPU time that it took to copy its arguments at submission. It is not pickled.
+    with_futures : set of int or None
+        The positions of the calls that have a `FutureArgument`, or None if futures are passed as they are. A pickled
+        table has their values instead.
+    """
+
+    __slots__ = (
+        "_names",
+        "_reader_counts",
+        "about",
+        "cache",
+        "calls",
+        "classes",
+        "code",
+        "ends",
+        "hints",
+        "left_on_engines",
+        "lent",
+        "position",
+        "retry_on",
+        "reused",
+        "settings",
+        "shipped",
+        "snapshot_secs",
+        "traceparent",
+        "with_futures",
+    )
+
+    def __init__(
+        self,
+        calls: Sequence[Call | None],
+        position: Mapping[TaskId, int],
+        retry_on: dict[int, Any],
+        ends: dict[TaskId, TaskId | list[TaskId]],
+        lent: Mapping[int, CopyHints],
+    ) -> None:
+        self.calls = calls
+        self.position = position
+        self.retry_on = retry_on
+        self.ends = ends
+        self.lent = lent
+        self.about: tuple[Workflow, CodeMarks] | bytes | None = None
+        self.traceparent = ""
+        self.settings = CallerSettings()
+        self.cache: RunKeys | None = None
+        self.reused: ReusedItems | None = None
+        self.hints: RunHints | None = None
+        self._names: list[TaskId] = []
+        self.classes: Classes = {}
+        self.code = b""
+        self.shipped: dict[object, Any] = {}
+        self.left_on_engines: dict[int, AttemptId] = {}
+        self.snapshot_secs = 0.0
+        self.with_futures: set[int] | None = None
+        self._reader_counts: Counter[int] | None = None
+
+    def count_readers(self, at: int) -> int:
+        """Return the number of tasks that receive a task's result as an argument. A dynamic map counts as many."""
+        if type(self.calls) is CallColumns:
+            return 0
+        if self._reader_counts is None:
+            late = {each for name, each in self.position.items() if name.endswith(ITEMS_SUFFIX)}
+            readers: Counter[int] = Counter()
+            for each in range(len(self.calls)):
+                count = MANY_READERS + 1 if each in late else 1
+                readers.update(dict.fromkeys(self.taken_by(each, is_item=each in late).values(), count))
+            self._reader_counts = readers
+        return self._reader_counts[at]
+
+    def taken_by(self, at: int, *, is_item: bool = False) -> dict[TaskId, int]:
+        """Return the positions of the tasks whose results a call receives, by id.
+
+        With `is_item`, ignore the map's item.
+        """
+        call = self.calls[at]
+        if call is None or not call.has_handles:
+            return {}
+        names: list[TaskId] = []
+        for value in (*call.args[is_item:], *call.kwargs.values()):
+            names += [value.id] if type(value) is TaskHandle else ids_of(find_handles(value))
+        return {name: self.position[name] for name in names}
+
+    def call_of(self, task: TaskId) -> Call | None:
+        """Return a task's call as it was submitted, or None if it has no function. The caller must not modify it."""
+        return self.calls[self.position.get(task + ITEMS_SUFFIX, self.position[task])]
+
+    def with_calls(self, calls: Mapping[TaskId, Call]) -> CallTable:
+        """Return a table in which some tasks have other functions. `cache` and `reused` depend on those, and are unset."""
+        replaced = list(self.calls)
+        for task, call in calls.items():
+            replaced[self.position.get(task + ITEMS_SUFFIX, self.position[task])] = call
+        table = CallTable(replaced, self.position, self.retry_on, self.ends, self.lent)
+        table.about, table.traceparent, table.with_futures = self.about, self.traceparent, self.with_futures
+        table.settings, table.classes, table.hints = self.settings, self.classes, self.hints
+        return table
+
+    def calls_at(self, positions: list[int]) -> Sequence[Call | None]:
+        """Return the calls at these positions, of which there is at least one."""
+        start, stop = positions[0], positions[0] + len(positions)
+        return (
+            self.calls[start:stop]
+            if positions == list(range(start, stop))
+            else [self.calls[at] for at in positions]
+        )
+
+    def name_at(self, at: int) -> TaskId:
+        """Return the id of the task at a position."""
+        if not self._names:
+            self._names = list(self.position)
+        return self._names[at]
+
+    def hints_at(self, at: int) -> tuple[Hints, ...]:
+        """Return the hints of the call at a position, in a table that has `hints`."""
+        assert self.hints is not None, "the caller has checked"
+        return (
+            self.hints.of(self.name_at(at).removesuffix(ITEMS_SUFFIX))
+            if self.hints.others
+            else self.hints.usual
+        )
+
+    def __deepcopy__(self, memo: object) -> CallTable:
+        return self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # Copy hints are keyed by `id`, so they are not pickled; the reader rebuilds them.
+        calls: Any = SentHandles().replace_in(list(self.calls))
+        if calls and None not in calls:
+            calls = Columns(list, Call, *zip(*map(msgspec.structs.astuple, calls), strict=True))
+        about = pack_flow(*self.about) if isinstance(self.about, tuple) else self.about
+        parts = calls, self.position, self.retry_on, self.ends, tuple(self.lent), about
+        lookups = [self.cache, self.reused, self.hints]
+        while lookups and lookups[-1] is None:
+            lookups.pop()
+        rest = (self.traceparent, self.settings, *lookups)
+        if self.code:
+            return _read_table_with_code, (self.code, *parts, *rest)
+        has_levels = self.settings.log_levels != CallerSettings().log_levels
+        if (
+            self.settings.values
+            or self.settings.rc_params
+            or self.settings.initializer
+            or self.settings.seeds
+            or has_levels
+            or lookups
+        ):
+            return _read_table, (*parts, *rest)
+        # Omit trailing arguments that have their defaults, since earlier releases do not accept them.
+        return _read_table, (*parts, self.traceparent) if self.traceparent else parts
+
+
+def _read_table_with_code(code: bytes, *parts: Any) -> CallTable:
+    """Rebuild a table that carries its program's code. `run_code.code_in` looks for this function's name."""
+    table = _read_table(*parts)
+    table.code = code
+    return table
+
+
+def _read_table(
+    calls: list[Call | None],
+    position: Mapping[TaskId, int],
+    retry_on: dict[int, Any],
+    ends: dict[TaskId, TaskId | list[TaskId]],
+    changeable: tuple[int, ...],
+    about: bytes | None,
+    traceparent: str = "",
+    settings: CallerSettings | None = None,
+    cache: RunKeys | None = None,
+    reused: ReusedItems | None = None,
+    hints: RunHints | None = None,
+) -> CallTable:
+    table = CallTable(calls, position, retry_on, ends, store_unpickled_calls(calls, changeable))
+    table.about, table.traceparent, table.cache, table.reused = about, traceparent, cache, reused
+    table.settings, table.classes, table.hints = settings or table.settings, classes_in_use(), hints
+    return table
+
+
+class Parts(msgspec.Struct, frozen=True):
+    """A workflow's graph and task options, with tasks identified by position."""
+
+    ids: tuple[TaskId, ...]
+    dependencies: tuple[tuple[int, ...], ...]
+    options: tuple[TaskOptions, ...]
+    option_of: tuple[int, ...]
+    expands: tuple[tuple[int, int], ...]
+    ends: tuple[int, ...]
+    functions: tuple[int, ...]
+    streams: tuple[tuple[int, int], ...]
+    function_names: tuple[str, ...]
+    uncached: tuple[int, ...]
+    """The tasks with `cache=False`. A map over another task's result is represented by its expander."""
+
+    def order(self) -> tuple[int, ...]:
+        """Return each task's rank in an execution order that keeps few results in memory.
+
+        The result is empty if the user gave durations, in which case the masters start the critical path
+        first.
+        """
+        if any(each.duration != DEFAULT_DURATION_SECS for each in self.options):
+            return ()
+        places = [0] * len(self.ids)
+        for place, task in enumerate(memory_order(self.dependencies), 1):
+            places[task] = place
+        return tuple(places)
+
+
+_PLAIN = TaskOptions(duration=DEFAULT_DURATION_SECS)
+
+_settings_of = operator.attrgetter(
+    *{*TaskNode.__struct_fields__} - {"id", "name", "dependencies", "metadata"}
+)
+
+
+def options_of(node: TaskNode, call: Call | None) -> TaskOptions:
+    """Return the task's settings that the control plane needs."""
+    backoff = node.backoff
+    if (
+        node.priority == _PLAIN.priority
+        and node.estimated_duration_secs == DEFAULT_DURATION_SECS
+        and node.when == _PLAIN.when
+        and node.timeout_secs is None
+        and node.group is None
+        and backoff is None
+        and not (
+            node.retries
+            or node.resources
+            or node.requires
+            or node.locks
+            or node.rate_limit
+            or node.concurrency
+            or node.max_running
+        )
+    ):
+        return _PLAIN
+    rate, share, cap = _call_limits(node, call)
+    return TaskOptions(
+        priority=int(node.priority),
+        group=node.group,
+        retries=node.retries,
+        timeout=node.timeout_secs,
+        backoff=RetryDelay()
+        if backoff is None
+        else RetryDelay(backoff.base_secs, backoff.factor, backoff.max_secs, backoff.jitter),
+        when=str(node.when),
+        duration=node.estimated_duration_secs,
+        resources=tuple(sorted(node.resources.items())),
+        requires=tuple(sorted(node.requires.items())),
+        locks=checked_locks(node.locks, node.id) if node.locks else (),
+        # The masters enforce timeouts but cannot call `retry_on`, so it is evaluated here in advance.
+        retry_late=node.timeout_secs is None
+        or is_worth_retrying(node.retry_on, TimedOut(f"no result within {node.timeout_secs:g} s")),
+        rate=rate,
+        share=share,
+        cap=cap,
+    )
+
+
+def _call_limits(node: TaskNode, call: Call | None) -> tuple[Rate | None, Share | None, Cap | None]:
+    """Return a task's rate limit, how it shares a slot, and its cap. A task without a function makes no call to limit."""
+    if call is None or not (node.rate_limit or node.concurrency or node.max_running):
+        return None, None, None
+    function = function_name(call.fn)
+    rate = None if node.rate_limit is None else Rate(function, *parse_rate(node.rate_limit))
+    cap = None if node.max_running is None else Cap(function, node.max_running)
+    if node.concurrency is None:
+        return rate, Share(function, cap.count, is_implied=True) if cap and is_waiting(call.fn) else None, cap
+    check_async(call.fn)
+    return rate, Share(function, node.concurrency) if node.concurrency > 1 else None, cap
+
+
+def is_worth_retrying(wanted: RetryOn | None, error: BaseException) -> bool:
+    """Apply `retry_on=` to an exception. If the predicate raises, add a note to the exception and return False."""
+    if wanted is None:
+        return isinstance(error, Exception)
+    if isinstance(wanted, type | tuple):
+        return isinstance(error, wanted)
+    try:
+        return bool(wanted(error))
+    except Exception as own:
+        error.add_note(f"retry_on itself raised {type(own).__name__}: {own}; the task is not tried again")
+        return False
+
+
+def _tasks_of(
+    flow: Workflow,
+) -> tuple[list[TaskId], list[tuple[TaskId, ...]], Sequence[Call | None], dict[int, TaskNode]]:
+    """Return the ids, dependencies and calls of a valid workflow's tasks, and by position the nodes with settings."""
+    names, waits, others = flow.parts()
+    if any(waits):
+        link(names, waits)
+    with_settings = dict(others)
+    if type(columns := calls_in(flow)) is CallColumns:
+        return names, waits, columns, with_settings
+    if not flow.expansions:
+        is_aligned = names == list(flow.calls)
+        return (
+            names,
+            waits,
+            list(flow.calls.values() if is_aligned else map(flow.calls.get, names)),
+            with_settings,
+        )
+    ids: list[TaskId] = []
+    dependencies: list[tuple[TaskId, ...]] = []
+    calls: list[Call | None] = []
+    nodes: dict[int, TaskNode] = {}
+    for at, task in enumerate(names):
+        after, call = waits[at], flow.calls.get(task)
+        node = with_settings.get(at)
+        if task in flow.expansions:
+            # A map over another task's result becomes two tasks. The first lists the items once that result
+            # exists. The second has the map's name, and gathers the results of the tasks added for the items.
+            items = task + ITEMS_SUFFIX
+            if node is not None:
+                nodes[len(ids)] = node
+            ids.append(items)
+            dependencies.append(after)
+            calls.append(call)
+            after, call = (items,), None
+        if node is not None:
+            nodes[len(ids)] = node
+        ids.append(task)
+        dependencies.append(after)
+        calls.append(call)
+    return ids, dependencies, calls, nodes
+
+
+def split_workflow(flow: Workflow) -> tuple[Parts, CallTable]:
+    """Validate a workflow, and split it into its graph and its table of calls."""
+    ids, dependencies, calls, nodes = _tasks_of(flow)
+    position = (
+        ItemPositions(ids) if type(calls) is CallColumns else dict(zip(ids, range(len(ids)), strict=True))
+    )
+    options, option_of = _share(nodes, calls)
+    ends: dict[TaskId, TaskId | list[TaskId]] = {
+        task_id_of(end): list(item_ids(end)) if isinstance(end, MapHandle) else end for end in flow.ends()
+    }
+    last = [each for end in ends.values() for each in (end if isinstance(end, list) else [end])]
+    functions = function_numbers(calls)
+    parts = Parts(
+        ids=tuple(ids),
+        dependencies=tuple([tuple([position[d] for d in each]) if each else () for each in dependencies]),
+        options=options,
+        option_of=option_of,
+        expands=tuple(sorted((position[task + ITEMS_SUFFIX], position[task]) for task in flow.expansions)),
+        ends=tuple(range(len(ids)) if last == ids else map(position.__getitem__, last)),
+        functions=functions,
+        function_names=_function_names(calls, functions),
+        streams=tuple((position[source], position[task + ITEMS_SUFFIX]) for source, task in _streams(flow)),
+        uncached=tuple(at for at, node in nodes.items() if not node.cache and ids[at] not in flow.expansions),
+    )
+    retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
+    again = {i for i, node in nodes.items() if node.retries}
+    began = THREAD_TIME()
+    kept, lent = snapshot_calls(calls, ids, again, flow.expansions)
+    table = CallTable(kept, position, retry_on, ends, lent)
+    if len(calls) == 1 and lent:
+        table.snapshot_secs = THREAD_TIME() - began
+    return parts, table
+
+
+def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
+    """Return the number of each call's function, counting from 0, or an empty tuple if all calls have the same.
+
+    All closures and partials of one function get the same number, unless their names differ, as those of the
+    functions that one decorator has wrapped do.
+    """
+    if type(calls) is CallColumns:
+        return ()
+    functions = [None if call is None else call.fn for call in calls]
+    if all(map(operator.is_, functions, functions[1:])):
+        return ()
+    numbers: dict[object, int] = {}
+    by_id: dict[int, int] = {}
+    for key, fn in dict(zip(map(id, functions), functions, strict=True)).items():
+        while type(fn) is functools.partial:
+            fn = fn.func
+        code = getattr(getattr(fn, "__func__", fn), "__code__", None)
+        by_id[key] = numbers.setdefault((type(fn), id(code), name_of(fn)), len(numbers))
+    return tuple(map(by_id.__getitem__, map(id, functions))) if len(numbers) > 1 else ()
+
+
+def two_of_each(run: SubmitRun) -> Iterable[list[int]]:
+    """Return the positions of the first two calls of each function."""
+    found: defaultdict[int, list[int]] = defaultdict(list)
+    for at, number in enumerate(run.functions or (0,) * min(2, len(run.ids))):
+        if len(found[number]) < 2:
+            found[number].append(at)
+    return found.values()
+
+
+def _function_names(calls: Sequence[Call | None], numbers: Sequence[int]) -> tuple[str, ...]:
+    """Return the name of each function, by its number."""
+    one_of_each = dict(zip(numbers, calls, strict=True)).values() if numbers else calls[:1]
+    return tuple(
+        "" if call is None else sendable(shorten(str(name_of(call.fn)), NAME_CHARS)) for call in one_of_each
+    )
+
+
+def _streams(flow: Workflow) -> Iterator[tuple[TaskId, TaskId]]:
+    """Yield each pair of consecutive dynamic maps in which an item of the second needs only one item of the first."""
+    for task, source in flow.expansions.items():
+        if isinstance(source, MapHandle) and not waits_for_whole_source(flow, task):
+            call = flow.calls[task]
+            is_taken_whole = source in find_handles((call.args[1:], call.kwargs))
+            if not is_taken_whole and flow.tasks[task].when == _PLAIN.when:
+                yield source.id, task
+
+
+def compile_flow(
+    flow: Workflow,
+    *,
+    key: str,
+    payload: str,
+    keep: Keep = None,
+    taken: Mapping[TaskId, AttemptId] | None = None,
+    settings: CallerSettings | None = None,
+    memory_bytes: float = math.inf,
+) -> tuple[SubmitRun, CallTable]:
+    """Compile a workflow into a submission and the table of calls that it refers to.
+
+    Parameters
+    ----------
+    flow : Workflow
+        The workflow. It is validated here, before anything is sent.
+    key : str
+        The idempotency key.
+    payload : str
+        The key under which the calls will be stored.
+    keep : bool, task, list of tasks, optional
+        The tasks whose results are retained after no other task needs them.
+    taken : mapping, optional
+        The tasks that are reused from another run, with the attempts that produced their results.
+    settings : CallerSettings, optional
+        The library settings for the tasks. By default, those of the current thread.
+    memory_bytes : float
+        The memory of the machine, which limits the allowance.
+    """
+    parts, table = split_workflow(flow)
+    table.settings = _with_seeds(CallerSettings.capture() if settings is None else settings, flow, table)
+    kept, budget = _kept(table.position, parts, keep, memory_bytes)
+    passes_values = any(parts.dependencies) and any(
+        call is not None and call.has_handles for call in table.calls
+    )
+    submission = SubmitRun(
+        key=key,
+        name=flow.name,
+        ids=parts.ids,
+        dependencies=parts.dependencies,
+        options=parts.options,
+        option_of=parts.option_of,
+        payload=payload,
+        expands=parts.expands,
+        keep=kept,
+        budget=budget,
+        taken=tuple((table.position[task], attempt) for task, attempt in (taken or {}).items()),
+        sources=tuple((table.position[task], out.run, out.task) for task, out in flow.sources.items()),
+        origin=flow.origin,
+        order=parts.order() if passes_values else (),
+        functions=parts.functions,
+        streams=parts.streams,
+        function_names=parts.function_names,
+        rules=RULES,
+        uncached=parts.uncached,
+    )
+    return submission, table
+
+
+def compile_growth(flow: Workflow, settings: CallerSettings) -> tuple[Grown, CallTable]:
+    """Compile a workflow that a task returned, to be added to the task's run, which has these settings."""
+    if flow.sources:
+        raise InvalidConfig(
+            f"{flow.name!r} takes values of another run, which only a submitted workflow can", field="flow"
+        )
+    parts, table = split_workflow(flow)
+    # These two know tasks by their positions in the other workflow.
+    table.settings = _with_seeds(settings._replace(seeds=None, watch=None), flow, table)
+    grown = Grown(
+        parts.ids,
+        parts.dependencies,
+        parts.options,
+        parts.option_of,
+        parts.expands,
+        parts.ends,
+        parts.order(),
+        parts.functions,
+        parts.streams,
+        parts.function_names,
+        parts.uncached,
+    )
+    return grown, table
+
+
+def _with_seeds(settings: CallerSettings, flow: Workflow, table: CallTable) -> CallerSettings:
+    seeds = {
+        table.position[task + ITEMS_SUFFIX if task in flow.expansions else task]: seed
+        for task, seed in seeds_of(flow).items()
+    }
+    return settings._replace(seeds=TaskSeeds(seeds)) if seeds else settings
+
+
+def _kept(
+    position: Mapping[TaskId, int], parts: Parts, keep: Keep, memory_bytes: float
+) -> tuple[tuple[int, ...], int]:
+    """Return the positions of the results that are always retained, and the budget in bytes for the others."""
+    if keep is None:
+        # The chunks of a final map are results to the user, although one more task joins them.
+        joins = [
+            end for end in parts.ends if parts.dependencies[end] and parts.ids[end].endswith(JOINED_SUFFIX)
+        ]
+        chunks = tuple(each for end in joins for each in parts.dependencies[end])
+        return parts.ends + chunks, max(1, int(min(ALLOWANCE_BYTES, ALLOWANCE_SHARE * memory_bytes)))
+    if isinstance(keep, bool):
+        return parts.ends, (-1 if keep else 0)
+    kept = dict.fromkeys(parts.ends)
+    for name in kept_tasks(keep):
+        if name not in position:
+            raise NoSuchTask(f"keep names {name!r}, which is not a task of the workflow", task=name)
+        kept[position[name]] = None
+    return tuple(kept), 0
+
+
+def kept_tasks(keep: Keep) -> list[TaskId]:
+    """Return the tasks that `keep=` names."""
+    if keep is None or isinstance(keep, bool):
+        return []
+    if not isinstance(keep, TaskHandle | MapHandle | Iterable) or isinstance(keep, HasOutput):
+        raise InvalidConfig(f"keep must be True, False or a list of tasks, not {keep!r}", field="keep")
+    return task_ids_of(keep)
+
+
+def task_ids_of(tasks: str | TaskHandle | MapHandle | Iterable[Any]) -> list[TaskId]:
+    """Return the ids of one or several tasks. A map whose items are known stands for all of them."""
+    if isinstance(tasks, str | TaskHandle | MapHandle):
+        tasks = [tasks]
+    names: list[TaskId] = []
+    for task in tasks:
+        if isinstance(task, MapHandle) and task.static:
+            names += [item.id for item in task]
+        else:
+            names.append(task_id_of(task))
+    return names
+
+
+def _share(
+    nodes: Mapping[int, TaskNode], calls: Sequence[Call | None]
+) -> tuple[tuple[TaskOptions, ...], tuple[int, ...]]:
+    """Deduplicate the task options.
+
+    Return the distinct sets and each task's index; a task without a node has the defaults.
+    """
+    if not nodes:
+        return (_PLAIN,), ()
+    seen: dict[TaskOptions, int] = {}
+    option_of: list[int] = []
+    settings, fn, number = None, None, 0
+    for at, call in enumerate(calls):
+        node = nodes.get(at)
+        # The tasks of a map are alike, and comparing two nodes is much faster than converting one.
+        before, settings = settings, () if node is None else _settings_of(node)
+        other, fn = fn, None if call is None else call.fn
+        if settings != before or fn is not other:
+            number = seen.setdefault(_PLAIN if node is None else options_of(node, call), len(seen))
+        option_of.append(number)
+    return tuple(seen), tuple(option_of) if len(seen) > 1 else ()

@@ -1,0 +1,88 @@
+"""Warns when several tasks get copies of one random generator, and would therefore draw the same numbers.
+
+It looks at the arguments, and at the variables and attributes that the function reaches. A container is left out, since it
+usually has a generator for each task.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import random
+import sys
+import types
+import warnings
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from agentflow.core.control.commands import SubmitRun
+from agentflow.core.scheduling.task_options import name_of
+from agentflow.errors.tracebacks import level_of_caller
+from agentflow.errors.user_code import is_library
+from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.submission.batches import InBatches
+from agentflow.execution.submission.compile import CallTable, two_of_each
+from agentflow.introspection.global_generators import module_of_generator
+from agentflow.introspection.reach import CALLED, VARIABLES, Links, reach
+
+__all__ = ["CopiedGenerator", "warn_of_copied_generators"]
+
+
+class CopiedGenerator(UserWarning):
+    """Several tasks get copies of one random generator."""
+
+
+def warn_of_copied_generators(
+    run: SubmitRun, table: CallTable, *, sends_functions: Callable[[], bool]
+) -> None:
+    """Warn once if two tasks of a run would get copies of the same generator.
+
+    Arguments are always copied. The objects that a function refers to are copied only if `sends_functions()` is
+    true, which means that tasks run in other processes.
+    """
+    late = {at for at, _ in run.expands}
+    seen: set[int] = set()
+    for at in itertools.chain.from_iterable(two_of_each(run)):
+        call = table.calls[at]
+        if call is None:
+            continue
+        is_chunk = isinstance(call.fn, InBatches) and len(call.args[0]) > 1
+        if len(table.calls) == 1 and not is_chunk:
+            return  # a single call has no other to share a generator with
+        reached = _generators_among(call.fn, call.args, call.kwargs, sends_functions())
+        is_repeated = at in late or (is_chunk and _generators_among(call.fn, (), call.kwargs, False))
+        if reached and (is_repeated or not seen.isdisjoint(reached)):
+            warnings.warn(
+                f"the tasks of {name_of(call.fn)}() get copies of one random generator, so they draw the same numbers; "
+                "pass each a seed, or with NumPy its own generator, as in cluster.map(f, rng.spawn(n))",
+                CopiedGenerator,
+                stacklevel=level_of_caller(),
+            )
+            return
+        seen |= reached
+
+
+def _generators_among(fn: Any, args: Sequence[Any], kwargs: dict[str, Any], with_function: bool) -> set[int]:
+    """Return the ids of the generators that a call can reach."""
+    values = [*args, *kwargs.values()]
+    while isinstance(fn, Wrapper):
+        fn = fn.fn
+    while type(fn) is functools.partial:
+        fn, values = fn.func, [*values, *fn.args, *fn.keywords.values()]
+    if with_function:
+        values += reach([fn], _links_sent)
+    return {id(each) for each in values if _is_generator(each)}
+
+
+def _is_generator(value: Any) -> bool:
+    numpy = sys.modules.get("numpy.random")  # a task may be in the middle of importing it
+    kinds = (random.Random, getattr(numpy, "Generator", ()), getattr(numpy, "RandomState", ()))
+    has_state = issubclass(type(value), kinds) and not issubclass(type(value), random.SystemRandom)
+    return has_state and not module_of_generator(value)
+
+
+def _links_sent(value: Any) -> Links:
+    if type(value) is types.FunctionType:
+        return Links({"closure"}) if is_library(value.__code__.co_filename) else VARIABLES
+    is_ours = str(type(value).__module__).startswith("agentflow.")  # a cluster has generators for its timers
+    return Links() if is_ours or issubclass(type(value), type) else CALLED | {"attribute"}

@@ -1,0 +1,94 @@
+"""Finds the global generators that the program has seeded and that a task's code draws from.
+
+No hook is in place when the program seeds, so that is told from what it leaves behind.
+"""
+
+from __future__ import annotations
+
+import linecache
+import random
+import re
+import sys
+import traceback
+from collections.abc import Callable, Sequence
+from types import BuiltinMethodType, FunctionType, MethodType
+from typing import Any, Final
+
+from agentflow.execution.cache.observing.callers import is_users
+from agentflow.execution.cache.observing.randomness import NUMPY, PYTHON, only_pauses
+from agentflow.execution.global_state.numpy_generator import numpy_state
+from agentflow.execution.submission.definitions import functions_in
+from agentflow.introspection.cells import cell_sources
+from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.global_generators import module_of_generator
+from agentflow.introspection.reach import cells_of, members_along, value_of
+
+__all__ = ["STATES", "seeded_generators_in", "seeded_objects_in"]
+
+STATES: Final[dict[str, Callable[[], object]]] = {PYTHON: random.getstate, NUMPY: numpy_state}
+"""For each generator, the function that returns its state."""
+
+_SAMPLERS: Final = frozenset({"rvs", "sample", "train_test_split"})
+"""SciPy, pandas and scikit-learn draw from NumPy's generator in these, unless they get a `random_state`."""
+
+_SEEDING_NAME: Final = re.compile(r"(?:\b|_)seed(?:\b|_)|^set_?state$")
+_SEEDING_LINE: Final = re.compile(r"(?:[^\s#][^#]*; *)?random\.seed\((?!\)|None)")
+
+
+def seeded_generators_in(functions: Sequence[FunctionType], roots: Sequence[Any]) -> dict[str, bool]:
+    """Return the seeded generators from which functions may draw, each with whether they call it themselves.
+
+    There are none if any code that their `roots` reach sets a seed.
+    """
+    found: dict[str, bool] = {}
+    variables: dict[str, set[str]] = {}
+    for fn in functions:
+        reading, cells = reading_of(fn.__code__), cells_of(fn)
+        if not _SAMPLERS.isdisjoint(reading.names) and "random_state" not in reading.strings:
+            found[NUMPY] = False
+        for use in reading.uses:
+            members = members_along(value := value_of(use, fn, cells), use.path or ())
+            if generator := _generator_of(members[-1][1] if members else value):
+                variables.setdefault(generator, set()).add(use.name)
+    found |= {name: True for name, names in variables.items() if not only_pauses(functions, names)}
+    found = {name: is_direct for name, is_direct in found.items() if is_seeded(name)}
+    return {} if found and any(map(_sets_seed, functions_in(roots))) else found
+
+
+def seeded_objects_in(functions: Sequence[FunctionType]) -> dict[str, Any]:
+    """Return the generators from `default_rng(seed)` that functions use, by their variables."""
+    kind = getattr(sys.modules.get(NUMPY), "Generator", None)
+    found = {}
+    for fn in functions:
+        for use in reading_of(fn.__code__).uses:
+            if type(rng := value_of(use, fn, cells_of(fn))) is kind:
+                entropy = getattr(rng.bit_generator.seed_seq, "entropy", None)
+                # Without a seed, NumPy takes 128 bits from the system.
+                if type(entropy) is int and entropy < 2**64 and not only_pauses(functions, {use.name}):
+                    found[use.name] = rng
+    return found
+
+
+def is_seeded(generator: str) -> bool:
+    """Return whether the program is known to have seeded a global generator."""
+    if generator == NUMPY:
+        # A task may be in the middle of importing it. Legacy seeding drops the seed sequence.
+        get_bits = getattr(sys.modules.get(NUMPY), "get_bit_generator", None)
+        return get_bits is not None and get_bits().seed_seq is None
+    # Python's keeps no trace, so look at the top level of the cells, and at the code that is submitting.
+    lines = [line for cell in cell_sources().values() for line in cell]
+    for frame, reached in traceback.walk_stack(sys._getframe()):
+        if "seed" in (code := frame.f_code).co_names and is_users(code.co_filename):
+            numbers = {line for _, _, line in code.co_lines() if line and line <= reached}
+            lines += [linecache.getline(code.co_filename, line).lstrip() for line in numbers]
+    return any(_SEEDING_LINE.match(line) for line in lines if "seed" in line)
+
+
+def _generator_of(value: Any) -> str | None:
+    is_method = type(value) in (MethodType, BuiltinMethodType, type(random.random))
+    return module_of_generator(value.__self__) if is_method else None
+
+
+def _sets_seed(fn: FunctionType) -> bool:
+    """Return whether a function names `seed`, or a helper such as `set_seed` or `seed_everything`."""
+    return any(map(_SEEDING_NAME.search, reading_of(fn.__code__).names))

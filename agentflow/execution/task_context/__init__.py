@@ -1,0 +1,7 @@
+"""What a task's code finds around it, and the functions that it can call.
+
+- `current_task`, `once_per_process` and `shell` are for use in tasks.
+- `initializer` runs the initializer of a cluster, and `initialized_globals` gives tasks the variables that it sets.
+- `caller_settings` applies the program's settings of libraries, with `pandas_options` and `chart_settings`.
+- `task_seeds` implements `task_seed=`.
+"""

@@ -1,0 +1,5 @@
+"""What only a worker can measure.
+
+`usage` and `memory_load` measure CPU and memory, and `losses` the time that calls lose. `stacks` reads where a running call
+is. `tracing` and `spans` support OpenTelemetry.
+"""

@@ -1,0 +1,206 @@
+"""Decides whether an async call uses an object that outlives it and belongs to an event loop, such as a global client.
+
+Such calls must all run on one loop. The others keep the loop of their slot, where blocking delays no other slot.
+The search follows only the names that the user's code mentions, and runs none of that code.
+"""
+
+from __future__ import annotations
+
+import functools
+import gc
+import inspect
+from collections import defaultdict
+from collections.abc import Iterator
+from types import CodeType, FunctionType, MethodType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from agentflow.core.scheduling.signatures import PassesKeywords
+from agentflow.errors.tracebacks import places_of
+from agentflow.errors.user_code import is_library, is_library_module, is_ours
+from agentflow.execution.task_context.once_per_process import OncePerProcess
+from agentflow.introspection.bytecode import instructions, nested_code
+from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.reach import (
+    CALLED,
+    CONTAINERS,
+    SCALARS,
+    VARIABLES,
+    Links,
+    items_of,
+    members_along,
+    parts_of,
+    walk,
+    wrapped_by,
+)
+
+__all__ = ["explain_other_loop", "uses_async_objects"]
+
+MAX_OBJECTS: Final = 500
+MAX_ITEMS: Final = 10_000
+"""The search runs for every call, since globals change. A call that reaches more objects, or a longer container, is taken to
+use an asynchronous object. That costs time only if it blocks the loop."""
+
+_LASTING_STORES: Final = frozenset({"STORE_GLOBAL", "STORE_ATTR", "STORE_SUBSCR"})
+
+_OTHER_LOOP = (
+    "different event loop",
+    "different loop",
+    "Event loop is closed",
+    "should be used inside a task",
+)
+"""What asyncio and aiohttp say about an object of another event loop."""
+
+Names = frozenset[str]
+
+
+class _Reached(NamedTuple):
+    """An object, the attributes of it that may be read, and whether the result of calling it is kept for later tasks."""
+
+    value: Any
+    names: Names
+    is_kept: bool
+
+
+def uses_async_objects(call: Any) -> bool:
+    """Return whether a call refers to a library's asynchronous object, or creates one that it keeps.
+
+    Examples
+    --------
+    >>> import asyncio
+    >>> gate = asyncio.Semaphore(3)
+    >>> uses_async_objects(lambda: gate.acquire()), uses_async_objects(lambda: asyncio.Semaphore(3).acquire())
+    (True, False)
+    """
+    found = walk([_Reached(call, Names(), False)], _following, _identity)
+    for count, (value, _, is_kept) in enumerate(found):
+        kind = type(value)
+        is_too_large = count > MAX_OBJECTS or any(
+            issubclass(kind, base) and base.__len__(value) > MAX_ITEMS for base in CONTAINERS
+        )
+        if is_too_large or _is_async_class(value if is_kept and issubclass(kind, type) else kind):
+            return True
+    return False
+
+
+def explain_other_loop(error: RuntimeError) -> None:
+    """Say what to write, if a call has failed because it used an object of another event loop."""
+    if not any(each in str(error) for each in _OTHER_LOOP):
+        return
+    if any(place.module.startswith("aiohttp.") for place in places_of(error.__traceback__)):
+        # In the message, since tables show no notes, and aiohttp's own words do not mention the session.
+        error.args = (
+            "an aiohttp session works only on the event loop that created it, and this task runs on another. Write "
+            "`async with aiohttp.ClientSession() as session:` inside the function; or, to share one, "
+            f"`session = af.once_per_process(lambda: aiohttp.ClientSession())` and `session().get(url)` ({error})",
+        )
+    else:
+        error.add_note(
+            "an async client works only on the event loop that first used it. Pass max_running= to run all calls on one "
+            "loop, and if a cell has used the client, create another in a function with @af.once_per_process"
+        )
+
+
+def _identity(reached: _Reached) -> tuple[Any, ...]:
+    value = reached.value
+    # A method is bound anew at each visit.
+    objects = (value.__func__, value.__self__) if type(value) is MethodType else (value,)
+    return *map(id, objects), reached.names, reached.is_kept
+
+
+def _following(reached: _Reached) -> Iterator[_Reached]:
+    value, names, is_kept = reached
+    kind = type(value)
+    if kind is FunctionType:
+        yield from _variables(value, names, is_kept)
+        parts = [wrapped_by(value)]
+    elif kind is functools.partial or kind is MethodType:
+        parts = [part.value for part in parts_of(value, CALLED)]
+        names |= _mentioned(value if kind is MethodType else value.func)
+    elif kind in (OncePerProcess, MEMOIZED, functools.cached_property):
+        parts, is_kept = [part.value for part in parts_of(value, CALLED)], True
+    elif issubclass(kind, PassesKeywords):
+        parts = [value.fn]
+    elif issubclass(kind, CONTAINERS):
+        # The collector does not track plain data, which holds no client.
+        parts = list(filter(gc.is_tracked, items_of(value)))
+        if issubclass(kind, defaultdict):
+            yield _Reached(value.default_factory, names, True)
+    else:
+        is_constructed = is_kept and issubclass(kind, type)
+        implicit = {"__init__"} if is_constructed else {"__call__", "__aenter__", "__wrapped__"}
+        parts = list(_attributes(value, names | implicit))
+    yield from (_Reached(part, names, is_kept) for part in parts if type(part) not in SCALARS)
+
+
+def _variables(fn: FunctionType, read: Names, is_kept: bool) -> Iterator[_Reached]:
+    """Yield the variables of the user's function. A library's manages its own."""
+    if _is_users(fn.__code__):
+        names, kept = _names(fn.__code__)
+        for part in parts_of(fn, VARIABLES):
+            yield _Reached(part.value, names | read, is_kept)  # the function may return it to its caller
+            if part.name in kept:
+                yield _Reached(part.value, kept, True)
+
+
+def _attributes(value: Any, names: Names) -> Iterator[Any]:
+    """Yield the attributes with these names. Methods and properties are bound, since they may read others."""
+    kind = type(value)
+    if issubclass(kind, ModuleType):
+        yield from (member for name in names for _, member in members_along(value, [name]))
+        return
+    yield from (part.value for part in parts_of(value, Links({"attribute"})) if part.name in names)
+    for space in map(vars, (value if issubclass(kind, type) else kind).__mro__[:-1]):
+        for found in map(space.get, space.keys() & names):
+            is_wrapper = type(found) in (property, classmethod, staticmethod)
+            fn = next(parts_of(found, CALLED)).value if is_wrapper else found
+            yield MethodType(fn, value) if type(fn) is FunctionType else fn
+
+
+def _mentioned(fn: Any) -> Names:
+    fn = fn.__func__ if type(fn) is MethodType else fn
+    fn = inspect.unwrap(fn) if type(fn) is FunctionType else fn
+    return _names(fn.__code__)[0] if type(fn) is FunctionType and _is_users(fn.__code__) else Names()
+
+
+def _is_users(code: CodeType) -> bool:
+    return not is_library(code.co_filename) and not is_ours(code.co_filename)
+
+
+@functools.lru_cache(maxsize=1024)
+def _names(code: CodeType) -> tuple[Names, Names]:
+    """Return the names that code mentions, and those in statements that store something outside its local variables."""
+    names, kept, statement = set[str](), set[str](), set[str]()
+    for part in nested_code(code):
+        names.update(part.co_names)
+        for step in instructions(part):
+            if step.opname in ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR"):
+                statement.add(step.argval)
+            elif step.opname.startswith(("STORE_", "POP_TOP", "RETURN_VALUE")):
+                if (
+                    step.opname in _LASTING_STORES
+                    or step.argval in code.co_freevars
+                    or "setdefault" in statement
+                ):
+                    kept |= statement
+                statement.clear()
+    return Names(names), Names(kept)
+
+
+def _is_async_class(kind: type) -> bool:
+    # The user's own classes are searched instead, and ours work on any loop.
+    return any(_is_of_library(each.__module__) and _has_coroutines(each) for each in kind.__mro__[:-1])
+
+
+def _is_of_library(module: Any) -> bool:
+    is_known = isinstance(module, str) and module.partition(".")[0] not in (
+        "agentflow",
+        "__main__",
+        "builtins",
+    )
+    return is_known and is_library_module(module)
+
+
+@functools.lru_cache(maxsize=1024)
+def _has_coroutines(kind: type) -> bool:
+    methods = [each for each in list(vars(kind).values()) if type(each) is FunctionType]
+    return "__aenter__" in vars(kind) or any(map(inspect.iscoroutinefunction, methods))

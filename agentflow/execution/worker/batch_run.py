@@ -1,0 +1,321 @@
+"""Runs a batch of orders sequentially in one slot. A single order is a batch of one.
+
+Each order gets its own arguments and is reported exactly once, in batch order. If a dependency within the
+batch produced no value, the dependent order is returned to the leader without running.
+
+A large result is held in the batch, and never stored, only if its last reader is in the same batch and has
+completed. That reader gets a copy like any other, since it may fail or raise `NotYet` after changing its input.
+If the batch ends early or a task fails, all held results are stored.
+
+Small results that no task of the batch reads are collected, and stored together before they are reported, with the
+findings of their calls.
+
+The same code runs in a worker's thread, in a worker process and in a simulation.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
+
+import msgspec
+
+from agentflow._util.system.forks import ForkGuard
+from agentflow.core.control.batching import LARGE_BYTES
+from agentflow.core.nodes.messages import Order
+from agentflow.core.scheduling import Workflow
+from agentflow.errors import Unpicklable
+from agentflow.execution.cache.observing.observation import Findings, Observed
+from agentflow.execution.worker.call_runner import HeldInputs, OrderReturned, SmallEnds, Unstored
+from agentflow.executors.base import CallOutcome
+from agentflow.executors.threads import end_child
+from agentflow.executors.timeouts import Alarms
+from agentflow.ids import AttemptId
+from agentflow.objects.lending import Result, StoredValue
+from agentflow.objects.sizes import size_bytes
+from agentflow.objects.small_results import small_copy
+
+__all__ = ["BatchRun", "SmallEnds", "small_outcomes", "time_limit_secs"]
+
+GRACE_SECS: Final = 0.1
+"""A batch is cut short when it has run for this long plus twice its expected duration."""
+
+RECALL_SECS: Final = 0.002
+"""The shortest interval at which a batch checks whether it has been recalled."""
+
+REPORT_CHARS: Final = 1 << 22
+ERROR_CHARS: Final = 40_000
+"""A batch is also cut short when its output could exceed `REPORT_CHARS`.
+
+Each error counts as this many characters.
+"""
+
+_End = TypeVar("_End")
+_Perform: TypeAlias = Callable[[Order, HeldInputs | None], CallOutcome]
+_FinishSmall: TypeAlias = Callable[[SmallEnds], Mapping[AttemptId, _End]]
+
+
+def time_limit_secs(orders: Sequence[Order]) -> float:
+    """Return the time after which a batch is cut short."""
+    return GRACE_SECS + 2 * orders[0].expected_secs
+
+
+def small_outcomes(ends: SmallEnds) -> list[CallOutcome]:
+    """Return the outcomes that the columns stand for."""
+    return [
+        CallOutcome(Observed(value, findings) if findings else value, None, *times)
+        for _, value, _, findings, *times in zip(*ends, strict=True)
+    ]
+
+
+class _Held(NamedTuple):
+    order: Order
+    outcome: CallOutcome
+    kept: StoredValue
+    size: int
+    findings: Findings | None
+
+    def outcome_with(self, value: Any) -> CallOutcome:
+        return msgspec.structs.replace(
+            self.outcome, value=Observed(value, self.findings) if self.findings else value
+        )
+
+
+class BatchRun(Generic[_End]):
+    """One execution of a batch, on its slot's thread. `_lock` guards what `cut` and `cancel` change from others.
+
+    Parameters
+    ----------
+    orders : sequence of Order
+        The orders, in execution order.
+    finish : callable
+        `finish(order, outcome)` stores the result. It returns the attempt's report, and whether later tasks
+        can read the result.
+    report : callable
+        Receives the reports so far when the batch is cut short, on the thread that calls `cut`.
+    max_bytes : int, optional
+        A larger result is not held, so that `finish` can reject it.
+    is_recalled : callable, optional
+        Returns whether another process has asked for what `recall` does.
+    """
+
+    def __init__(
+        self,
+        orders: Sequence[Order],
+        finish: Callable[[Order, CallOutcome], tuple[_End, bool]],
+        report: Callable[[list[_End]], None],
+        max_bytes: int | None = None,
+        is_recalled: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._is_recalled = is_recalled
+        self._orders = orders
+        self._finish = finish
+        self._report = report
+        self._max_bytes = max_bytes
+        self._finish_small: _FinishSmall[_End] | None = None
+        self._small: list[Any] = []
+        """The rows of the `SmallEnds` since the last of `_ends`, concatenated: tuples would keep the collector busy."""
+        self._lock = threading.Lock()
+        self._waiting = deque(orders)
+        self._running: Order | None = None
+        self._ends: dict[AttemptId, _End | None] = {}
+        """The reports, in batch order. None marks a held result, whose report is not known yet."""
+        self._consumed_later = {attempt for order in orders for attempt in order.last}
+        self._held: dict[AttemptId, _Held] = {}
+        self._without_value: set[AttemptId] = set()
+        self._report_chars = 0
+        self._is_cancelled = False
+        self._alarm: Callable[[], None] | None = None
+
+    @property
+    def running(self) -> AttemptId | None:
+        """The attempt that is running, if any."""
+        order = self._running
+        return None if order is None else order.attempt
+
+    def collect_small(self, finish: _FinishSmall[_End]) -> None:
+        """Pass consecutive small results to this function, which returns their reports. Call it before `run`."""
+        orders, first = self._orders, self._orders[0].attempt
+        # A result that a later task of the batch may read has to be in the store by then.
+        if not any(each >= first for order in orders if order.inputs for _, each in order.inputs):
+            self._finish_small = finish
+
+    def run(
+        self, perform: _Perform, alarms: Alarms | None = None, call_limit_secs: float = math.inf
+    ) -> list[_End]:
+        """Run the orders, and return the reports that were not sent yet.
+
+        `perform(order, given)` runs a task and returns its outcome; see `batch_calls`.
+        With `alarms`, the batch is cut short if it is slow, or before one call has taken `call_limit_secs`.
+        """
+        if alarms is not None and len(self._orders) > 1:
+            self._watch(alarms, time.monotonic() + time_limit_secs(self._orders), call_limit_secs / 2, None)
+        try:
+            self._run(perform)
+        finally:
+            if alarms is not None and self._alarm is not None:
+                alarms.cancel(self._alarm)
+                self._alarm = (
+                    None  # it refers to the batch, which must be freed without the garbage collector
+                )
+        with self._lock:
+            return self._take_ends()
+
+    def _watch(self, alarms: Alarms, until: float, every_secs: float, before: AttemptId | None) -> None:
+        left, running = until - time.monotonic(), self.running
+        if left <= 0 or (running is not None and running == before):
+            alarms.aside(self.cut)  # it may have to store large values
+        else:
+            self._alarm = alarm = functools.partial(self._watch, alarms, until, every_secs, running)
+            alarms.set(alarm, min(left, every_secs))
+
+    def cut(self) -> AttemptId | None:
+        """Return the unstarted orders to the leader, report the finished ones, and name the one that is left.
+
+        It is thread-safe.
+        """
+        with self._lock:
+            while self._waiting:
+                self._return_order(self._waiting.popleft())
+            if ends := self._take_ends():
+                self._report(ends)
+            return self.running
+
+    def recall(self) -> None:
+        """Make the batch return its other orders when the current call ends. Any thread may call this."""
+        self._is_recalled = lambda: True
+
+    def cancel(self) -> AttemptId | None:
+        """Start no more orders, and discard the pending reports. Return the running attempt, if any."""
+        with self._lock:
+            if not self._is_cancelled:  # a second call must not discard the running attempt's report
+                self._is_cancelled = True
+                self._waiting.clear()
+                self._consumed_later.clear()
+                self._held.clear()
+                self._ends.clear()
+                self._small.clear()
+            return self.running
+
+    def _run(self, perform: _Perform) -> None:
+        lock, waiting, ends, finish = self._lock, self._waiting, self._ends, self._finish
+        fork_guard = ForkGuard("", "")
+        small: tuple[Any, ...] | None = None
+        check_at = -math.inf
+        while True:
+            with lock:
+                if small is not None:
+                    self._small += small
+                    small = self._running = None
+                if not waiting:
+                    return
+                order = waiting.popleft()
+                if self._without_value and any(each in self._without_value for _, each in order.inputs):
+                    self._return_order(order)
+                    continue
+                self._running, given = order, None
+                if self._held:
+                    given = {each: self._held[each].kept for _, each in order.inputs if each in self._held}
+            outcome = perform(order, given)
+            if not fork_guard.is_here:
+                end_child(outcome)
+            if outcome.finished >= check_at and waiting:
+                check_at = outcome.finished + RECALL_SECS
+                if self._is_recalled():
+                    self.cut()
+            if self._finish_small and outcome.error is None and not (outcome.stdout or outcome.peak_bytes):
+                is_observed = type(outcome.value) is Observed
+                value, size = small_copy(outcome.value.value if is_observed else outcome.value)
+                if size:
+                    found = outcome.value.findings if is_observed else None
+                    small = (
+                        order.attempt,
+                        value,
+                        size,
+                        found,
+                        outcome.started,
+                        outcome.finished,
+                        outcome.cpu_s,
+                    )
+                    continue
+            self._report_chars += len(outcome.stdout) + (0 if outcome.error is None else ERROR_CHARS)
+            if order.attempt in self._consumed_later and self._hold(order, outcome):
+                continue
+            end, has_value = finish(order, outcome)
+            del outcome, given  # free their memory before the next task starts
+            with lock:
+                self._store_small()
+                ends[order.attempt], self._running = end, None
+                if has_value:
+                    self._drop_inputs(order)
+                else:
+                    self._without_value.add(order.attempt)
+                    self._store_held()
+            if self._report_chars > REPORT_CHARS:
+                self.cut()
+
+    def _drop_inputs(self, order: Order) -> None:
+        """Free the held results whose last reader has completed."""
+        for attempt in order.last:
+            if attempt in self._held:
+                self._end_unstored(self._held.pop(attempt))
+
+    def _hold(self, order: Order, outcome: CallOutcome) -> bool:
+        """Hold a large result in the batch instead of storing it. Return False if it must be stored."""
+        value, findings = outcome.value if type(outcome.value) is Observed else (outcome.value, None)
+        if outcome.error is not None or isinstance(value, Workflow):
+            return False
+        size = size_bytes(value)
+        if size < LARGE_BYTES or (self._max_bytes is not None and size > self._max_bytes):
+            return False
+        result, outcome.value, value = Result(value), None, None  # a shared result would be copied
+        try:
+            kept = result.keep(size)
+        except (Unpicklable, MemoryError) as error:
+            outcome.error = error
+            return False
+        held = _Held(order, outcome, kept, size, findings)
+        with self._lock:
+            if not self._consumed_later:  # the batch was cut short meanwhile
+                outcome.value = held.outcome_with(kept).value
+                return False
+            self._held[order.attempt] = held
+            self._ends[order.attempt] = self._running = None
+            self._drop_inputs(order)
+        return True
+
+    def _store_small(self) -> None:
+        if self._small and self._finish_small:
+            small, self._small = self._small, []
+            self._ends.update(self._finish_small([small[column::7] for column in range(7)]))
+
+    def _return_order(self, order: Order) -> None:
+        self._store_small()
+        self._ends[order.attempt] = self._finish(order, CallOutcome(None, OrderReturned(), 0.0, 0.0))[0]
+        self._without_value.add(order.attempt)
+
+    def _store_held(self) -> None:
+        """Store all held results and stop consuming inputs, since a task that runs again may need any of them."""
+        self._consumed_later.clear()
+        for attempt in list(self._held):
+            held = self._held.pop(attempt)
+            end, has_value = self._finish(held.order, held.outcome_with(held.kept))
+            if has_value:
+                self._ends[attempt] = end
+            else:  # Readers have already used the value, so the task did not fail. It is recomputed if needed.
+                self._end_unstored(held)
+
+    def _end_unstored(self, held: _Held) -> None:
+        self._ends[held.order.attempt] = self._finish(held.order, held.outcome_with(Unstored(held.size)))[0]
+
+    def _take_ends(self) -> list[_End]:
+        self._store_small()
+        self._store_held()
+        ends = [end for end in self._ends.values() if end is not None]
+        self._ends.clear()
+        return ends

@@ -1,0 +1,366 @@
+"""Starts orders on the runners of this process's workers.
+
+Invariant: every launched order produces exactly one completion, whatever fails. Each incarnation of a worker
+(its lifetime from one start to the next crash or stop) has its own runner, and results that arrive after it
+ends are discarded.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import operator
+import threading
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, Protocol
+
+from agentflow._util.patching import FOR_TASKS
+from agentflow.core.nodes.messages import Order
+from agentflow.core.nodes.worker import Notice
+from agentflow.execution.admission import AdmissionGate
+from agentflow.execution.global_state.calls import running_calls
+from agentflow.execution.global_state.hooks import follow_global_state
+from agentflow.execution.task_context.current_task import follow_libraries
+from agentflow.execution.telemetry.losses import Losses, LossTable
+from agentflow.execution.telemetry.stacks import OUTSIDE_CALL, Stack
+from agentflow.execution.worker.call_runner import CallRunner
+from agentflow.execution.worker.locks import ClusterLocks
+from agentflow.execution.worker.worker_runner import WorkerRunner
+from agentflow.executors import ExecutorRunner, InlineRunner, ProcessRunner, Runner, ThreadRunner
+from agentflow.ids import AttemptId, NodeId, RunId
+from agentflow.runtime.ports import ReportEnds
+from agentflow.task_output.live_output import OutputBoard
+
+_log = logging.getLogger("agentflow")
+
+_NO_WORKER: tuple[int, WorkerRunner | None] = (0, None)
+
+HELD_UP = (
+    "tasks have waited in its executor's queue for longer than their timeout, which starts only with the call. Calls "
+    'that timed out or were cancelled may still occupy that executor; executor="processes" kills such calls'
+)
+
+__all__ = ["Activity", "Guests", "RunnerLauncher"]
+
+
+class Activity(NamedTuple):
+    """What a launcher's attempts are waiting for; see the properties of `RunnerLauncher` with the same names."""
+
+    asking: dict[AttemptId, tuple[str, ...]] = {}  # noqa: RUF012
+    overdue: dict[AttemptId, str] = {}  # noqa: RUF012
+    waits: dict[AttemptId, tuple[RunId, bool]] = {}  # noqa: RUF012
+    queued: frozenset[AttemptId] = frozenset()
+    losses: dict[RunId, Losses] = {}  # noqa: RUF012
+    held: dict[RunId, str] = {}  # noqa: RUF012
+
+
+class Guests(Protocol):
+    """Helper processes that run the orders whose modules this process cannot import."""
+
+    def launch(
+        self,
+        node_id: NodeId,
+        incarnation: int,
+        attempt: AttemptId,
+        work: Order | Sequence[Order],
+        done: ReportEnds,
+        *,
+        is_idle: Callable[[], bool],
+    ) -> bool:
+        """Accept the work, or return False. `is_idle()` returns whether this process is running no task."""
+        ...
+
+    def recall(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
+        """Recall work, if a helper process has it."""
+        ...
+
+    def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> bool:
+        """Abandon an attempt, or return False if no helper process has it."""
+        ...
+
+    def stack(self, node_id: NodeId, attempt: AttemptId) -> Stack | None:
+        """Return where an attempt is, or None if no helper process has it."""
+        ...
+
+    def activities(self) -> list[Activity]:
+        """Return the activity of each helper process."""
+        ...
+
+    def close(self, timeout_secs: float) -> None:
+        """Stop the helper processes."""
+        ...
+
+
+class RunnerLauncher:
+    """Launches orders, using one `WorkerRunner` for each incarnation of a worker.
+
+    The loop launches, abandons and retires, and `close` comes after those. Other threads read copies of its tables.
+
+    Parameters
+    ----------
+    calls : CallRunner
+        Turns orders into calls.
+    make : callable
+        `make(worker_id)` returns a runner, and whether to close it when the incarnation ends.
+    locks : ClusterLocks, optional
+        Provides the locks that tasks declare.
+    notify : callable, optional
+        `notify(worker_id, notice)` notifies a worker that an attempt is waiting for a run, or begins a rate-limited
+        call. Without it, slots are not lent.
+    guests : Guests, optional
+        Helper processes, which are offered every order first.
+    board : OutputBoard, optional
+        Collects the output of running attempts; by default a new one. It is closed with the launcher.
+    gate : AdmissionGate, optional
+        Decides when batches start on threads; by default at once.
+    on_capped : callable, optional
+        Called when an order with `max_running=` takes a slot of its own.
+    """
+
+    def __init__(
+        self,
+        calls: CallRunner,
+        make: Callable[[NodeId], tuple[Runner, bool]],
+        locks: ClusterLocks | None = None,
+        notify: Callable[[NodeId, Notice], None] | None = None,
+        guests: Guests | None = None,
+        board: OutputBoard | None = None,
+        gate: AdmissionGate | None = None,
+        on_capped: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._on_capped = on_capped
+        self._gate = gate or AdmissionGate()
+        self.board = board or OutputBoard()
+        self._notify = notify
+        self._guests = guests
+        self._calls = calls
+        self._make = make
+        self.locks = locks
+        self.losses = LossTable()
+        self._workers: dict[NodeId, tuple[int, WorkerRunner]] = {}
+        self._retired: list[tuple[threading.Thread, WorkerRunner]] = []
+        self._warned: dict[RunId, AttemptId] = {}
+        self._is_launching = False
+        self._has_left_calls = False
+        """Whether a call was given up in a user's executor. Workers share those."""
+        self.is_closing = False
+        """Set at the start of shutdown, after which the threads of abandoned attempts are not replaced."""
+
+    @property
+    def overdue(self) -> dict[AttemptId, str]:
+        """Descriptions of the attempts that were abandoned but are still running, since threads cannot be killed."""
+        return {attempt: text for each in self._current() for attempt, text in each.overdue.copy().items()}
+
+    def overdue_of(self, run: RunId) -> list[str]:
+        """Return descriptions of one run's attempts that were abandoned but are still running."""
+        return [text for text in self.overdue.values() if f" of {run} (" in text]
+
+    @property
+    def runners(self) -> dict[NodeId, Runner]:
+        """The runner of each worker that has been given a task since it started."""
+        return {node: worker_runner.runner for node, (_, worker_runner) in list(self._workers.items())}
+
+    @property
+    def troubles(self) -> dict[NodeId, str]:
+        """The workers whose executors are currently unusable, with the reasons."""
+        workers = self._workers.copy() if self._has_left_calls else {}
+        return {node: HELD_UP for node, (_, each) in workers.items() if each.is_held_up} | {
+            node: text for node, runner in self.runners.items() if (text := getattr(runner, "trouble", ""))
+        }
+
+    @property
+    def asking(self) -> dict[AttemptId, tuple[str, ...]]:
+        """The attempts that are waiting for locks, with the keys of those locks."""
+        works = [work for each in self._current() for work in list(each.locked.values())]
+        return {each.order.attempt: each.order.locks for each in works if not each.has_begun}
+
+    @property
+    def waits(self) -> dict[AttemptId, tuple[RunId, bool]]:
+        """The attempts that are waiting for a run, each with that run and whether its slot is lent meanwhile."""
+        return {
+            attempt: (run, worker_runner.lends)
+            for worker_runner in self._current()
+            for attempt, runs in list(worker_runner.waits.items())
+            for run in runs[:1]
+        }
+
+    @property
+    def queued(self) -> frozenset[AttemptId]:
+        """The first attempts of the batches that wait for admission, a thread, a process, or in a pool's queue."""
+        return frozenset[AttemptId]().union(*[each.queued for each in self._current()])
+
+    @property
+    def held(self) -> dict[RunId, str]:
+        """Why the batches of recent runs have waited for admission; see `AdmissionGate.held`."""
+        return self._gate.held
+
+    def began_at(self, key: AttemptId) -> float:
+        """Return when a running batch or single attempt got its thread, or 0."""
+        return max((each.began_at(key) for each in self._current()), default=0.0)
+
+    def stack(self, node_id: NodeId, attempt: AttemptId) -> Stack:
+        """Return where an attempt is. This may wait for another process, so do not call it on the loop."""
+        if self._guests and (found := self._guests.stack(node_id, attempt)):
+            return found
+        _, worker_runner = self._workers.get(node_id, _NO_WORKER)
+        return OUTSIDE_CALL if worker_runner is None else worker_runner.stack(attempt)
+
+    def activity(self) -> Activity:
+        """Return what the attempts are waiting for, including those in helper processes."""
+        found = Activity(self.asking, self.overdue, self.waits, self.queued, self.losses.by_run(), self.held)
+        for each in self._guests.activities() if self._guests else ():
+            found = Activity._make(map(operator.or_, found, each))
+        return found
+
+    def _current(self) -> list[WorkerRunner]:
+        return [worker_runner for _, worker_runner in list(self._workers.values())]
+
+    def _is_idle(self) -> bool:
+        return all(each.is_idle for each in self._current())
+
+    def launch(
+        self,
+        node_id: NodeId,
+        incarnation: int,
+        attempt: AttemptId,
+        work: Order | Sequence[Order],
+        done: ReportEnds,
+    ) -> None:
+        """Start an order, or a batch of orders, on the worker's runner."""
+        if self._guests and self._guests.launch(
+            node_id, incarnation, attempt, work, done, is_idle=self._is_idle
+        ):
+            return
+        current, worker_runner = self._workers.get(node_id, _NO_WORKER)
+        if worker_runner is None or current != incarnation:
+            worker_runner = self._begin(node_id, incarnation, done)
+        if isinstance(work, Order) and work.is_capped and not work.slot:
+            self._on_capped()
+        self._is_launching = True
+        try:
+            self._patch_for(worker_runner)
+            worker_runner.start(work)
+        finally:
+            self._is_launching = False
+
+    def expect_calls(self) -> None:
+        """Patch on the submitting thread after a pause. The loop would swap the generators while that thread draws."""
+        for worker_runner in () if self.is_closing or self in FOR_TASKS.holders else self._current():
+            self._patch_for(worker_runner)
+
+    def _patch_for(self, worker_runner: WorkerRunner) -> None:
+        # Any other executor may run calls in this process. A call that was sent applies the patches itself.
+        if not isinstance(worker_runner.runner, ProcessRunner):
+            FOR_TASKS.linger(self, self._needs_patches)
+        if isinstance(worker_runner.runner, (ThreadRunner, InlineRunner)) or worker_runner.in_threads:
+            follow_global_state()
+            follow_libraries()
+
+    def _needs_patches(self) -> bool:
+        # A call may outlive its worker.
+        return self._is_launching or not self._is_idle() or bool(running_calls())
+
+    def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
+        """Withdraw an attempt if it is queued; otherwise stop it if possible, and discard its result."""
+        if self._guests and self._guests.abandon(node_id, incarnation, attempt):
+            return
+        current, worker_runner = self._workers.get(node_id, (0, None))
+        if not self.is_closing and worker_runner is not None and current == incarnation:
+            worker_runner.abandon(attempt)
+
+    def recall(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
+        """Return to the masters what has not started of an order or a batch."""
+        if self._guests:
+            self._guests.recall(node_id, incarnation, attempt)
+        current, worker_runner = self._workers.get(node_id, _NO_WORKER)
+        if not self.is_closing and worker_runner is not None and current == incarnation:
+            worker_runner.recall(attempt)
+
+    def _warn(self, node_id: NodeId, order: Order, place: str, has_timed_out: bool) -> None:
+        fact = "%r of %s was given up but still runs in %s; its slot is free again. cluster.diagnose() lists all such tasks"
+        if isinstance(self.runners.get(node_id), ExecutorRunner):
+            self._has_left_calls = True
+            fact = (
+                "%r of %s was given up but still runs in %s. If such calls fill the executor, later tasks wait until "
+                'one ends, whatever their timeout; executor="processes" kills such calls'
+            )
+        if not has_timed_out:  # `cancel` and `diagnose` list the calls that go on
+            return
+        if order.is_capped:
+            fact += ". It counts towards max_running= until it ends"
+        # Warn once per run. Otherwise a map would warn for every item that hangs.
+        is_first = self._warned.setdefault(order.run, order.attempt) == order.attempt
+        level = logging.WARNING if is_first else logging.DEBUG
+        _log.log(level, fact, order.id, order.run, place, extra={"node": node_id, "attempt": order.attempt})
+        for run in list(self._warned) if is_first else ():
+            if not self.overdue_of(run):
+                self._warned.pop(run, None)
+
+    def _begin(self, node_id: NodeId, incarnation: int, done: ReportEnds) -> WorkerRunner:
+        self.retire(node_id)
+        notify = None if self._notify is None else functools.partial(self._notify, node_id)
+        worker_runner = WorkerRunner(
+            *self._make(node_id),
+            self._calls,
+            worker=node_id,
+            done=done,
+            locks=self.locks,
+            notify=notify,
+            board=self.board,
+            gate=self._gate,
+            losses=self.losses,
+            warn=functools.partial(self._warn, node_id),
+        )
+        self._workers[node_id] = (incarnation, worker_runner)
+        return worker_runner
+
+    def retire(self, node_id: NodeId) -> None:
+        """Close the runner of a worker that has stopped, without waiting for its running tasks."""
+        _, worker_runner = self._workers.pop(node_id, (0, None))
+        if worker_runner is None:
+            return
+        worker_runner.forsake()
+        self.board.refresh_own()
+        # Stopping processes takes time, and the caller may be the event loop.
+        thread = threading.Thread(
+            target=worker_runner.end, args=(0.0,), name=f"agentflow-retire-{node_id}", daemon=True
+        )
+        thread.start()
+        self._retired.append((thread, worker_runner))
+
+    def close(self, timeout_secs: float) -> list[str]:
+        """Close all runners, and return the names of the tasks that are still running."""
+        try:
+            return self._end_workers(timeout_secs)
+        finally:  # the user may interrupt the wait
+            FOR_TASKS.release(self)
+
+    def _end_workers(self, timeout_secs: float) -> list[str]:
+        self._gate.close()
+        if self._guests:
+            self._guests.close(timeout_secs)
+        for thread, _ in self._retired:
+            thread.join(timeout_secs + 5.0)
+        workers = [worker_runner for _, worker_runner in self._retired] + self._current()
+        self._workers, self._retired = {}, []
+        left: list[str] = []
+
+        def end(worker_runner: WorkerRunner) -> None:
+            left.extend(worker_runner.end(timeout_secs))
+
+        # Close them concurrently, so that the timeout applies to all of them together.
+        threads = [
+            threading.Thread(target=end, args=(worker_runner,), daemon=True) for worker_runner in workers[1:]
+        ]
+        for thread, worker_runner in zip(threads, workers[1:], strict=True):
+            try:
+                thread.start()
+            except RuntimeError:  # the interpreter is exiting and starts no new threads
+                left += worker_runner.end(0.1)
+        for worker_runner in workers[:1]:
+            end(worker_runner)
+        for thread in threads:
+            if thread.ident is not None:
+                thread.join()
+        self.board.close()
+        return left

@@ -1,0 +1,221 @@
+"""The worker's side of the attempts that occupy one slot: their context, their timeouts and their spans."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Callable, Sequence
+from itertools import repeat
+from typing import Any, NamedTuple
+
+import msgspec
+
+from agentflow.core.control.commands import CompletedRange, Completion, Ended, Settlement
+from agentflow.core.control.ranges import MIN_RANGE
+from agentflow.core.nodes.messages import Order
+from agentflow.errors import AgentflowError
+from agentflow.execution.cache.pending import PendingEntries
+from agentflow.execution.cache.serving import checks_of
+from agentflow.execution.telemetry.tracing import spans_here
+from agentflow.execution.worker.attempt import BatchContext
+from agentflow.execution.worker.batch_run import small_outcomes
+from agentflow.execution.worker.call_runner import BatchLost, CallRunner, OrderReturned, SmallEnds
+from agentflow.executors.base import CallOutcome, Runner
+from agentflow.executors.futures import ExecutorRunner
+from agentflow.executors.timeouts import Mark, Stopwatch
+from agentflow.executors.worker_process import send_to_program
+from agentflow.ids import AttemptId
+
+__all__ = ["Marked", "Work"]
+
+
+class Marked(NamedTuple):
+    """A `Mark` as a message from a worker process, for the work with this key."""
+
+    key: AttemptId
+    attempt: AttemptId
+
+
+class Work:
+    """A batch of orders, or a single one, from its start until its runner has finished with it.
+
+    The thread that launches it owns it, and then its slot's thread. Any thread may clear `is_wanted` or add to `expired`.
+
+    Parameters
+    ----------
+    orders : sequence of Order
+        The orders. The first attempt is the work's `key` in the runner.
+    runner : Runner
+        Where they run.
+    calls : CallRunner
+        Looks up the calls and stores the results.
+    context : BatchContext
+        The part of their context that does not depend on where they run.
+    has_pipe : bool
+        Whether the worker uses agentflow's own processes, which can send it messages.
+
+    Attributes
+    ----------
+    is_wanted : bool
+        False once it is abandoned. Its results are then not stored.
+    began_at : float
+        When its batch got one of agentflow's threads; 0 before that, and on other executors.
+    expired : dict
+        The outcome of the attempt that has exceeded its timeout, if any.
+    pending : PendingEntries
+        Its entries for the cache, until they are `published`.
+    """
+
+    def __init__(
+        self,
+        orders: Sequence[Order],
+        runner: Runner,
+        calls: CallRunner,
+        context: BatchContext,
+        *,
+        has_pipe: bool,
+    ) -> None:
+        assert len({each.payload for each in orders}) == 1, "the orders share one table of calls"
+        self.key = orders[0].attempt
+        self.orders = orders
+        self.runner = runner
+        self.context = context
+        self.is_wanted = True
+        self.began_at = 0.0
+        self.stopwatch: Stopwatch | None = None
+        self.expired: dict[AttemptId, CallOutcome] = {}
+        self.pending = PendingEntries(calls.objects)
+        self._calls = calls
+        self._has_pipe = has_pipe
+        self._spans: dict[AttemptId, tuple[str, str]] = {}
+        """For each attempt that was sent, the trace context of its run and its own."""
+
+    @property
+    def waits_in_engine(self) -> bool:
+        """Whether the stopwatch shows that the user's executor has not begun the call. Most futures do not tell."""
+        is_sent = isinstance(self.runner, ExecutorRunner) and (
+            self.context.locked or not self.orders[0].locks
+        )
+        return bool(is_sent and self.stopwatch and not self.stopwatch.has_begun)
+
+    def local_context(self, announce: Callable[[Any], None] | None) -> BatchContext:
+        """Return the context for attempts that run in this process."""
+        is_limited = self.orders[0].reach_secs
+        if not is_limited and self.stopwatch is None:
+            return self.context
+        return msgspec.structs.replace(
+            self.context, mark=self._mark, announce=announce if is_limited else None
+        )
+
+    def _mark(self, attempt: AttemptId) -> None:
+        if attempt and not self.is_wanted:
+            # It was abandoned while its inputs were read. Neither its rate limit nor its timeout would apply.
+            raise OrderReturned
+        if self.stopwatch is not None:
+            self.stopwatch.mark(attempt)
+
+    def sent_context(self) -> BatchContext:
+        """Return the context for attempts that may run in another process."""
+        orders, objects, table = self.orders, self._calls.objects, self._calls.table(self.orders[0])
+        return msgspec.structs.replace(
+            self.context,
+            mark=self.stopwatch and self._sent_mark(self.stopwatch),
+            # Other executors cannot reach the worker during a call, which then counts until it has ended.
+            announce=send_to_program if self._has_pipe and orders[0].reach_secs else None,
+            is_wanted=None,
+            report_loss=send_to_program if self._has_pipe else None,
+            spans={each.attempt: self._reserve_span(each, table.traceparent) for each in orders}
+            if table.traceparent
+            else {},
+            checks=checks_of(objects, orders, table),
+        )
+
+    def _sent_mark(self, stopwatch: Stopwatch) -> Mark | None:
+        # A message wakes this process, which costs more than a short call, but less than creating a file.
+        if isinstance(self.runner, ExecutorRunner) or len(self.orders) > 1:
+            file = stopwatch.in_file(self._calls.objects.scratch.new_path)
+            if file.is_usable or getattr(self.runner, "adapter", None):  # which has another way for marks
+                return file
+        if self._has_pipe:
+            return functools.partial(_send_mark, self.key)
+        # There is no file, or the user's own runner may take the call anywhere. Its start cannot be seen.
+        stopwatch.mark(self.key)
+        return None
+
+    def _reserve_span(self, order: Order, parent: str) -> str:
+        if (spans := spans_here()) is None:  # the program traces, and this worker only passes its context on
+            return parent
+        reserved: str = spans.reserve(parent)
+        self._spans[order.attempt] = parent, reserved
+        return reserved
+
+    def complete(self, order: Order, outcome: CallOutcome) -> Completion:
+        """Store an attempt's outcome if it is wanted, and return its completion."""
+        if (contexts := self._spans.pop(order.attempt, None)) and type(outcome.error) is not OrderReturned:
+            now, speed = self._calls.clock(), self._calls.speed() or 1.0
+            ago_secs = (now - outcome.started) / speed, (now - outcome.finished) / speed
+            spans_here().record_attempt(*contexts, order, self.context.worker, outcome.error, ago_secs)
+        return self._calls.complete(order, outcome, keep=self.is_wanted, pending=self.pending)
+
+    def published(self, ends: Sequence[Ended]) -> Sequence[Ended]:
+        """Write the batch's entries to the cache, and return its completions with the cache's warnings."""
+        if not (warnings := self.pending.publish()):
+            return ends
+        # A range cannot carry warnings.
+        singles = [
+            each for end in ends for each in (end.records() if isinstance(end, CompletedRange) else [end])
+        ]
+        return [
+            msgspec.structs.replace(each, warnings=each.warnings + warnings.pop(each.attempt, ()))
+            for each in singles
+        ]
+
+    def complete_small(self, ends: SmallEnds) -> dict[AttemptId, Ended]:
+        """Do what `complete` would for each of these attempts, if possible with one call of the store."""
+        attempts, _, _, _, *times = ends
+        if self.is_wanted and not self._spans and self._calls.groups_small():
+            # After a failure they are stored one by one below, so that each attempt reports its own error.
+            with contextlib.suppress(AgentflowError):
+                if (stored := self._calls.store_small(self.orders, ends, self.pending)) is not None:
+                    return _completed(attempts, times, stored)
+        orders = {order.attempt: order for order in self.orders}
+        outcomes = small_outcomes(ends)
+        return {
+            each: self.complete(orders[each], outcome)
+            for each, outcome in zip(attempts, outcomes, strict=True)
+        }
+
+    def complete_rest(self, orders: Sequence[Order], outcome: CallOutcome) -> list[Completion]:
+        """Complete the orders that have no outcomes of their own with that of the runner's call."""
+        if len(self.orders) > 1:
+            cause = "one of them timed out" if self.expired else outcome.error
+            lost = BatchLost(f"its batch of {len(self.orders)} tasks failed ({cause}); each runs again alone")
+            outcome = CallOutcome(None, lost, outcome.started, outcome.finished)
+        completions, unreported = [], {each.attempt for each in orders}
+        for order in orders:
+            late = self.expired.get(order.attempt)
+            # A task cannot fail before its dependencies have completed, so it is lost with them.
+            if late is None or any(each in unreported for _, each in order.inputs):
+                completions.append(self.complete(order, outcome))
+            else:
+                completions.append(self.complete(order, late))
+                outcome = CallOutcome(None, OrderReturned(), late.finished, late.finished)
+        return completions
+
+    def close(self) -> None:
+        """Stop timing the calls."""
+        if self.stopwatch is not None:
+            self.stopwatch.stop()
+
+
+def _completed(
+    attempts: list[AttemptId], times: list[list[float]], sizes: Sequence[int]
+) -> dict[AttemptId, Ended]:
+    if MIN_RANGE <= len(attempts) == attempts[-1] - attempts[0] + 1:
+        return {attempts[0]: CompletedRange.of(attempts[0], *times, sizes)}
+    completions = map(Completion, attempts, repeat(Settlement.COMPLETED), *times, sizes)
+    return dict(zip(attempts, completions, strict=True))
+
+
+def _send_mark(key: AttemptId, attempt: AttemptId) -> None:
+    send_to_program(Marked(key, attempt))

@@ -1,0 +1,562 @@
+"""Runs the orders of one incarnation of a worker.
+
+Invariant: every started order is reported exactly once, with a completion or with the `LockHeld` that
+prevented it from starting. Only a call that outlives its timeout is reported again, when it ends; the worker's
+state machine records that as unwanted.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from itertools import repeat
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from agentflow.core.control.commands import CompletedRange, Completion, Ended
+from agentflow.core.nodes.messages import Order
+from agentflow.core.nodes.worker import Exited, Notice, Wait
+from agentflow.errors import InvalidConfig, LockHeld
+from agentflow.execution.admission import AdmissionGate
+from agentflow.execution.processes.process_batch import ProcessBatch
+from agentflow.execution.processes.shipping import Shipper
+from agentflow.execution.task_context.current_task import CurrentTask, enter
+from agentflow.execution.telemetry.losses import LossTable
+from agentflow.execution.telemetry.stacks import (
+    ANSWER_SECS,
+    NO_ANSWER,
+    ON_EXECUTOR,
+    OUTSIDE_CALL,
+    Stack,
+    stack_here,
+)
+from agentflow.execution.worker.attempt import BatchContext, LostTime
+from agentflow.execution.worker.batch_calls import batch_calls
+from agentflow.execution.worker.batch_run import BatchRun
+from agentflow.execution.worker.call_runner import CallRunner, HeldInputs, InputsLost
+from agentflow.execution.worker.locks import ClusterLocks, LockedWork
+from agentflow.execution.worker.shared_slots import SharedSlots
+from agentflow.execution.worker.slot_lending import set_slot
+from agentflow.execution.worker.work import Marked, Work
+from agentflow.executors import ExecutorRunner, InlineRunner, ProcessRunner, Runner, ThreadRunner
+from agentflow.executors.base import THREAD_TIME, Call, CallOutcome, Done
+from agentflow.executors.peak_memory import peak_meter
+from agentflow.executors.timeouts import Alarms, CallTimedOut, Stopwatch
+from agentflow.ids import AttemptId, NodeId, RunId
+from agentflow.objects.base import StoreUnavailable
+from agentflow.task_output import captured_output
+from agentflow.task_output.live_output import OutputBoard
+
+if TYPE_CHECKING:
+    from agentflow.execution.engines.engine_batch import EngineBatch
+    from agentflow.locks import BlockingLock
+
+_log = logging.getLogger("agentflow")
+
+
+class WorkerRunner:
+    """Passes the orders of one incarnation of a worker to its runner, and reports their completions.
+
+    The loop starts work. Task, lock and alarm threads end it, so the tables change in single operations, and only the
+    thread that removes an order reports it. `_waits_lock` guards `waits`.
+
+    Parameters
+    ----------
+    runner : Runner
+        Runs the tasks' functions.
+    owned : bool
+        Whether `end` closes the runner. A runner that the user created is left open.
+    calls : CallRunner
+        Turns orders into calls.
+    worker : str
+        The worker's id.
+    done : callable
+        Receives attempts, each with its completion, the range that holds it, or a `LockHeld`.
+        It may be called from any thread.
+    locks : ClusterLocks, optional
+        Provides the locks that tasks declare.
+    notify : callable, optional
+        Notifies the worker when an attempt starts or stops waiting for a run, or begins a rate-limited call. It
+        may be called from any thread.
+    board : OutputBoard, optional
+        Collects the output and progress of the attempts while they run.
+    gate : AdmissionGate, optional
+        Decides when a batch starts on a thread.
+    losses : LossTable, optional
+        Collects the time that the attempts lose.
+    warn : callable, optional
+        `warn(order, place, has_timed_out)` is called when an abandoned attempt keeps running in that thread or call.
+
+    Attributes
+    ----------
+    waits : dict
+        The runs that each waiting attempt is waiting for.
+    in_threads : bool
+        Whether tasks run in a thread pool that the user provided.
+    overdue : dict
+        Descriptions of the attempts that were abandoned but are still running, since threads cannot be killed.
+    lends : bool
+        Whether waiting attempts lend their slots. This is possible only with agentflow's own threads.
+    """
+
+    def __init__(
+        self,
+        runner: Runner,
+        owned: bool,
+        calls: CallRunner,
+        *,
+        worker: NodeId,
+        done: Callable[[Sequence[tuple[AttemptId, Ended | LockHeld]]], None],
+        locks: ClusterLocks | None,
+        notify: Callable[[Notice], None] | None = None,
+        board: OutputBoard | None = None,
+        gate: AdmissionGate | None = None,
+        losses: LossTable | None = None,
+        warn: Callable[[Order, str, bool], None] = lambda *_: None,
+    ) -> None:
+        self.runner = runner
+        self.owned = owned
+        self.orders: dict[AttemptId, Order] = {}
+        self.locked: dict[AttemptId, LockedWork] = {}
+        self.overdue: dict[AttemptId, str] = {}
+        self.waits: dict[AttemptId, list[RunId]] = {}
+        self.in_threads = getattr(runner, "in_threads", False)
+        self.lends = isinstance(runner, ThreadRunner) and notify is not None
+        self._calls = calls
+        self._worker = worker
+        self._done = done
+        self._locks = locks
+        self._losses = losses or LossTable()
+        self._notify = notify
+        self._warn = warn
+        self._board = board or OutputBoard()
+        self._is_here = isinstance(runner, ThreadRunner | InlineRunner)
+        self._works: dict[AttemptId, Work] = {}
+        self._batches: dict[AttemptId, BatchRun[Ended] | ProcessBatch | EngineBatch] = {}
+        """The batches in agentflow's own threads and processes and on engines, by the keys of their works."""
+        self._last: dict[int, Order] = {}
+        self._waits_lock = threading.Lock()
+        self._helper: Runner | None = None
+        self._alarms = Alarms()
+        self._gate = gate or AdmissionGate()
+        self._shipper = Shipper(calls.objects)
+        self._shared = SharedSlots(
+            runner, self.orders, self._alarms, worker=worker, clock=calls.clock, receive=self._receive
+        )
+        if isinstance(runner, ThreadRunner) and owned:
+            runner.share(self._gate.stack)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no function runs and no result is being stored, not even of an abandoned attempt."""
+        return not (self.orders or self._works)
+
+    @property
+    def queued(self) -> list[AttemptId]:
+        """The first attempts of the batches that are known to be waiting in the runner."""
+        runner = self.runner
+        if not isinstance(runner, ThreadRunner | ProcessRunner | ExecutorRunner):
+            return []
+        works = self._works.copy()
+        return [key for key, work in works.items() if runner.is_waiting(key) or work.waits_in_engine]
+
+    @property
+    def is_held_up(self) -> bool:
+        """Whether the user's executor starts none of the worker's calls, and one has waited for longer than its timeout."""
+        works = [each for each in self._works.copy().values() if each.is_wanted]
+        return {each.key for each in works} <= set(self.queued) and any(
+            each.waits_in_engine and each.stopwatch and each.stopwatch.is_held_up for each in works
+        )
+
+    def began_at(self, key: AttemptId) -> float:
+        """Return the `Work.began_at` of a batch or a single attempt; 0 once it has ended."""
+        return 0.0 if (work := self._works.get(key)) is None else work.began_at
+
+    def stack(self, attempt: AttemptId) -> Stack:
+        """Return where an attempt is. This may wait for its process, so do not call it on the loop."""
+        if (order := self.orders.get(attempt)) is None:
+            return OUTSIDE_CALL
+        here = stack_here(attempt, order.id, order)
+        if here is not OUTSIDE_CALL or self._is_here or self.in_threads:
+            return here
+        if not isinstance(self.runner, ProcessRunner):
+            return ON_EXECUTOR
+        process = self.runner.process_of(self._shared.loop_key(attempt) or order.batch or attempt)
+        try:
+            there: Stack | None = None if process is None else process.ask((attempt, order.id), ANSWER_SECS)
+        except TimeoutError:
+            return NO_ANSWER
+        return there or OUTSIDE_CALL
+
+    def start(self, given: Order | Sequence[Order]) -> None:
+        """Start an order or a batch. Completions are passed to `done`."""
+        returned, orders = self._calls.split((given,) if isinstance(given, Order) else given)
+        if returned:
+            self._done([(each.attempt, each) for each in returned])
+        if not self._is_here:  # a cached result is not worth the way to an executor
+            served, orders = self._calls.serve(orders)
+            if served:
+                self._done([(each.attempt, each) for each in served])
+            if not orders:
+                return
+        first, has_pipe = orders[0], isinstance(self.runner, ProcessRunner)
+        self.orders.update({order.attempt: order for order in orders})
+        is_wanted = functools.partial(self._is_wanted, first.attempt)
+        context = BatchContext(self._worker, self._board.pool, report_loss=self._receive, is_wanted=is_wanted)
+        work = self._works[first.attempt] = Work(orders, self.runner, self._calls, context, has_pipe=has_pipe)
+        if timeouts := {order.attempt: order.timeout for order in orders if order.timeout}:
+            work.stopwatch = Stopwatch(timeouts, self._alarms, self._calls.speed, self._expire)
+        try:
+            work.runner = self._runner_of(orders)
+            if first.locks:
+                self._lock_and_launch(work)
+            else:
+                self._launch(work, self._finish)
+        except Exception as error:
+            if not first.batch and not isinstance(error, StoreUnavailable | InputsLost):
+                self._forget(work)
+                self.orders.pop(first.attempt, None)
+                raise
+            self._finish(work.key, CallOutcome(None, error, now := self._calls.clock(), now))
+
+    def _runner_of(self, orders: Sequence[Order]) -> Runner:
+        if orders[0].slot:
+            return self._shared
+        if self._is_here or len(orders) > 1 or self._calls.is_user_call(orders[0]):
+            return self.runner
+        # The order only combines stored values, which need not leave this process for that.
+        if self._helper is None:
+            name = f"{getattr(self.runner, 'name', 'runner')}/here"
+            self._helper = ThreadRunner(name, 1, clock=self._calls.clock, capture=0)
+        return self._helper
+
+    def _launch(self, work: Work, ended: Done) -> None:
+        """Pass work to its runner. The branches differ only in where the arguments of an `Attempt` are resolved."""
+        key, first, runner = work.key, work.orders[0], work.runner
+        # A batch stores each result at once, but one that was computed after a lock was lost must be discarded.
+        is_batch = runner is self.runner and not first.locks
+        if is_batch and isinstance(runner, ThreadRunner):
+            table = self._calls.table_in_memory(first)
+            self._gate.start(self._worker, runner, work.orders, table, self._thread_batch(work), ended)
+        elif is_batch and self._is_here:
+            runner.start(key, self._thread_batch(work), ended)
+        elif is_batch and isinstance(runner, ProcessRunner):
+            batch = self._batches[key] = ProcessBatch(work, self._calls, self._shipper)
+            runner.start_prepared(key, batch.prepare, functools.partial(self._receive, batch=batch), ended)
+        elif self._is_here or self.in_threads or runner is self._helper:
+            runner.start(
+                key, functools.partial(self._perform, first, work.local_context(self._notify)), ended
+            )
+        elif isinstance(runner, ExecutorRunner) and runner.adapter is not None:
+            from agentflow.execution.engines.engine_batch import EngineBatch
+
+            sent = EngineBatch(work, runner.adapter, self._calls, self._board, self._report)
+            self._batches[key] = sent
+            runner.start(key, sent, ended)
+        else:  # the receiver cannot read the store
+            assert len(work.orders) == 1, "the masters give such a worker no batches"
+            pickled = getattr(self.runner, "pickles", False)
+            attempt = self._calls.attempt_of(first, work.sent_context(), pickled=pickled)
+            if isinstance(runner, ProcessRunner):
+                runner.start_prepared(key, lambda: attempt, self._receive, ended)
+            else:
+                runner.start(key, attempt, ended)
+
+    def _thread_batch(self, work: Work) -> Call:
+        """Return the call that runs a batch in one of agentflow's own threads."""
+        key, calls, context = work.key, self._calls, work.local_context(self._notify)
+        is_measured = (
+            len(work.orders) == 1 and captured_output.is_worker_process()
+        )  # see `ThreadRunner._perform`
+
+        def perform_and_check(
+            perform: Callable[..., CallOutcome], order: Order, given: HeldInputs | None
+        ) -> CallOutcome:
+            outcome = perform(order, given)
+            calls.check_code(order, outcome.finished - outcome.started, work.pending)
+            return outcome
+
+        def finish(order: Order, outcome: CallOutcome) -> tuple[Ended, bool]:
+            if is_measured:
+                outcome.peak_bytes = peak_meter().leave(outcome.finished - outcome.started)
+            completion = calls.complete(order, outcome, keep=work.is_wanted, pending=work.pending)
+            return completion, completion.has_value
+
+        def report(ends: list[Ended]) -> None:
+            self._report(work.published(ends))
+
+        batch = self._batches[key] = BatchRun(work.orders, finish, report, calls.max_result_bytes)
+
+        def run() -> list[Ended]:
+            work.began_at = calls.clock()
+            if len(work.orders) > 1 and calls.groups_small():
+                batch.collect_small(work.complete_small)
+            table = calls.table_in_memory(work.orders[0])
+            with batch_calls(
+                calls, work.orders, context, cpu_clock=THREAD_TIME, set_variables=self._take_slot
+            ) as perform:
+                if table is None or table.cache is not None:
+                    perform = functools.partial(perform_and_check, perform)
+                return batch.run(perform, self._alarms)
+
+        return run
+
+    def _perform(self, order: Order, context: BatchContext) -> Any:
+        self._take_slot(order)
+        enter(order, context.worker, context.pool, context.locked)
+        return self._calls.perform(order, None, context)
+
+    def _take_slot(self, order: Order) -> None:
+        self._last[threading.get_ident()] = order
+        set_slot(self, order)
+
+    def _is_wanted(self, key: AttemptId) -> bool:
+        work = self._works.get(key)
+        return work is not None and work.is_wanted
+
+    def _receive(self, message: Any, batch: ProcessBatch | None = None) -> None:
+        """Handle a message from a running batch."""
+        if type(message) is Marked:
+            if (work := self._works.get(message.key)) is not None and work.stopwatch is not None:
+                work.stopwatch.mark(message.attempt)
+        elif type(message) is LostTime:
+            order = self.orders.get(message.attempt)
+            # The copy of an argument that only this task receives cannot be avoided.
+            if order is not None and (message.losses.turn_secs or self._calls.shares_arguments(order)):
+                self._losses.add(order.run, message.losses)
+        elif type(message) is list and batch is not None:  # the batch was cut short
+            self._report(batch.receive(message))
+        elif self._notify is not None:
+            self._notify(message)
+
+    def _finish(self, key: int, outcome: CallOutcome) -> None:
+        """Report what is left of some work, given the outcome of the runner's call."""
+        work, batch = self._works.get(key), self._batches.get(key)
+        if work is None:  # it was withdrawn while its lock thread was about to report it
+            return
+        completions: Sequence[Ended]
+        if batch is not None and not isinstance(batch, BatchRun):
+            completions = batch.finish(outcome)
+        elif batch is not None and outcome.error is None:
+            completions = outcome.value
+        else:
+            completions = work.complete_rest(
+                [each for each in work.orders if each.attempt in self.orders], outcome
+            )
+        completions = work.published(completions)
+        self._forget(work)
+        self._report(completions)
+        if batch is None and not work.is_wanted:
+            # The masters will not store its output, and the next task may reuse its buffer. Refreshing for each
+            # task of a cancelled shared slot would take quadratic time.
+            self._board.keep(key, outcome.stdout, refresh=work.runner is not self._shared)
+        elif not self._is_here:
+            self._board.tidy()
+
+    def _report(self, completions: Sequence[Ended]) -> None:
+        """Report the completions of the attempts that have not been withdrawn."""
+        orders = self.orders
+        ends: list[tuple[AttemptId, Ended]] = []
+        for each in completions:
+            attempts = each.attempts if type(each) is CompletedRange else (each.attempt,)
+            ends += [
+                (order.attempt, each)
+                for order in map(orders.pop, attempts, repeat(None))
+                if order is not None
+            ]
+        for attempt, _ in ends if self.overdue else ():
+            self.overdue.pop(attempt, None)
+        if ends:
+            self._done(ends)
+
+    def _forget(self, work: Work) -> None:
+        if self._works.pop(work.key, None) is not None:
+            self._batches.pop(work.key, None)
+            work.close()
+            if work.orders[0].is_capped and self._notify is not None:
+                self._notify(Exited(work.key))
+
+    # --- waiting for runs ---------------------------------------------------------------------------------
+
+    def lend(self, attempt: AttemptId, run: RunId) -> None:
+        """Free the slot of an attempt that is waiting for a run, by starting a replacement for its thread."""
+        with self._waits_lock:
+            waits = self.waits.setdefault(attempt, [])
+            waits.append(run)
+            is_first = len(waits) == 1
+        if is_first and self.lends and (order := self.orders.get(attempt)) is not None:
+            assert self._notify is not None, "implied by self.lends"
+            batch = self._batches.get(order.batch)
+            if isinstance(batch, BatchRun):
+                batch.cut()  # the awaited run may depend on later tasks of this batch
+            self._gate.leave(order.batch or attempt)
+            if order.slot:
+                self._shared.lend(attempt)
+            else:
+                self.runner.replace(order.batch or attempt)
+            self._notify(Wait(attempt, run))
+
+    def is_of(self, calls: object) -> bool:
+        """Return whether this worker belongs to the cluster with this `CallRunner`."""
+        return self._calls.is_same_cluster(calls)
+
+    def take_back(self, attempt: AttemptId, run: RunId) -> None:
+        """End a wait. After its last one, an attempt runs alongside any task that has taken its slot in the meantime."""
+        with self._waits_lock:
+            waits = self.waits[attempt]
+            waits.remove(run)
+            if not waits:
+                del self.waits[attempt]
+            if self.lends and attempt in self.orders:
+                assert self._notify is not None, "implied by self.lends"
+                self._notify(Wait(attempt, *waits[:1]))
+
+    # --- locks --------------------------------------------------------------------------------------------
+
+    def _lock_and_launch(self, work: Work) -> None:
+        """Acquire an order's locks and then start it. Acquiring may block, so it uses a separate thread."""
+        attempt, order = work.key, work.orders[0]
+        if self._locks is None:
+            raise InvalidConfig(f"{order.id!r} declares locks, and {self._worker} has no lock database")
+
+        def begin(held: Mapping[str, BlockingLock], ended: Callable[[CallOutcome], None]) -> None:
+            work.context = msgspec.structs.replace(
+                work.context, locked=CurrentTask(order, self._worker, held)
+            )
+            self._launch(work, lambda key, outcome: ended(outcome))
+
+        def stop() -> None:
+            left = work.runner.replace(attempt)
+            if left is not None:
+                fact = "%r of %s lost its lock but still runs in %s, which cannot be stopped from outside"
+                _log.warning(
+                    fact, order.id, order.run, left, extra={"node": self._worker, "attempt": attempt}
+                )
+
+        def notify(outcome: CallOutcome | LockHeld) -> None:
+            if isinstance(outcome, CallOutcome):
+                self._finish(attempt, outcome)
+            else:
+                self._forget(work)
+                self.orders.pop(attempt, None)
+                self._done([(attempt, outcome)])
+
+        def gone() -> None:
+            self.locked.pop(attempt, None)
+
+        locked = self.locked[attempt] = LockedWork(
+            self._locks,
+            self._worker,
+            order,
+            begin=begin,
+            stop=stop,
+            done=notify,
+            gone=gone,
+            clock=self._calls.clock,
+        )
+        locked.start()
+
+    # --- giving attempts up -------------------------------------------------------------------------------
+
+    def recall(self, key: AttemptId) -> None:
+        """Return the orders of some work that have not started. A call that has started is left to finish."""
+        work, batch = self._works.get(key), self._batches.get(key)
+        if work is None or not isinstance(batch, BatchRun | ProcessBatch) or not work.is_wanted:
+            return
+        if work.runner.abandon(key):
+            self._forget(work)
+            self._gate.leave(key)
+            self._report(self._calls.give_back(work.orders))
+        elif len(work.orders) > 1:
+            batch.recall()
+
+    def _expire(self, attempt: AttemptId, taken_secs: float) -> None:
+        """Report that an attempt has exceeded its timeout, and stop it. The others of its batch use up no retry."""
+        order = self.orders.get(attempt)
+        work = None if order is None else self._works.get(order.batch or attempt)
+        if order is None or work is None or not work.is_wanted:
+            return
+        batch, now = self._batches.get(work.key), self._calls.clock()
+        if isinstance(batch, BatchRun) and batch.cut() != attempt:  # it has ended this very moment
+            return
+        error = CallTimedOut(f"no result within {order.timeout:g} s")
+        outcome = CallOutcome(None, error, now - taken_secs, now)
+        if isinstance(batch, ProcessBatch):
+            # The slot's thread reports it, after any results that are still in the pipe.
+            work.expired[attempt] = outcome
+            work.runner.replace(work.key)
+            return
+        completion: Completion | None
+        if batch is None or isinstance(batch, BatchRun):
+            completion = work.complete(order, outcome)
+        else:
+            completion = batch.expire(attempt, outcome)
+        if completion is not None:
+            # Report first: the worker accepts one completion, and stopping the call produces another.
+            self._done([(attempt, completion)])
+            self._shared.note_timeout(attempt)
+            self.abandon(attempt, has_timed_out=True)
+
+    def abandon(self, attempt: AttemptId, *, has_timed_out: bool = False) -> None:
+        """Withdraw an attempt if it is queued; otherwise stop it if possible, and discard its result.
+
+        The control plane reassigns the slot immediately, so a thread that cannot be stopped is replaced.
+        """
+        order = self.orders.get(attempt)  # the attempt may finish on its own thread at any moment
+        work = None if order is None else self._works.get(order.batch or attempt)
+        if order is None or work is None or self._cancel(work) != attempt:
+            self.orders.pop(attempt, None)
+            return
+        if not order.slot:  # a cancelled coroutine returns its output
+            self._board.refresh_own()
+        self.overdue[attempt] = f"{order.id!r} of {order.run} (try {order.number} on {self._worker})"
+        place = work.runner.replace(work.key)
+        if place is None or attempt not in self.orders:
+            self.overdue.pop(attempt, None)
+        else:
+            self._warn(order, place, has_timed_out)
+
+    def _cancel(self, work: Work) -> AttemptId | None:
+        """Start no more of some work. Return the attempt that may be running, if any."""
+        work.is_wanted = False
+        work.close()
+        batch, locked = self._batches.get(work.key), self.locked.get(work.key)
+        if (locked is not None and locked.take_back()) or work.runner.abandon(work.key):
+            self._forget(work)
+            self._gate.leave(work.key)
+            if locked is not None:
+                locked.withdraw()
+            return None
+        if isinstance(batch, BatchRun):
+            running = batch.cancel()
+            self._gate.leave(work.key)
+            return running
+        return work.key if batch is None else batch.running
+
+    def forsake(self) -> None:
+        """Stop renewing the worker's locks without releasing them, because the worker has died."""
+        for work in list(self.locked.values()):
+            work.forsake()
+
+    def end(self, timeout_secs: float) -> list[str]:
+        """Withdraw unstarted attempts, close the runner, and return the names of the tasks still running."""
+        for work in list(self._works.values()):
+            self._cancel(work)
+        self._alarms.close()
+        self._shared.close(timeout_secs)
+        left = self.runner.close(timeout_secs) if self.owned else []
+        if self._helper is not None:
+            left += self._helper.close(timeout_secs)
+        waiting = list(self.locked.values())
+        self.forsake()  # tasks that are still running keep their locks until the leases expire
+        for locked in waiting:
+            locked.join(timeout_secs + 1.0)
+        return [self._described(name) for name in left]
+
+    def _described(self, name: str) -> str:
+        idents = [each.ident for each in threading.enumerate() if each.name == name]
+        order = self._last.get(idents[0] or 0) if idents else None
+        return name if order is None else f"{order.id!r} of {order.run} (in thread {name})"

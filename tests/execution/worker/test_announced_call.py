@@ -1,0 +1,34 @@
+"""When a rate-limited call tells its worker that it has begun."""
+
+import asyncio
+import functools
+
+from agentflow.core.nodes.messages import Order
+from agentflow.core.nodes.worker import Called
+from agentflow.execution.worker.attempt import Attempt, BatchContext
+from agentflow.executors import perform
+
+
+def announced(fn, events):
+    return Attempt(
+        functools.partial(fn), Order(7, "run-1", 0, "t", 1, ""), BatchContext(announce=events.append)
+    ).run
+
+
+def test_a_function_is_announced_before_it_runs():
+    events = []
+    perform(announced(lambda: events.append("runs"), events))
+    assert events == [Called(7), "runs"]
+
+
+def test_a_coroutine_is_announced_only_after_it_has_stopped_blocking_its_loop():
+    events = []
+
+    async def fetch():
+        events.append("imports")
+        await asyncio.sleep(0)
+        events.append("resumes")
+        return 200
+
+    assert perform(announced(fetch, events)).value == 200
+    assert events == ["imports", Called(7), "resumes"]

@@ -1,0 +1,96 @@
+"""The orders of one slot, run one after another: what is stored, what is handed on, and what is returned."""
+
+import numpy as np
+
+from agentflow.core.control.batching import LARGE_BYTES
+from agentflow.core.nodes.messages import Order
+from agentflow.execution.worker.batch_run import BatchRun
+from agentflow.execution.worker.call_runner import OrderReturned, Unstored
+from agentflow.executors.base import perform
+
+
+class Chain:
+    """A batch of functions, each of which is the last reader of the result before it."""
+
+    def __init__(self, *functions):
+        self.functions, self.stored, self.reported = functions, {}, []
+        orders = [
+            Order(
+                i,
+                "run-1",
+                i,
+                f"t{i}",
+                1,
+                "",
+                call=i,
+                inputs=((i - 1, i - 1),) if i else (),
+                last=(i - 1,) if i else (),
+            )
+            for i in range(len(functions))
+        ]
+        self.batch = BatchRun(orders, self.finish, self.reported.extend)
+
+    def perform(self, order, given):
+        inputs = [
+            given.pop(each).lend() if each in given else self.stored[each].lend() for _, each in order.inputs
+        ]
+        return perform(lambda: self.functions[order.call](*inputs))
+
+    def finish(self, order, outcome):
+        if outcome.error is not None:
+            return "returned" if isinstance(outcome.error, OrderReturned) else "failed", False
+        if isinstance(outcome.value, Unstored):
+            return "unstored", True
+        self.stored[order.attempt] = outcome.value
+        return "stored", True
+
+    def run(self):
+        return self.batch.run(self.perform)
+
+
+def large():
+    return np.ones(LARGE_BYTES)
+
+
+def test_a_large_value_reaches_its_last_reader_without_the_store():
+    assert Chain(large, abs, abs).run() == ["unstored", "unstored", "stored"]
+
+
+def test_the_input_of_a_reader_that_fails_is_stored_as_it_was():
+    chain = Chain(large, lambda array: array.fill(7) or 1 / 0)
+    assert chain.run() == ["stored", "failed"]
+    assert chain.stored[0].lend().max() == 1
+
+
+def test_a_value_that_its_task_still_refers_to_is_copied_for_the_reader():
+    mine = large()
+    assert Chain(lambda: mine, lambda array: array.fill(7)).run() == ["unstored", "stored"]
+    assert mine.max() == 1
+
+
+def test_the_readers_of_a_task_that_failed_are_returned():
+    assert Chain(lambda: 1 / 0, abs, abs).run() == ["failed", "returned", "returned"]
+
+
+def test_a_batch_that_is_cut_reports_what_has_ended_and_stores_what_is_still_needed():
+    def slow(array):
+        chain.batch.cut()
+        return array
+
+    chain = Chain(large, slow, np.sum)
+    assert chain.run() == ["stored"]
+    assert chain.reported == ["stored", "returned"]
+    assert list(chain.stored) == [0, 1]
+
+
+def test_a_cancelled_batch_starts_nothing_more_and_names_what_runs():
+    running = []
+    chain = Chain(large, lambda array: running.append(chain.batch.cancel()), running.append)
+    chain.run()
+    assert running == [1]
+
+
+def test_a_recalled_batch_finishes_its_call_and_returns_the_rest():
+    chain = Chain(lambda: chain.batch.recall(), repr, repr)
+    assert chain.run() == ["stored"]
+    assert chain.reported == ["returned", "returned"]
