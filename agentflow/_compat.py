@@ -67,7 +67,7 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
         "milliseconds": "agentflow.agents.outbox.milliseconds",
     },
     "agentflow.cluster.current": "agentflow.execution.task_context.current_task",
-    "agentflow.cluster.deploy": "agentflow.deploy",
+    "agentflow.cluster.deploy": "agentflow.backends",
     "agentflow.cluster.explaining": "agentflow.observe.explaining",
     "agentflow.cluster.explaining.letters": "agentflow.observe.explaining.messages",
     "agentflow.cluster.explaining.nodes": "agentflow.observe.explaining.cluster_health",

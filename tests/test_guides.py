@@ -38,7 +38,7 @@ def defined_names():
         "execution.cache",
         "execution.cache.fingerprints",
         "execution.cache.observing",
-        "deploy",
+        "backends",
         "observe.tables",
         "remote",
         "backup",

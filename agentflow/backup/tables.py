@@ -16,12 +16,12 @@ from typing import Final
 
 import msgspec
 
+from agentflow.backends.masters import master_config
 from agentflow.core.control.identity import Incarnation
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.snapshot import replayed
 from agentflow.core.raft.quorum import WON, joint_vote_result
 from agentflow.core.raft.report import RaftReport
-from agentflow.deploy.masters import master_config
 from agentflow.errors import AgentflowError, NoQuorum, NoResponders, Refused, StorageFailed
 from agentflow.ids import Index, NodeId, Term
 from agentflow.remote.defaults import HEALTH, raft_config

@@ -375,8 +375,8 @@ def worker(
     log_json: Annotated[bool, _LOG_JSON] = False,
 ) -> int:
     """Run a worker of a cluster on several machines."""
-    from agentflow.deploy.checks import slots_of
-    from agentflow.deploy.worker_spec import WorkerSpec
+    from agentflow.backends.checks import slots_of
+    from agentflow.backends.worker_spec import WorkerSpec
     from agentflow.server.standalone import run_worker
     from agentflow.transport.tcp.addresses import read_address, read_addresses
 

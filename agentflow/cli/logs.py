@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from agentflow._util.text import visible, visible_lines
+from agentflow.backends.backend import BackendView
 from agentflow.cli.operate import with_cluster
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.cluster import Cluster
 from agentflow.core.control.runs import RunState
-from agentflow.deploy.backend import BackendView
 from agentflow.errors import NoSuchTask
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.observe.tables.rows import final_output

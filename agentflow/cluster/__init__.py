@@ -17,7 +17,7 @@ about a hundred files.
 3. `run_manager`: `RunManager.submit` puts the functions and arguments into the object store, and returns a `Run`.
 4. `agentflow.execution.submission.compile`: `compile_flow` splits the workflow into those calls and a `SubmitRun` command.
 5. `commands`: `Commands.send` sends the command and blocks until a majority of the masters has stored it.
-6. `agentflow.deploy.realtime_backend`: `RealtimeBackend.ask` hands it to the client node on the cluster's loop.
+6. `agentflow.backends.realtime_backend`: `RealtimeBackend.ask` hands it to the client node on the cluster's loop.
 7. `agentflow.core.nodes.client`: `Client` finds the leader, retries, and follows the new run.
 8. `agentflow.core.control.plane`: `Plane.apply` adds the run and assigns its tasks to workers.
 9. `agentflow.execution.worker.call_runner`: `CallRunner` calls the function on a worker and stores its result.

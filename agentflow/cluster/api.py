@@ -15,6 +15,10 @@ from agentflow._util.result_type import Result_co
 from agentflow._util.speed_changes import SpeedChange
 from agentflow._util.suggestions import SuggestsNames
 from agentflow._util.views import Watchable
+from agentflow.backends.backend import Backend, BackendView
+from agentflow.backends.checks import check_readable, checked_timeout
+from agentflow.backends.custom_nodes import check_factory
+from agentflow.backends.telemetry import Telemetry
 from agentflow.check import History
 from agentflow.check.node_history import history_of_trace
 from agentflow.cluster.commands import Commands
@@ -41,10 +45,6 @@ from agentflow.core.scheduling import QueueStats, Workflow
 from agentflow.core.scheduling.task_options import implemented_by
 from agentflow.core.scheduling.tasks import PriorityLike, TaskPriority
 from agentflow.core.scheduling.workflow import TaskFunction
-from agentflow.deploy.backend import Backend, BackendView
-from agentflow.deploy.checks import check_readable, checked_timeout
-from agentflow.deploy.custom_nodes import check_factory
-from agentflow.deploy.telemetry import Telemetry
 from agentflow.errors import InvalidConfig, TimedOut
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.submission.compile import Keep

@@ -13,6 +13,8 @@ from typing import Any, Final
 
 from agentflow._util.views import find
 from agentflow.agents.mail_facts import mail_facts
+from agentflow.backends.backend import Backend
+from agentflow.backends.deployment import Deployment
 from agentflow.check import (
     History,
     Operation,
@@ -32,8 +34,6 @@ from agentflow.check.shared_state import warn_of_sharing
 from agentflow.check.verdict import Outcome, Reproduction
 from agentflow.core.control.snapshot import load, save
 from agentflow.core.record import Record, without_messages
-from agentflow.deploy.backend import Backend
-from agentflow.deploy.deployment import Deployment
 from agentflow.ids import Index, NodeId
 from agentflow.observe.status.spacetime import BEGINNING
 from agentflow.runtime.trace import Trace

@@ -21,6 +21,10 @@ from agentflow._util.system.forks import in_children
 from agentflow._util.system.paths import path_of
 from agentflow._util.text import plural
 from agentflow._util.views import ended
+from agentflow.backends.checks import checked_timeout, checked_type
+from agentflow.backends.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
+from agentflow.backends.realtime_backend import LeftRunning, RealtimeBackend
+from agentflow.backends.worker_spec import MASTERS, MAX_TASKS, SEED, WORKERS
 from agentflow.check import Verdict
 from agentflow.check.decisions import checked_decisions
 from agentflow.cluster.api import ClusterAPI
@@ -37,10 +41,6 @@ from agentflow.cluster.suggestions import ARGUMENTS_OF_SHUTDOWN
 from agentflow.cluster.unattended import report_dropped, report_dropped_futures, report_unread
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig, Workflow
-from agentflow.deploy.checks import checked_timeout, checked_type
-from agentflow.deploy.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
-from agentflow.deploy.realtime_backend import LeftRunning, RealtimeBackend
-from agentflow.deploy.worker_spec import MASTERS, MAX_TASKS, SEED, WORKERS
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.task_context.initializer import initializer_of

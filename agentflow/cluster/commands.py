@@ -7,9 +7,9 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from agentflow._util import validate
+from agentflow.backends.backend import Backend, Callback
 from agentflow.core.control.commands import ClientCommand, SubmitRun
 from agentflow.core.nodes.client import Command
-from agentflow.deploy.backend import Backend, Callback
 from agentflow.errors import Refused, TimedOut, Unknown
 from agentflow.ids import NodeId
 from agentflow.runtime.wait import OneTimeGate

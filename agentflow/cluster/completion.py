@@ -15,6 +15,8 @@ from agentflow._util.short_tracebacks import ends_at_caller, iterates_to_caller
 from agentflow._util.suggestions import SuggestsNames, suggests_arguments
 from agentflow._util.system.forks import free_in_children
 from agentflow._util.text import a_kind, plural
+from agentflow.backends.backend import Backend
+from agentflow.backends.checks import checked_timeout
 from agentflow.cluster.run import Run, cluster_of, exception_among, note_interrupt, progress_of
 from agentflow.cluster.run_items import is_in_chunks, only_map
 from agentflow.cluster.suggestions import ARGUMENTS_OF_AS_COMPLETED, OF_AS_COMPLETED
@@ -23,8 +25,6 @@ from agentflow.cluster.task_waits import waiting_for_part
 from agentflow.cluster.unattended import SHOWN_RUNS
 from agentflow.core.control.runs import SETTLED
 from agentflow.core.scheduling.handles import RunOutput
-from agentflow.deploy.backend import Backend
-from agentflow.deploy.checks import checked_timeout
 from agentflow.errors import InvalidConfig, TimedOut
 from agentflow.ids import TaskId
 from agentflow.observe.diagnosis import diagnose_run

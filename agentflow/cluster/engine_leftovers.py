@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, NamedTuple
 
-from agentflow.deploy.realtime_backend import RealtimeBackend
+from agentflow.backends.realtime_backend import RealtimeBackend
 from agentflow.errors import ObjectLost
 from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId, RunId

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from agentflow._util.system.forks import free_in_children
+from agentflow.backends.backend import Backend
 from agentflow.cluster.call_window import CallWindow
 from agentflow.cluster.results import ResultReader, raised_by
 from agentflow.cluster.run import Run, progress_of
@@ -24,7 +25,6 @@ from agentflow.cluster.task_output import OutputLimit, TaskOutput, wait_showing
 from agentflow.cluster.task_waits import waiting_for_part
 from agentflow.core.control.runs import SETTLED
 from agentflow.core.scheduling.task_options import OPTIONS, GivenOptions
-from agentflow.deploy.backend import Backend
 from agentflow.errors import (
     AgentflowError,
     Closed,

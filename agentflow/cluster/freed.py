@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from agentflow.backends.backend import Backend
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.core.control.added_tasks import origin_of
 from agentflow.core.control.commands import FIRST_CACHED
@@ -31,7 +32,6 @@ from agentflow.core.control.runs import SETTLED, RunState, StateCode
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Workflow
-from agentflow.deploy.backend import Backend
 from agentflow.errors import AgentflowError, Closed, ObjectLost, Refused, TimedOut
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from agentflow._util.live_handles import LiveHandle, has_handles
+from agentflow.backends.backend import Backend
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling import MapHandle, TaskHandle
-from agentflow.deploy.backend import Backend
 from agentflow.errors import Unpicklable
 from agentflow.execution.engines.future_arguments import FutureArgument, future_types
 from agentflow.execution.submission.compile import CallTable

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Generic, Protocol, TypeVar
 
 from agentflow._util.views import Viewable
+from agentflow.backends.backend import Backend, BackendView
 from agentflow.core.raft import RaftStatus
-from agentflow.deploy.backend import Backend, BackendView
 from agentflow.errors import NoSuchNode, Refused
 from agentflow.ids import NodeId
 from agentflow.runtime.wait import OneTimeGate, Waitable

@@ -11,9 +11,9 @@ from collections.abc import Container
 from typing import Any, Final
 
 from agentflow._util.views import at_end
+from agentflow.backends.backend import BackendView
+from agentflow.backends.waiting import Reason
 from agentflow.core.control.runs import StateCode
-from agentflow.deploy.backend import BackendView
-from agentflow.deploy.waiting import Reason
 from agentflow.ids import RunId
 from agentflow.introspection.cells import current_kernel
 from agentflow.observe.waits import waits_now

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from agentflow._util.live_handles import LiveHandle, register_handle
+from agentflow.backends.checks import check_readable
+from agentflow.backends.realtime_backend import RealtimeBackend
 from agentflow.cluster.commands import Commands
 from agentflow.core.control.commands import KeyCas, KeyGet, KeySet
-from agentflow.deploy.checks import check_readable
-from agentflow.deploy.realtime_backend import RealtimeBackend
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.observing.patches import note_handle_use
 from agentflow.serialization.pickling import REDUCERS_BY_TYPE

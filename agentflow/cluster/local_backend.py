@@ -16,13 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from agentflow._util.system.forks import ForkGuard
 from agentflow._util.text import plural
-from agentflow.core.control.commands import TaskOptions
-from agentflow.core.control.placement import demand_of, new_worker_state
-from agentflow.core.nodes.worker import Worker
-from agentflow.core.raft import RaftConfig
-from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.core.topology import checked_topology
-from agentflow.deploy.checks import (
+from agentflow.backends.checks import (
     check_has_masters,
     check_setting_types,
     checked_bytes,
@@ -32,14 +26,20 @@ from agentflow.deploy.checks import (
     checked_type,
     worker_specs,
 )
-from agentflow.deploy.custom_nodes import NodeFactory, checked_nodes
-from agentflow.deploy.deployment import Deployment
-from agentflow.deploy.engine_slots import EngineSlots
-from agentflow.deploy.extra_slots import ExtraSlots
-from agentflow.deploy.masters import ignore_reply
-from agentflow.deploy.realtime_backend import RealtimeBackend, display_name
-from agentflow.deploy.telemetry import LocalTelemetry, Telemetry
-from agentflow.deploy.worker_spec import MAX_TASKS, Default, WorkerSpec
+from agentflow.backends.custom_nodes import NodeFactory, checked_nodes
+from agentflow.backends.deployment import Deployment
+from agentflow.backends.engine_slots import EngineSlots
+from agentflow.backends.extra_slots import ExtraSlots
+from agentflow.backends.masters import ignore_reply
+from agentflow.backends.realtime_backend import RealtimeBackend, display_name
+from agentflow.backends.telemetry import LocalTelemetry, Telemetry
+from agentflow.backends.worker_spec import MAX_TASKS, Default, WorkerSpec
+from agentflow.core.control.commands import TaskOptions
+from agentflow.core.control.placement import demand_of, new_worker_state
+from agentflow.core.nodes.worker import Worker
+from agentflow.core.raft import RaftConfig
+from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.core.topology import checked_topology
 from agentflow.errors import InvalidConfig, TimedOut
 from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.submission.compile import CallTable

@@ -10,16 +10,16 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final, Protocol
 
 from agentflow._util.numeric import seconds, whole
+from agentflow.backends.backend import Backend
+from agentflow.backends.checks import checked_spec, checked_type, following, slots_of
+from agentflow.backends.custom_nodes import as_defined_now
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.cluster.commands import Commands
 from agentflow.core.control.commands import DrainWorker, MarkUnhealthy, RemoveWorker, ResumeWorker
 from agentflow.core.control.placement import new_worker_state
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.messages import sendable
 from agentflow.core.topology import naming_hint
-from agentflow.deploy.backend import Backend
-from agentflow.deploy.checks import checked_spec, checked_type, following, slots_of
-from agentflow.deploy.custom_nodes import as_defined_now
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig, NoSuchNode, Refused, TimedOut
 from agentflow.ids import CLIENT, NodeId, TaskId
 

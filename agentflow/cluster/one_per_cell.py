@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from agentflow._util.numeric import whole
 from agentflow._util.suggestions import unexpected
 from agentflow._util.system.forks import free_in_children, in_children
+from agentflow.backends.realtime_backend import RealtimeBackend
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.retention import KEPT_BYTES_ON_DISK
 from agentflow.cluster.suggestions import ARGUMENTS_OF_CLUSTER
-from agentflow.deploy.realtime_backend import RealtimeBackend
 from agentflow.errors import AgentflowError, Refused
 from agentflow.errors.tracebacks import without_ours
 from agentflow.introspection.cells import current_cell

@@ -18,9 +18,9 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from agentflow._util.clock import Clock
 from agentflow._util.system.forks import free_in_children
+from agentflow.backends.checks import checked_timeout
 from agentflow.core.scheduling.queue import TaskQueue
 from agentflow.core.scheduling.tasks import TaskNode
-from agentflow.deploy.checks import checked_timeout
 from agentflow.errors import TimedOut
 
 P = ParamSpec("P")

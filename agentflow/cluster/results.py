@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Protocol
 
+from agentflow.backends.checks import checked_timeout
 from agentflow.cluster.freed import freed_error, restore, restored_id
 from agentflow.cluster.root_causes import RootCauses, recorded_root
 from agentflow.cluster.run_progress import RunProgress
@@ -20,7 +21,6 @@ from agentflow.cluster.task_output import wait_showing
 from agentflow.cluster.task_waits import waiting_for_part
 from agentflow.core.control.rules import RULES
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.deploy.checks import checked_timeout
 from agentflow.errors import (
     NoQuorum,
     ObjectLost,

@@ -22,6 +22,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from agentflow._util.system.forks import free_in_children
 from agentflow._util.system.garbage import CyclicGarbage
+from agentflow.backends.checks import checked_bytes
+from agentflow.backends.realtime_backend import RealtimeBackend
+from agentflow.backends.worker_spec import Default
 from agentflow.cluster.engine_leftovers import EngineLeftovers, Leftover
 from agentflow.cluster.freed import FIRST_RESTORED, stored_attempts
 from agentflow.cluster.run import Run, progress_of
@@ -36,9 +39,6 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.handles import RunOutput
 from agentflow.core.scheduling.workflow import calls_in, outline
-from agentflow.deploy.checks import checked_bytes
-from agentflow.deploy.realtime_backend import RealtimeBackend
-from agentflow.deploy.worker_spec import Default
 from agentflow.errors import InvalidConfig
 from agentflow.ids import CLIENT, AttemptId, RunId
 from agentflow.objects.base import Key, ObjectStore

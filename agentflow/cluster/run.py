@@ -17,6 +17,8 @@ from agentflow._util.short_tracebacks import errors_end_at_caller, iterates_to_c
 from agentflow._util.suggestions import SuggestsNames
 from agentflow._util.text import plural
 from agentflow._util.views import Watchable, find
+from agentflow.backends.backend import Backend
+from agentflow.backends.checks import checked_timeout
 from agentflow.cluster.like_futures import WENT_TO_FUNCTION, Waiters, read_outcome
 from agentflow.cluster.results import COMPLETED, ResultReader, ResultSource, wait_for
 from agentflow.cluster.run_items import (
@@ -38,8 +40,6 @@ from agentflow.core.origin import Origin
 from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow
 from agentflow.core.scheduling.handles import HasOutput, RunOutput, item_ids
 from agentflow.core.scheduling.tasks import PriorityLike, TaskPriority
-from agentflow.deploy.backend import Backend
-from agentflow.deploy.checks import checked_timeout
 from agentflow.errors import (
     InvalidConfig,
     NoSuchTask,

@@ -14,6 +14,8 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from agentflow._util.system.garbage import CollectionWatcher
+from agentflow.backends.backend import Backend
+from agentflow.backends.checks import check_readable
 from agentflow.cluster.cache import Cache, key_maker_of
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.freed import call_here, freed_error, restore, restore_sources, with_restored
@@ -45,8 +47,6 @@ from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.tasks import TaskPriority
-from agentflow.deploy.backend import Backend
-from agentflow.deploy.checks import check_readable
 from agentflow.errors import (
     AgentflowError,
     InvalidConfig,

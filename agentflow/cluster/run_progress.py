@@ -15,11 +15,11 @@ from typing import Any
 
 from agentflow._util.system.forks import free_in_children
 from agentflow._util.text import plural
+from agentflow.backends.backend import Backend
 from agentflow.cluster.task_output import TaskOutput
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.nodes.messages import Progress, TaskFailure
 from agentflow.core.scheduling import Workflow
-from agentflow.deploy.backend import Backend
 from agentflow.errors import AgentflowError, Closed, NoSuchTask
 from agentflow.execution.cache.unchanged import CodeMarks
 from agentflow.execution.submission.definitions import Definitions

@@ -6,9 +6,9 @@ import logging
 from collections import Counter
 
 from agentflow._util.text import plural
+from agentflow.backends.backend import Backend
+from agentflow.backends.extra_slots import MAX_THREADS
 from agentflow.core.control.commands import Cap, SubmitRun
-from agentflow.deploy.backend import Backend
-from agentflow.deploy.extra_slots import MAX_THREADS
 from agentflow.executors.adapters.base import MAX_DEPTH
 
 __all__ = ["SlotShortage", "count_slots"]

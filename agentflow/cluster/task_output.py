@@ -20,9 +20,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from agentflow._util.system.forks import free_in_children
+from agentflow.backends.backend import Backend
 from agentflow.core.control.commands import TaskWarning
 from agentflow.core.nodes.messages import PRINTED_CHARS, Printed, Progress
-from agentflow.deploy.backend import Backend
 from agentflow.ids import AttemptId, RunId
 from agentflow.introspection.cells import is_notebook, variable_of
 from agentflow.observe.status.clusters import within

@@ -12,8 +12,8 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Final
 
+from agentflow.backends.backend import Backend
 from agentflow.core.control.handover import may_resume
-from agentflow.deploy.backend import Backend
 from agentflow.execution.worker.slot_lending import capped_attempt_here, lending
 from agentflow.ids import RunId
 

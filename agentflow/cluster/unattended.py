@@ -16,6 +16,8 @@ from collections.abc import Iterable
 from typing import Final, Protocol
 
 from agentflow._util.text import plural
+from agentflow.backends.masters import ignore_reply
+from agentflow.backends.realtime_backend import RealtimeBackend
 from agentflow.cluster.run_items import final_map, final_tasks, is_in_chunks
 from agentflow.cluster.run_progress import RunProgress
 from agentflow.cluster.task_errors import reason_of
@@ -23,8 +25,6 @@ from agentflow.core.control.commands import CancelRun
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.nodes.client import Command
 from agentflow.core.scheduling.handles import item_ids
-from agentflow.deploy.masters import ignore_reply
-from agentflow.deploy.realtime_backend import RealtimeBackend
 from agentflow.ids import CLIENT, RunId
 from agentflow.introspection.cells import variable_of
 

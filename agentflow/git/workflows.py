@@ -11,9 +11,9 @@ import zipfile
 from collections.abc import Mapping
 from typing import Any, Final
 
+from agentflow.backends.checks import checked_timeout
 from agentflow.core.origin import Origin
 from agentflow.core.scheduling import Workflow
-from agentflow.deploy.checks import checked_timeout
 from agentflow.errors import InvalidConfig
 from agentflow.git.addresses import checked_path, checked_ref, read_url
 from agentflow.git.commits import Commit, read_commit

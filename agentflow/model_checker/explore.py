@@ -10,13 +10,13 @@ from typing import Any, Final
 
 from agentflow._util import validate
 from agentflow._util.short_tracebacks import ends_at_caller
+from agentflow.backends.checks import checked_seed
+from agentflow.backends.custom_nodes import checked_nodes
 from agentflow.check.decisions import checked_decisions, decision_properties
 from agentflow.check.properties import Property, property_of
 from agentflow.check.state import State
 from agentflow.core.system_model import checked_system, listed_names
 from agentflow.core.topology import checked_topology, naming_hint
-from agentflow.deploy.checks import checked_seed
-from agentflow.deploy.custom_nodes import checked_nodes
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.introspection.late_annotations import signature_of

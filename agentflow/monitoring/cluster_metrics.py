@@ -13,7 +13,7 @@ from typing import Final
 from tornado.web import Application
 
 from agentflow._util.views import at_end
-from agentflow.deploy.realtime_backend import RealtimeBackend
+from agentflow.backends.realtime_backend import RealtimeBackend
 from agentflow.ids import NodeId
 from agentflow.monitoring.meter import Meter
 from agentflow.monitoring.metrics import MetricsPage, text_of

@@ -13,13 +13,13 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Final, TypeVar
 
 from agentflow._util.system.forks import free_in_children
+from agentflow.backends.waiting import Account
 from agentflow.core.agents.machine import AgentMachine
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.scheduling import TaskPriority
-from agentflow.deploy.waiting import Account
 from agentflow.execution.worker.launcher import RunnerLauncher
 from agentflow.ids import AttemptId, NodeId
 from agentflow.locks.tally import LockTally

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 
+from agentflow.backends.backend import BackendView
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.run import Run, progress_of
-from agentflow.deploy.backend import BackendView
 
 
 def as_of(subject: object) -> str:

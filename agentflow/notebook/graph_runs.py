@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from agentflow._util import validate
 from agentflow._util.text import plural
+from agentflow.backends.custom_nodes import CustomNodes
 from agentflow.check import Verdict
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.checking import with_violations
@@ -26,7 +27,6 @@ from agentflow.core.topology import (
     vertex_name,
     weights_of,
 )
-from agentflow.deploy.custom_nodes import CustomNodes
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.notebook.node_reader import NodeReader, Selector

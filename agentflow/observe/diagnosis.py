@@ -7,8 +7,8 @@ from contextlib import suppress
 
 import msgspec
 
+from agentflow.backends.backend import BackendView
 from agentflow.core.agents.messages import AgentMessage
-from agentflow.deploy.backend import BackendView
 from agentflow.errors import AgentflowError
 from agentflow.execution.cache.values import receipt_of
 from agentflow.ids import AttemptId, RunId, TaskId

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator
 from math import inf
 from typing import Final
 
+from agentflow.backends.backend import BackendView
+from agentflow.backends.waiting import Account, Stretch, Wait
+from agentflow.backends.waiting.stretches import stretches
 from agentflow.core.control.runs import RunState
 from agentflow.core.record import Record
-from agentflow.deploy.backend import BackendView
-from agentflow.deploy.waiting import Account, Stretch, Wait
-from agentflow.deploy.waiting.stretches import stretches
 from agentflow.ids import RunId
 from agentflow.observe.tables.elections import reigns_of
 

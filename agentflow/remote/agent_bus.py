@@ -20,9 +20,9 @@ import msgspec
 from agentflow._util.system.forks import free_in_children
 from agentflow.agents.bus import BusMember
 from agentflow.agents.live import LiveBus
+from agentflow.backends.backend import Backend
 from agentflow.core.agents.messages import AgentMessage, Presence, Reset
 from agentflow.core.record import Record
-from agentflow.deploy.backend import Backend
 from agentflow.ids import NodeId
 from agentflow.observe.status.details import MailStatus
 from agentflow.remote.agent_registry import AgentRegistry, NoRegistry

@@ -11,12 +11,12 @@ from concurrent.futures import CancelledError
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from agentflow._util.system.forks import ForkGuard
+from agentflow.backends.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
+from agentflow.backends.realtime_backend import RealtimeBackend, display_name
+from agentflow.backends.telemetry import Telemetry
 from agentflow.core.control.commands import ClientCommand, TaskOptions
 from agentflow.core.nodes.master import MasterConfig
 from agentflow.core.record import Record
-from agentflow.deploy.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
-from agentflow.deploy.realtime_backend import RealtimeBackend, display_name
-from agentflow.deploy.telemetry import Telemetry
 from agentflow.errors import Closed, InvalidConfig, Refused
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.worker.call_runner import CallRunner

@@ -10,11 +10,11 @@ import asyncio
 from collections.abc import Callable, Collection
 from typing import Final, NoReturn
 
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.machine import Machine
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, Refused
 from agentflow.ids import NodeId, in_order
 from agentflow.remote.members import Members

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.text import plural
+from agentflow.backends.masters import master_config
 from agentflow.core.nodes.standing import Objection, Standing
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.masters import master_config
 from agentflow.errors import NoQuorum, Refused, TimedOut
 from agentflow.execution.worker.locks import ClusterLocks, UnsharedLocks
 from agentflow.ids import NodeId

@@ -20,12 +20,12 @@ from typing import Final
 import msgspec
 
 from agentflow._util.system.janitor import start_detached
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.machine import Machine
 from agentflow.core.raft import RaftConfig
 from agentflow.core.raft.messages import Stored, Write
 from agentflow.core.raft.quorum import majority
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import InvalidConfig
 from agentflow.executors.variables import variables_here
 from agentflow.ids import NodeId

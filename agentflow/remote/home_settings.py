@@ -15,11 +15,11 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util import validate
+from agentflow.backends.checks import checked_bytes, checked_seed, worker_specs
+from agentflow.backends.masters import master_names
+from agentflow.backends.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.checks import checked_bytes, checked_seed, worker_specs
-from agentflow.deploy.masters import master_names
-from agentflow.deploy.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.errors import InvalidConfig
 from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.remote.defaults import HEALTH, raft_config

@@ -12,11 +12,11 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow.backends.checks import check_setting_types, checked_masters
+from agentflow.backends.masters import master_config
 from agentflow.core.raft import RaftConfig
 from agentflow.core.raft.quorum import majority
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.checks import check_setting_types, checked_masters
-from agentflow.deploy.masters import master_config
 from agentflow.errors import Closed, InvalidConfig, Refused, TimedOut
 from agentflow.execution.processes.run_code import CodeRecorder
 from agentflow.execution.submission.compile import CallTable

@@ -8,13 +8,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
+from agentflow.backends.deployment import Deployment
+from agentflow.backends.masters import master_config
 from agentflow.core.control.plane import Plane
 from agentflow.core.machine import Machine
 from agentflow.core.nodes.client import Client
 from agentflow.core.raft import ConfigChange, RaftConfig, Transfer
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.deployment import Deployment
-from agentflow.deploy.masters import master_config
 from agentflow.errors import AgentflowError, Refused
 from agentflow.ids import NodeId
 from agentflow.remote.merged_trace import MergedTrace

@@ -16,9 +16,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from agentflow.agents.bus import BusMember
+from agentflow.backends.backend import Backend
 from agentflow.core.agents.relayed import Answered, Attending, Neighbour, Question
 from agentflow.core.record import Record
-from agentflow.deploy.backend import Backend
 from agentflow.errors import AgentflowError, InvalidConfig, NoResponders, Refused, RequestTimeout
 from agentflow.ids import NodeId
 from agentflow.remote.agent_bus import ProcessBus

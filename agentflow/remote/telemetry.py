@@ -6,7 +6,7 @@ import contextlib
 import os
 from collections.abc import Callable, Collection, Mapping
 
-from agentflow.deploy.telemetry import CANNOT_WAIT, Telemetry, refresh_until_measured
+from agentflow.backends.telemetry import CANNOT_WAIT, Telemetry, refresh_until_measured
 from agentflow.errors import AgentflowError, TimedOut
 from agentflow.execution.telemetry.losses import Losses
 from agentflow.execution.telemetry.stacks import ANSWER_SECS, NO_ANSWER, Stack

@@ -12,9 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Any
 
+from agentflow.backends.worker_spec import MAX_TASKS
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Notice
-from agentflow.deploy.worker_spec import MAX_TASKS
 from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.processes.importer import IMPORTER
 from agentflow.execution.worker.call_runner import CallRunner

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow.backends.masters import ignore_reply, master_config
 from agentflow.core.control.identity import BeginEra, DiskSeen, draw_era
 from agentflow.core.control.snapshot import save
 from agentflow.core.nodes.leadership import Departed
@@ -25,7 +26,6 @@ from agentflow.core.raft.quorum import majority
 from agentflow.core.raft.report import report_of
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.masters import ignore_reply, master_config
 from agentflow.errors import InvalidConfig, Refused, StorageFailed
 from agentflow.ids import NodeId
 from agentflow.observe.explaining.node_problems import explained

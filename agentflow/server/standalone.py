@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from agentflow._util.system.git_ignore import ignore_in_git
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.nodes.standing import Objection, Standing
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig, NoResponders
 from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.ids import NodeId

@@ -10,12 +10,12 @@ from typing import Any
 
 import msgspec
 
+from agentflow.backends.deployment import EPOCHS_PER_LIFE
+from agentflow.backends.masters import ignore_reply
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.leases import LeaseEvent
 from agentflow.core.nodes.worker import MemoryMeasured, Notice, Worker
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.deployment import EPOCHS_PER_LIFE
-from agentflow.deploy.masters import ignore_reply
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.execution.telemetry.memory_load import MemoryReporter
 from agentflow.execution.telemetry.usage import UsageMeter, sample_processes
 from agentflow.execution.worker.launcher import RunnerLauncher

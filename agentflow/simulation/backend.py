@@ -16,6 +16,9 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from agentflow._util.system.forks import free_in_children
 from agentflow.agents.bus import Bus
+from agentflow.backends.backend import Backend, Callback
+from agentflow.backends.custom_nodes import NodeFactory
+from agentflow.backends.deployment import Deployment
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.run import Cancelled, Run, progress_of
 from agentflow.cluster.run_manager import RunManager
@@ -23,9 +26,6 @@ from agentflow.core.control.commands import ClientCommand
 from agentflow.core.nodes.client import Command, Watch
 from agentflow.core.nodes.messages import Progress
 from agentflow.core.scheduling.tasks import TaskPriority
-from agentflow.deploy.backend import Backend, Callback
-from agentflow.deploy.custom_nodes import NodeFactory
-from agentflow.deploy.deployment import Deployment
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.worker.call_runner import CallRunner

@@ -15,13 +15,13 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.check.verdict import Verdict, violated
 from agentflow.core.control.batching import LARGE_BYTES
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.nodes.client import Watch
 from agentflow.core.nodes.messages import Progress
 from agentflow.core.scheduling import Workflow
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import ObjectLost
 from agentflow.execution.submission.compile import compile_flow
 from agentflow.ids import CLIENT, AttemptId

@@ -13,6 +13,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
+from agentflow.backends.custom_nodes import NodeFactory
+from agentflow.backends.realtime_backend import RealtimeBackend
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.local_backend import LocalBackend
 from agentflow.core.control.commands import DrainWorker, KeyCas, KeyGet, KeySet, MarkUnhealthy, ResumeWorker
@@ -24,9 +27,6 @@ from agentflow.core.raft.inputs import Transfer
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig, TaskNode, Workflow
 from agentflow.core.topology import Topology
-from agentflow.deploy.custom_nodes import NodeFactory
-from agentflow.deploy.realtime_backend import RealtimeBackend
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import NodeId
 from agentflow.transport.network import network_from

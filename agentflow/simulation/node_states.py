@@ -9,10 +9,10 @@ import itertools
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from agentflow.backends.backend import BackendView
 from agentflow.check.node_fields import fields_of
 from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.record import Record
-from agentflow.deploy.backend import BackendView
 from agentflow.ids import NodeId
 from agentflow.observe.status.field_selector import MISSING, FieldSelector
 from agentflow.observe.status.message_labels import brief, short

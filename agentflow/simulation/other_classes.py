@@ -13,8 +13,8 @@ from typing import Any
 
 import msgspec
 
+from agentflow.backends.custom_nodes import NodeFactory, as_defined_now, check_factory
 from agentflow.core.record import Record
-from agentflow.deploy.custom_nodes import NodeFactory, as_defined_now, check_factory
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import NodeId

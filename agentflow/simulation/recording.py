@@ -9,10 +9,10 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
+from agentflow.backends.worker_spec import MAX_TASKS
 from agentflow.cluster.run import Run
 from agentflow.core.control.commands import ClientCommand, KeyGet, KeySet, key_call
 from agentflow.core.scheduling import Workflow
-from agentflow.deploy.worker_spec import MAX_TASKS
 from agentflow.ids import NodeId, TaskId
 from agentflow.runtime.virtual import VirtualDriver
 from agentflow.simulation.journal import Journal

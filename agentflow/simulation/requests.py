@@ -10,10 +10,10 @@ import functools
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
+from agentflow.backends.masters import ignore_reply
 from agentflow.check.history import Failed, Invoked, Returned, Uncertain
 from agentflow.core.control.commands import ClientCommand, SubmitRun, key_call
 from agentflow.core.nodes.client import Command, Watch
-from agentflow.deploy.masters import ignore_reply
 from agentflow.errors import Refused
 from agentflow.ids import NodeId, RunId
 from agentflow.simulation.journal import Journal, noted

@@ -11,10 +11,10 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 
+from agentflow.backends.deployment import Deployment
 from agentflow.core.control.commands import Completion
 from agentflow.core.machine import Machine
 from agentflow.core.nodes.messages import Order
-from agentflow.deploy.deployment import Deployment
 from agentflow.errors import InvariantViolated
 from agentflow.execution.cache.observing.observation import PATCHES
 from agentflow.execution.task_context.current_task import CurrentTask, enter

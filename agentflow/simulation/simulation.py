@@ -15,6 +15,9 @@ from agentflow._util.short_tracebacks import errors_end_at_caller
 from agentflow._util.suggestions import suggests_arguments
 from agentflow._util.text import plural
 from agentflow.agents.agent import AgentCommunication
+from agentflow.backends.checks import check_has_masters, checked_masters, checked_seed, worker_specs
+from agentflow.backends.custom_nodes import NodeFactory, checked_nodes
+from agentflow.backends.worker_spec import MAX_TASKS
 from agentflow.check import Operation, Property, Reproduction, State, Verdict
 from agentflow.check.decisions import checked_decisions
 from agentflow.check.properties import checked_properties
@@ -31,9 +34,6 @@ from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.core.system_model import checked_system, listed_names
 from agentflow.core.topology import checked_topology
-from agentflow.deploy.checks import check_has_masters, checked_masters, checked_seed, worker_specs
-from agentflow.deploy.custom_nodes import NodeFactory, checked_nodes
-from agentflow.deploy.worker_spec import MAX_TASKS
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId, RunId
 from agentflow.runtime.nemesis import Fault, Nemesis, landed

@@ -7,11 +7,11 @@ import dataclasses
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.core.system_model import ASYNCHRONOUS, SystemModel
 from agentflow.core.topology import Topology
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.ids import NodeId
 from agentflow.runtime.callback_guard import CallbackGuard, simulation_guard
 from agentflow.transport.network import Network

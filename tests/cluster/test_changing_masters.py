@@ -7,7 +7,7 @@ import pytest
 from polling import SOON, until
 
 import agentflow as af
-from agentflow.deploy.checks import EvenMasters
+from agentflow.backends.checks import EvenMasters
 
 pytestmark = pytest.mark.filterwarnings(f"ignore::{EvenMasters.__module__}.{EvenMasters.__name__}")
 

@@ -224,7 +224,7 @@ def test_numbers_of_processes_that_are_given_stay():
     [(2, {}, 4), (22, {}, 6), (64, {"workers": 4}, 4), (64, {"max_tasks": 1}, 4)],
 )
 def test_the_default_threads_are_enough_for_every_core(monkeypatch, cores, options, workers):
-    monkeypatch.setattr("agentflow.deploy.checks.core_count", lambda: cores)
+    monkeypatch.setattr("agentflow.backends.checks.core_count", lambda: cores)
     slots = workers * options.get("max_tasks", 4)
     together = threading.Barrier(slots)
     with af.Cluster(masters=1, **options) as cluster:

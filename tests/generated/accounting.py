@@ -9,10 +9,10 @@ import math
 
 from comparing import require
 
+from agentflow.backends.waiting.depths import depths
+from agentflow.backends.waiting.passages import passages_of
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.deploy.waiting.depths import depths
-from agentflow.deploy.waiting.passages import passages_of
 from agentflow.observe.diagnosis import snapshot_of
 from agentflow.observe.waits import account_of, stretches_of
 

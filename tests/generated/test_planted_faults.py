@@ -57,7 +57,7 @@ FAULTS = {
     "repeated output": "probes.trial.stderr.write(f'working on {digest(\"f\", (1,))}\\n')",
     "tables": "hook = print",
     "waiting": (  # a task counts as waiting until its call ends
-        "import time, agentflow.deploy.waiting.passages as module\n"
+        "import time, agentflow.backends.waiting.passages as module\n"
         "hook, real = lambda x: time.sleep(0.01), module.Passage\n"
         "def once(*args, **kwargs):\n"
         "    made = real(*args, **kwargs)\n"

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 import agentflow as af
-from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS
+from agentflow.backends.worker_spec import MAX_TASKS, WORKERS
 from agentflow.remote.home import Home
 from agentflow.remote.home_settings import changed_settings, new_settings
 
@@ -92,7 +92,7 @@ def test_a_number_that_equals_the_default_is_refused_like_any_other(tmp_path, na
 
 
 def test_a_home_records_the_numbers_that_the_defaults_came_to(monkeypatch):
-    monkeypatch.setattr("agentflow.deploy.checks.core_count", lambda: 2)
+    monkeypatch.setattr("agentflow.backends.checks.core_count", lambda: 2)
     made = new_settings(**{**USUAL, "executor": "processes", "workers": WORKERS, "max_tasks": MAX_TASKS})
     assert (made.asked["workers"], made.asked["max_tasks"]) == (2, 1)
 

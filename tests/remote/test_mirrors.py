@@ -2,9 +2,9 @@ from __future__ import annotations
 
 import asyncio
 
+from agentflow.backends.masters import master_config
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.masters import master_config
 from agentflow.remote import mirrors
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.operations import NodeReport, pack

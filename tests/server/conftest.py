@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import agentflow as af
+from agentflow.backends.masters import ignore_reply
 from agentflow.core.leases import LeaseEvent
-from agentflow.deploy.masters import ignore_reply
 from agentflow.execution.submission.shared_values import shared_values
 
 PROGRAM = Path(__file__).with_name("worker_process.py")

@@ -5,8 +5,8 @@ import random
 import pytest
 
 import agentflow as af
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.control.commands import AttemptState, TaskKind
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.labs.fuzzing import HEALTH, fuzzed
 from agentflow.simulation import data_load
 from agentflow.simulation.data_load import DataLoad

@@ -6,8 +6,8 @@ import time
 import pytest
 
 import agentflow as af
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.control.commands import AttemptState
-from agentflow.deploy.worker_spec import WorkerSpec
 
 HEALTH = af.HealthCheckConfig(heartbeat_interval_secs=0.2, suspect_after_secs=0.6, offline_after_secs=30)
 

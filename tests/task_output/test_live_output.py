@@ -9,9 +9,9 @@ import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from agentflow.backends.masters import master_config
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.masters import master_config
 from agentflow.execution.telemetry.usage import Sample, UsageMeter
 from agentflow.executors import peak_memory
 from agentflow.executors.peak_memory import PeakMeter

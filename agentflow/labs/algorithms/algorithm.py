@@ -380,7 +380,7 @@ class Algorithm(Experiment):
             The number of faults of each kind. A nonzero `lose` or `duplicate` applies to every message with a fixed
             probability.
         """
-        from agentflow.deploy.checks import checked_seed
+        from agentflow.backends.checks import checked_seed
 
         cases, seed = self._cases(), checked_seed(seed)
         return Experiment.simulation(cases[seed % len(cases)], seed, **faults)

@@ -9,10 +9,10 @@ from dataclasses import replace
 from typing import Any, Final
 
 from agentflow._util.short_tracebacks import ends_at_caller
+from agentflow.backends.custom_nodes import check_factory
 from agentflow.check import Outcome, Reproduction, Verdict
 from agentflow.check.custom_nodes import LINKED
 from agentflow.check.verdict import violated
-from agentflow.deploy.custom_nodes import check_factory
 from agentflow.errors import InvalidConfig
 from agentflow.labs.workloads.client import CallingClient
 from agentflow.labs.workloads.judge import judge

@@ -15,10 +15,10 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from agentflow._util.text import shorten
+from agentflow.backends.started import Started
 from agentflow.cluster.run import cluster_of, progress_of
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import AttemptRow, StateCode
-from agentflow.deploy.started import Started
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.notebook.live import task_card
 from agentflow.notebook.live.run_analysis import SHARE, RunAnalysis

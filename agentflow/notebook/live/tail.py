@@ -12,12 +12,12 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow.backends.backend import BackendView
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.nodes.leadership import QueueSample
 from agentflow.core.nodes.messages import Orders
 from agentflow.core.raft.events import RoleChanged, VoteCounted
 from agentflow.core.record import Record
-from agentflow.deploy.backend import BackendView
 from agentflow.notebook.pictures.queue_depth import recent, thinned
 from agentflow.observe.status import QueuePoint, Reign, queue_of, reigns_of
 from agentflow.observe.status.election_log import ElectionLog

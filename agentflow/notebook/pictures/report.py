@@ -10,9 +10,9 @@ from typing import Any, Final
 
 import agentflow
 from agentflow._util.system.paths import path_of
+from agentflow.backends.backend import BackendView
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.run import Run, progress_of
-from agentflow.deploy.backend import BackendView
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.as_of import as_of
 from agentflow.notebook.html import escape, image, remark, table

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any, Final
 
 from agentflow._util.text import plural
+from agentflow.backends.waiting import Account, Cause, Reason
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
 from agentflow.core.control.placement import Waiting, WorkerState, demand_of
 from agentflow.core.control.runs import RunState
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
-from agentflow.deploy.waiting import Account, Cause, Reason
 from agentflow.observe.explaining.findings import Finding, some
 from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
 from agentflow.observe.explaining.snapshot import ClusterSnapshot

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from agentflow.backends.deployment import Deployment
+from agentflow.backends.waiting import Account
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.standing import Objection
 from agentflow.core.raft.events import Role, RoleChanged
-from agentflow.deploy.deployment import Deployment
-from agentflow.deploy.waiting import Account
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.observe.tables.elections import Reign, reigns_of
 

@@ -8,12 +8,12 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.text import plural
+from agentflow.backends.waiting import Reason
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.commands import AttemptState, TaskKind
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.poison import STILL_CONNECTED
 from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode
-from agentflow.deploy.waiting import Reason
 from agentflow.execution.telemetry.stacks import Stack
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId
 from agentflow.introspection.cells import place_in_code

@@ -11,11 +11,11 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from agentflow.backends.backend import BackendView
+from agentflow.backends.waiting.depths import depths
 from agentflow.core.control.runs import SETTLED, RunState
 from agentflow.core.raft.events import Role
 from agentflow.core.record import Record
-from agentflow.deploy.backend import BackendView
-from agentflow.deploy.waiting.depths import depths
 from agentflow.execution.telemetry.usage import Usage
 from agentflow.ids import in_order
 from agentflow.observe.diagnosis import diagnose_cluster

@@ -9,12 +9,12 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.text import short_repr
+from agentflow.backends.backend import BackendView
+from agentflow.backends.waiting import Account
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.core.scheduling import WorkerRegistry
 from agentflow.core.scheduling.queue import TaskQueue, waiting_times
-from agentflow.deploy.backend import BackendView
-from agentflow.deploy.waiting import Account
 from agentflow.errors import AgentflowError
 from agentflow.observe.status.clusters import within
 from agentflow.observe.status.statuses import MasterStatus, QueuePoint, WorkerStatus

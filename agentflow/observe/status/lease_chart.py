@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from agentflow._util.system.forks import free_in_children
+from agentflow.backends.backend import BackendView
+from agentflow.backends.deployment import Deployment
 from agentflow.core.control.plane import Plane
 from agentflow.core.leases import Holder
-from agentflow.deploy.backend import BackendView
-from agentflow.deploy.deployment import Deployment
 from agentflow.observe.status.lease_log import Lease, LeaseLog, Wait
 
 __all__ = ["KeyLane", "LeaseChart", "lease_chart", "lease_version"]

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from agentflow._util.text import visible_lines
-from agentflow.deploy.backend import BackendView
-from agentflow.deploy.started import Started
+from agentflow.backends.backend import BackendView
+from agentflow.backends.started import Started
 from agentflow.ids import RunId
 from agentflow.observe.status.runs import finished_attempt, running_attempts
 from agentflow.observe.status.statuses import AttemptStatus

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from agentflow.backends.backend import BackendView
 from agentflow.core.nodes.messages import TaskFailure
 from agentflow.core.scheduling import Workflow
-from agentflow.deploy.backend import BackendView
 from agentflow.ids import AttemptId, RunId, TaskId
 
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import msgspec
 
+from agentflow.backends.started import Started
+from agentflow.backends.telemetry import NO_TELEMETRY, Telemetry
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import AttemptRow, RunState
-from agentflow.deploy.started import Started
-from agentflow.deploy.telemetry import NO_TELEMETRY, Telemetry
 from agentflow.observe.status.arguments import call_text
 from agentflow.observe.status.clusters import PATIENCE_SECS, within
 from agentflow.observe.status.failures import causes_of

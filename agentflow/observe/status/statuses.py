@@ -8,9 +8,9 @@ from typing import Final, TypeAlias
 import msgspec
 
 from agentflow._util.text import plural, seconds
+from agentflow.backends.waiting import Wait
 from agentflow.core.control.runs import StateCode
 from agentflow.core.origin import Origin
-from agentflow.deploy.waiting import Wait
 from agentflow.observe.status.milestones import Milestone, leaderless
 from agentflow.observe.tables.elections import Candidacy, Reign
 from agentflow.observe.tables.rows import state_of_run

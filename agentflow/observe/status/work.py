@@ -7,8 +7,8 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
+from agentflow.backends.waiting.causes import Wait, largest_first
 from agentflow.core.control.runs import StateCode
-from agentflow.deploy.waiting.causes import Wait, largest_first
 from agentflow.observe.status.statuses import RunSummary
 
 PAUSE_SECS: Final = 2.0

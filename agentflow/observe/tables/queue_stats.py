@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 from collections import Counter
 
+from agentflow.backends.waiting import Account
+from agentflow.backends.waiting.passages import passages_of
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling import QueueStats, TaskPriority
 from agentflow.core.scheduling.queue_stats import SAMPLES, WINDOW_SECS, quantile
-from agentflow.deploy.waiting import Account
-from agentflow.deploy.waiting.passages import passages_of
 
 __all__ = ["queue_stats"]
 

@@ -11,6 +11,10 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from agentflow._util.speed_changes import SpeedChange
+from agentflow.backends.started import Started
+from agentflow.backends.telemetry import Telemetry
+from agentflow.backends.waiting import Account
+from agentflow.backends.waiting.depths import depths
 from agentflow.core.control.commands import (
     AttemptState,
     CallsEnded,
@@ -30,10 +34,6 @@ from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode
 from agentflow.core.nodes.master import Master
 from agentflow.core.raft.messages import Entry, EntryKind, Stored
 from agentflow.core.record import Record
-from agentflow.deploy.started import Started
-from agentflow.deploy.telemetry import Telemetry
-from agentflow.deploy.waiting import Account
-from agentflow.deploy.waiting.depths import depths
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId, in_order
 from agentflow.observe.tables import schemas
 from agentflow.task_output.live_output import LiveOutput

@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import agentflow as af
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.cluster.run import progress_of
 from agentflow.core.control.runs import StateCode
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.notebook.live.frontend import module, text_of
 from agentflow.notebook.live.run import ATTEMPT_STATES, ROWS, RunScene, folded, lengths
 from agentflow.notebook.live.scene import ClusterReading, Pace

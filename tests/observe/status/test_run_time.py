@@ -8,10 +8,10 @@ import pytest
 from polling import SOON, until
 
 import agentflow as af
+from agentflow.backends.waiting import Cause, Reason, Stretch, Wait
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.run import progress_of
 from agentflow.core.control.runs import StateCode
-from agentflow.deploy.waiting import Cause, Reason, Stretch, Wait
 from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.global_state.calls import TURN
 from agentflow.execution.telemetry.losses import Losses

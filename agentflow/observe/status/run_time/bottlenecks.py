@@ -13,7 +13,7 @@ from statistics import median_low
 from typing import Final, NamedTuple
 
 from agentflow._util.text import plural, seconds, short_repr, shorten
-from agentflow.deploy.waiting import Cause, Reason
+from agentflow.backends.waiting import Cause, Reason
 from agentflow.observe.status.run_time.measures import COMPUTING_SHARE, GIL_CORES, MORE_SLOTS, Measures
 from agentflow.observe.status.run_time.timeline import covered_secs, critical_secs
 

@@ -8,8 +8,8 @@ from typing import Final, Literal
 
 import msgspec
 
+from agentflow.backends.waiting import Cause, Reason, Stretch
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.deploy.waiting import Cause, Reason, Stretch
 from agentflow.execution.telemetry.losses import Losses
 from agentflow.observe.status.run_time.timeline import covered_secs, run_clock, without_pauses
 from agentflow.observe.status.statuses import BAD_ENDS, AttemptStatus, RunStatus

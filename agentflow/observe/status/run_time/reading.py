@@ -7,10 +7,10 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from agentflow.backends.backend import BackendView
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.policy import AGEING_PER_SECOND, BASE_SCORE
 from agentflow.core.scheduling.tasks import TaskPriority
-from agentflow.deploy.backend import BackendView
 from agentflow.executors.spawning import core_count, has_gil
 from agentflow.ids import NodeId, RunId
 from agentflow.observe.status.run_time.measures import Setting

@@ -11,8 +11,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from agentflow._util.text import plural, seconds, shorten, visible
+from agentflow.backends.waiting import Reason, Stretch
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.deploy.waiting import Reason, Stretch
 from agentflow.observe.status.run_time.bottlenecks import WAITING_SHARE, bottlenecks, gil
 from agentflow.observe.status.run_time.measures import COMPUTING_SHARE, Measures, Setting
 from agentflow.observe.status.run_time.timeline import critical_of, run_clock

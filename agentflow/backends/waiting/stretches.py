@@ -11,12 +11,12 @@ from typing import Final
 
 import msgspec
 
+from agentflow.backends.waiting.causes import Cause, Moment, Occupant, Reason, Wait, largest_first
+from agentflow.backends.waiting.passages import Passage, passages_of
+from agentflow.backends.waiting.present import Account
+from agentflow.backends.waiting.steps import Step
 from agentflow.core.control.placement import Demand, demand_of
 from agentflow.core.control.runs import RunState
-from agentflow.deploy.waiting.causes import Cause, Moment, Occupant, Reason, Wait, largest_first
-from agentflow.deploy.waiting.passages import Passage, passages_of
-from agentflow.deploy.waiting.present import Account
-from agentflow.deploy.waiting.steps import Step
 from agentflow.ids import AttemptId
 
 __all__ = ["Stretch", "stretches"]

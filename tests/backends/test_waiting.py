@@ -7,10 +7,10 @@ import msgspec
 import pytest
 
 import agentflow as af
+from agentflow.backends.waiting import Account, Reason
+from agentflow.backends.waiting.stretches import MAX_STRETCHES
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.cluster.api import backend_of
-from agentflow.deploy.waiting import Account, Reason
-from agentflow.deploy.waiting.stretches import MAX_STRETCHES
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.notebook.live.tail import Tail
 from agentflow.observe.diagnosis import snapshot_of
 from agentflow.observe.explaining import explain_task

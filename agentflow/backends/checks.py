@@ -12,12 +12,12 @@ import msgspec
 
 from agentflow._util import validate
 from agentflow._util.numeric import number, whole
+from agentflow.backends.engine_shares import share_of
+from agentflow.backends.worker_spec import MAX_TASKS, WORKERS, Default, WorkerSpec
 from agentflow.core.control.commands import Batch, ClientOp, LoggedCommand, RegisterWorker, check_writable
 from agentflow.core.nodes.messages import sendable
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.engine_shares import share_of
-from agentflow.deploy.worker_spec import MAX_TASKS, WORKERS, Default, WorkerSpec
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.executors.adapters import adapter_for

@@ -4,9 +4,9 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import agentflow as af
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.cluster.run import progress_of
 from agentflow.core.control.runs import StateCode
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.monitoring.meter import Meter
 from agentflow.observe.status.clusters import cluster_status
 from agentflow.observe.status.runs import run_status

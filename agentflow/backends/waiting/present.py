@@ -6,11 +6,11 @@ from collections import Counter, defaultdict
 from collections.abc import Container, Iterator, Mapping
 from functools import cached_property
 
+from agentflow.backends.started import Started
+from agentflow.backends.waiting.causes import Cause, Moment, Occupant, Reason, Wait, largest_first
 from agentflow.core.control.placement import POOLED
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState, StateCode
-from agentflow.deploy.started import Started
-from agentflow.deploy.waiting.causes import Cause, Moment, Occupant, Reason, Wait, largest_first
 from agentflow.ids import AttemptId, RunId
 
 __all__ = ["Account"]

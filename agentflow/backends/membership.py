@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from agentflow.backends.masters import MasterNodes
 from agentflow.core.raft import ConfigChange, ConfState, RaftMachine, Transfer, Transition
 from agentflow.core.raft.confchange import members
 from agentflow.core.raft.quorum import majority
-from agentflow.deploy.masters import MasterNodes
 from agentflow.ids import Index, NodeId
 
 MIN_POLL_SECS = 0.002

@@ -12,10 +12,10 @@ from typing import Final
 
 import msgspec
 
+from agentflow.backends.waiting.present import Account
 from agentflow.core.control.commands import AttemptState, CompletedRange
 from agentflow.core.control.runs import AttemptRow, RunState, StateCode
 from agentflow.core.control.task_life import backoff_secs
-from agentflow.deploy.waiting.present import Account
 from agentflow.ids import AttemptId, NodeId, RunId
 
 __all__ = ["Passage", "passages_of"]

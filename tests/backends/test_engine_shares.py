@@ -2,6 +2,7 @@
 
 import pytest
 
+from agentflow.backends.engine_shares import Backlog
 from agentflow.core.control.commands import (
     Batch,
     ClientOp,
@@ -11,7 +12,6 @@ from agentflow.core.control.commands import (
     TaskOptions,
 )
 from agentflow.core.control.plane import Plane
-from agentflow.deploy.engine_shares import Backlog
 from agentflow.executors.adapters.base import Capacity
 
 DASK = Capacity(calls=2, depth=4, backlog=100)

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Any, ClassVar
 
+from agentflow.backends.custom_nodes import CustomNodes, NodeFactory
+from agentflow.backends.masters import MasterNodes
+from agentflow.backends.membership import MembershipChanges
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.nodes.client import Client
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.deploy.custom_nodes import CustomNodes, NodeFactory
-from agentflow.deploy.masters import MasterNodes
-from agentflow.deploy.membership import MembershipChanges
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.errors import InvalidConfig, NoSuchNode, Refused
 from agentflow.ids import NodeId
 from agentflow.runtime.host import Host

@@ -6,14 +6,14 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
 
 from agentflow._util.speed_changes import SpeedChange
+from agentflow.backends.custom_nodes import NodeFactory
+from agentflow.backends.deployment import Deployment
+from agentflow.backends.started import Started
+from agentflow.backends.telemetry import NO_TELEMETRY, Telemetry
 from agentflow.core.control.commands import ClientCommand, TaskOptions, TaskWarning
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.master import Master
 from agentflow.core.record import Record
-from agentflow.deploy.custom_nodes import NodeFactory
-from agentflow.deploy.deployment import Deployment
-from agentflow.deploy.started import Started
-from agentflow.deploy.telemetry import NO_TELEMETRY, Telemetry
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.locks import Locks

@@ -9,7 +9,7 @@ from math import inf
 from operator import attrgetter, sub
 from typing import Literal
 
-from agentflow.deploy.waiting.passages import Passage
+from agentflow.backends.waiting.passages import Passage
 
 __all__ = ["Step"]
 

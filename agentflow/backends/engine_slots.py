@@ -8,9 +8,9 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final
 
+from agentflow.backends.deployment import Deployment
+from agentflow.backends.engine_shares import Backlog, share_of, trouble_of, with_wanted_resources
 from agentflow.core.nodes.worker import Resize
-from agentflow.deploy.deployment import Deployment
-from agentflow.deploy.engine_shares import Backlog, share_of, trouble_of, with_wanted_resources
 from agentflow.executors.adapters import adapter_for
 from agentflow.executors.adapters.base import Adapter, Capacity
 from agentflow.ids import NodeId

@@ -14,10 +14,10 @@ from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from agentflow._util.speed_changes import SpeedChange
+from agentflow.backends.backend import Backend, Callback
 from agentflow.core.control.commands import TaskWarning
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.master import Master
-from agentflow.deploy.backend import Backend, Callback
 from agentflow.errors import AgentflowError, Closed, Refused, Unpicklable
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.locks import ClusterLocks

@@ -10,11 +10,11 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
+from agentflow.backends.worker_spec import MAX_TASKS
 from agentflow.core.control.commands import Cap
 from agentflow.core.control.placement import Demand
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.worker import Resize
-from agentflow.deploy.worker_spec import MAX_TASKS
 from agentflow.ids import NodeId
 
 __all__ = ["MAX_THREADS", "ExtraSlots"]

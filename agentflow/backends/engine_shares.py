@@ -11,10 +11,10 @@ from collections import Counter, deque
 from collections.abc import Collection, Mapping
 from typing import Final
 
+from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.control.commands import EngineOffer
 from agentflow.core.control.placement import Demand
 from agentflow.core.control.plane import Plane
-from agentflow.deploy.worker_spec import WorkerSpec
 from agentflow.executors.adapters.base import Capacity, has_resources
 from agentflow.ids import NodeId
 

@@ -14,12 +14,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from agentflow.backends.waiting.passages import Passage, passages_of
+from agentflow.backends.waiting.present import Account
+from agentflow.backends.waiting.steps import Step
 from agentflow.core.nodes.leadership import QUEUE_SAMPLE_SECS, QueueSample
 from agentflow.core.record import Record
 from agentflow.core.scheduling import TaskPriority
-from agentflow.deploy.waiting.passages import Passage, passages_of
-from agentflow.deploy.waiting.present import Account
-from agentflow.deploy.waiting.steps import Step
 
 __all__ = ["Depth", "depths"]
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agentflow.deploy.checks import EvenMasters, checked_masters, worker_specs
+from agentflow.backends.checks import EvenMasters, checked_masters, worker_specs
 from agentflow.errors import InvalidConfig
 
 
