@@ -26,7 +26,7 @@ from agentflow.cli.exit_status import report_error
 from agentflow.cli.output import TextConsole
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.cluster import Cluster
-from agentflow.cluster.run import Run
+from agentflow.cluster.runs.run import Run
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.record import Record
 from agentflow.errors import AgentflowError, InvalidConfig

@@ -16,7 +16,7 @@ from agentflow.cli.operate import with_cluster
 from agentflow.cli.stop import open_home, running_nodes
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.cluster import Cluster, observe_home
-from agentflow.cluster.pruning import Pruner
+from agentflow.cluster.freeing.pruning import Pruner
 from agentflow.errors import InvalidConfig, Refused, StorageFailed
 from agentflow.ids import NodeId
 from agentflow.objects.memory_limit import bytes_in

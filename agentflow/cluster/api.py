@@ -23,15 +23,15 @@ from agentflow.check import History
 from agentflow.check.node_history import history_of_trace
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.handles import MasterHandle, Nodes, Request, WorkerHandle, await_reply, send_request
-from agentflow.cluster.jobs import Job, job_of_apply, job_of_map, job_of_starmap, job_of_submit
 from agentflow.cluster.keyvalue import KeyValueClient
-from agentflow.cluster.like_futures import went_to_function
 from agentflow.cluster.membership import Membership
-from agentflow.cluster.pending_run import PendingRun
-from agentflow.cluster.run import Cancelled, Run, draw, progress_of
-from agentflow.cluster.run_manager import RunManager
-from agentflow.cluster.stream import Stream, start_stream
-from agentflow.cluster.submit import yield_to_function
+from agentflow.cluster.runs.like_futures import went_to_function
+from agentflow.cluster.runs.run import Cancelled, Run, draw, progress_of
+from agentflow.cluster.runs.run_manager import RunManager
+from agentflow.cluster.streams.stream import Stream, start_stream
+from agentflow.cluster.submitting.jobs import Job, job_of_apply, job_of_map, job_of_starmap, job_of_submit
+from agentflow.cluster.submitting.pending_run import PendingRun
+from agentflow.cluster.submitting.submit import yield_to_function
 from agentflow.cluster.suggestions import OF_CLUSTER
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.callbacks import CallbackMachine
@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     import pandas as pd
 
     from agentflow.agents.agent import AgentCommunication
-    from agentflow.cluster.as_dask import DaskScheduler
+    from agentflow.cluster.integrations.as_dask import DaskScheduler
     from agentflow.locks import BlockingLock, LockInfo
     from agentflow.transport.tcp import Tally
 
@@ -422,7 +422,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         ...     Parallel(n_jobs=-1)(delayed(pow)(2, n) for n in range(4))
         [1, 2, 4, 8]
         """
-        from agentflow.cluster.as_joblib import joblib_config
+        from agentflow.cluster.integrations.as_joblib import joblib_config
 
         return joblib_config(self._runs, n_jobs, options)
 
@@ -454,7 +454,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         ...     print(da.arange(10, chunks=5).sum().compute())
         45
         """
-        from agentflow.cluster.as_dask import DaskScheduler
+        from agentflow.cluster.integrations.as_dask import DaskScheduler
 
         return DaskScheduler(self._runs, options)
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 from agentflow._util import validate
 from agentflow._util.system.paths import path_of
 from agentflow._util.text import short_repr
-from agentflow.cluster.jobs import job_of_apply, job_of_map, job_of_starmap, job_of_submit
-from agentflow.cluster.submit import flow_of
+from agentflow.cluster.submitting.jobs import job_of_apply, job_of_map, job_of_starmap, job_of_submit
+from agentflow.cluster.submitting.submit import flow_of
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import InvalidConfig

@@ -31,14 +31,20 @@ from agentflow.cluster.api import ClusterAPI
 from agentflow.cluster.cache import Cache, cache_of, flow_meant, outdated_frame
 from agentflow.cluster.checking import STEPS, check_cluster
 from agentflow.cluster.commands import Commands
+from agentflow.cluster.freeing.retention import (
+    KEPT_BYTES,
+    KEPT_BYTES_ON_DISK,
+    KEPT_RUNS,
+    Retention,
+    checked_limit,
+)
 from agentflow.cluster.kernel_activity import report_activity
 from agentflow.cluster.local_backend import LocalBackend
 from agentflow.cluster.membership import Adaptive
 from agentflow.cluster.one_per_cell import OnePerCell
-from agentflow.cluster.retention import KEPT_BYTES, KEPT_BYTES_ON_DISK, KEPT_RUNS, Retention, checked_limit
-from agentflow.cluster.run_manager import RunManager
+from agentflow.cluster.runs.run_manager import RunManager
+from agentflow.cluster.runs.unattended import report_dropped, report_dropped_futures, report_unread
 from agentflow.cluster.suggestions import ARGUMENTS_OF_SHUTDOWN
-from agentflow.cluster.unattended import report_dropped, report_dropped_futures, report_unread
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig, Workflow
 from agentflow.errors import InvalidConfig, Refused
@@ -52,7 +58,7 @@ from agentflow.transport.network import Network
 if TYPE_CHECKING:
     import pandas as pd
 
-    from agentflow.cluster.as_executor import ClusterExecutor
+    from agentflow.cluster.integrations.as_executor import ClusterExecutor
     from agentflow.cluster.schedule import Schedule
     from agentflow.remote.backend import RemoteBackend
     from agentflow.remote.home import Home
@@ -242,7 +248,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
             commands = Commands(backend)
             runs = RunManager(self, backend, commands, Retention(backend, *limits))
         else:
-            from agentflow.cluster.shared_runs import SharedRunManager
+            from agentflow.cluster.runs.shared_runs import SharedRunManager
 
             _check_unused(local_only)
             common["keep_bytes"] = None if keep_bytes is KEPT_BYTES_ON_DISK else limits[0]
@@ -369,7 +375,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         ...     print(future.result(), list(pool.map(abs, [-1, 2])))
         1024 [1, 2]
         """
-        from agentflow.cluster.as_executor import ClusterExecutor
+        from agentflow.cluster.integrations.as_executor import ClusterExecutor
 
         self._backend.check_open()
         return ClusterExecutor(self._runs, options, is_autoscaled=lambda: bool(self._autoscalers))
@@ -644,7 +650,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
             self._closing.release()
 
     def _report_unattended(self) -> None:
-        from agentflow.cluster.as_executor import count_unfinished
+        from agentflow.cluster.integrations.as_executor import count_unfinished
 
         report_dropped_futures(count_unfinished(self._runs))
         runs = self._runs.registry.all_progress()

@@ -20,7 +20,7 @@ from agentflow._util.suggestions import unexpected
 from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.backends.realtime_backend import RealtimeBackend
 from agentflow.cluster.api import ClusterAPI, backend_of
-from agentflow.cluster.retention import KEPT_BYTES_ON_DISK
+from agentflow.cluster.freeing.retention import KEPT_BYTES_ON_DISK
 from agentflow.cluster.suggestions import ARGUMENTS_OF_CLUSTER
 from agentflow.errors import AgentflowError, Refused
 from agentflow.errors.tracebacks import without_ours

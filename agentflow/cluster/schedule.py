@@ -25,9 +25,9 @@ from typing import Any, Final, TypeAlias
 from zoneinfo import ZoneInfo
 
 from agentflow._util.numeric import seconds
-from agentflow.cluster.run import Run
-from agentflow.cluster.run_manager import RunManager
-from agentflow.cluster.submit import flow_of
+from agentflow.cluster.runs.run import Run
+from agentflow.cluster.runs.run_manager import RunManager
+from agentflow.cluster.submitting.submit import flow_of
 from agentflow.core.control.commands import Tick
 from agentflow.core.control.ticks import key_of, open_run_of
 from agentflow.core.scheduling import MapHandle, Option, TaskHandle, Workflow

@@ -6,7 +6,7 @@ import time
 
 from agentflow.backends.backend import BackendView
 from agentflow.cluster.api import ClusterAPI, backend_of
-from agentflow.cluster.run import Run, progress_of
+from agentflow.cluster.runs.run import Run, progress_of
 
 
 def as_of(subject: object) -> str:

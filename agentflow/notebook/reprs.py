@@ -20,7 +20,7 @@ from agentflow.check.custom_nodes import RUNNING
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.handles import MasterHandle, WorkerHandle, backend_of_node
 from agentflow.cluster.raftnode import RaftNode
-from agentflow.cluster.run import Run, progress_of
+from agentflow.cluster.runs.run import Run, progress_of
 from agentflow.core.scheduling import TaskNode, WorkerRegistry, Workflow
 from agentflow.core.scheduling.queue import TaskQueue
 from agentflow.errors import Refused

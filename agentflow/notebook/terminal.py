@@ -10,7 +10,7 @@ from rich.table import Table
 from rich.text import Text
 
 from agentflow.cluster.api import ClusterAPI, backend_of
-from agentflow.cluster.run import Run, progress_of
+from agentflow.cluster.runs.run import Run, progress_of
 from agentflow.notebook.html import clean
 from agentflow.notebook.pictures import panel
 from agentflow.notebook.pictures import run as runs

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 from agentflow.core.control.runs import StateCode
 from agentflow.notebook.as_of import as_of_backend
 from agentflow.notebook.html import escape

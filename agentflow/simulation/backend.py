@@ -20,8 +20,8 @@ from agentflow.backends.backend import Backend, Callback
 from agentflow.backends.custom_nodes import NodeFactory
 from agentflow.backends.deployment import Deployment
 from agentflow.cluster.commands import Commands
-from agentflow.cluster.run import Cancelled, Run, progress_of
-from agentflow.cluster.run_manager import RunManager
+from agentflow.cluster.runs.run import Cancelled, Run, progress_of
+from agentflow.cluster.runs.run_manager import RunManager
 from agentflow.core.control.commands import ClientCommand
 from agentflow.core.nodes.client import Command, Watch
 from agentflow.core.nodes.messages import Progress

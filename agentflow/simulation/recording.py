@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from agentflow.backends.worker_spec import MAX_TASKS
-from agentflow.cluster.run import Run
+from agentflow.cluster.runs.run import Run
 from agentflow.core.control.commands import ClientCommand, KeyGet, KeySet, key_call
 from agentflow.core.scheduling import Workflow
 from agentflow.ids import NodeId, TaskId

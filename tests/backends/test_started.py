@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import agentflow as af
 from agentflow.backends.worker_spec import WorkerSpec
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 from agentflow.core.control.runs import StateCode
 from agentflow.monitoring.meter import Meter
 from agentflow.observe.status.clusters import cluster_status

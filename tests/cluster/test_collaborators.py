@@ -5,11 +5,11 @@ import pytest
 import agentflow as af
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.commands import Commands
+from agentflow.cluster.freeing.retention import RunRegistry
 from agentflow.cluster.membership import Membership
-from agentflow.cluster.retention import RunRegistry
-from agentflow.cluster.run import progress_of
-from agentflow.cluster.run_manager import RunManager
-from agentflow.cluster.submit import flow_of
+from agentflow.cluster.runs.run import progress_of
+from agentflow.cluster.runs.run_manager import RunManager
+from agentflow.cluster.submitting.submit import flow_of
 
 
 @pytest.fixture

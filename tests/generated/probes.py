@@ -24,7 +24,7 @@ from toolbox import describe, scribble
 
 import agentflow as af
 from agentflow.cluster.api import backend_of
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 
 __all__ = [
     "PATIENT",

@@ -10,7 +10,7 @@ import pytest
 from polling import SOON, until
 
 import agentflow as af
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 from agentflow.introspection.cells import with_cell_names
 from agentflow.notebook.live.run import RunScene
 from agentflow.notebook.live.scene import ClusterReading

@@ -6,7 +6,7 @@ import pytest
 from rich.console import Console
 
 import agentflow as af
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 from agentflow.notebook.terminal import BAR, bar
 from agentflow.observe.status import published_run
 

@@ -22,7 +22,7 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.cli.logs import run_logs
 from agentflow.cluster.api import backend_of
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 from agentflow.observe.status import cluster_status, run_status
 
 MIB = 1 << 20

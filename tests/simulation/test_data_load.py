@@ -37,7 +37,7 @@ def test_every_run_ends_with_the_values_of_a_plain_loop():
     assert any(TaskKind.STREAMED_ITEM in run.kinds.values() for run in runs), "a map streamed"
 
 
-@pytest.mark.filterwarnings("ignore::agentflow.cluster.freed.FreedResult")
+@pytest.mark.filterwarnings("ignore::agentflow.cluster.freeing.freed.FreedResult")
 @pytest.mark.parametrize("seed", [0, 4, 8, 9])
 def test_freed_values_are_those_of_a_plain_loop_whenever_they_are_read(seed, monkeypatch):
     def compile_with_durations(*args, **kwargs):
@@ -46,7 +46,7 @@ def test_freed_values_are_those_of_a_plain_loop_whenever_they_are_read(seed, mon
 
     rng = random.Random(seed)
     monkeypatch.setattr("agentflow.execution.submission.compile.ALLOWANCE_BYTES", 1 << 20)
-    monkeypatch.setattr("agentflow.cluster.run_manager.compile_flow", compile_with_durations)
+    monkeypatch.setattr("agentflow.cluster.runs.run_manager.compile_flow", compile_with_durations)
     sim = af.Simulation(
         masters=3, workers=0, seed=seed, health=HEALTH, config=af.RaftConfig.fast(), compact_after=40
     )

@@ -19,12 +19,12 @@ An entry may vanish at any time. Its value then counts as lost, and is recompute
 
 `ambient` keeps out the results of a process whose environment or modules are not those that the key describes.
 `writes` keeps out those of a call that changed a global, and `unstored` warns of a function whose results stay out.
-`outdated` compares a workflow with the entries, to say why a task would run. `agentflow.cluster.start_over` says that
+`outdated` compares a workflow with the entries, to say why a task would run. `agentflow.cluster.submitting.start_over` says that
 unasked when a slow map finds nothing.
 
 `folder` stores and evicts entries. They are records in files of many (`packs`), which `pack_set` merges and `pack_index`
 searches; a large value has a file of its own (`entry_files`). `private_files` checks who can have written a file.
 
 For `reuse=`, `unchanged` compares the keys of two workflows, and `reused_items` those of a dynamic map's items. `run_facts`
-keeps the facts in the object store. `agentflow.cluster.reuse` decides from these what a run takes over.
+keeps the facts in the object store. `agentflow.cluster.submitting.reuse` decides from these what a run takes over.
 """

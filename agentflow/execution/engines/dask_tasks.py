@@ -1,7 +1,7 @@
 """The calls that evaluate the nodes of a Dask graph: `DaskCall(name)(DaskNode(...), *inputs)`.
 
 Dask forbids a task to modify its inputs, so within one process nodes, data and results are shared instead of copied.
-This module does not import Dask; see `agentflow.cluster.dask_graph` for the translation.
+This module does not import Dask; see `agentflow.cluster.integrations.dask_graph` for the translation.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from agentflow._util.text import plural, short_repr
 from agentflow.check import Outcome, Verdict
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.cluster import Cluster
-from agentflow.cluster.run import draw
+from agentflow.cluster.runs.run import draw
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.introspection.cells import current_cell

@@ -15,7 +15,7 @@ import msgspec
 from agentflow._util.text import plural, shorten
 from agentflow._util.views import Viewable
 from agentflow.check import Outcome, Verdict
-from agentflow.cluster.run import draw
+from agentflow.cluster.runs.run import draw
 from agentflow.labs.workloads import measures
 from agentflow.labs.workloads.catalog import WORKLOADS
 from agentflow.labs.workloads.measures import FaultSpan, Sent

@@ -24,7 +24,7 @@ import msgspec
 from agentflow._util import views
 from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.cluster.api import ClusterAPI, backend_of
-from agentflow.cluster.run import Run, cluster_of
+from agentflow.cluster.runs.run import Run, cluster_of
 from agentflow.errors import AgentflowError, Closed, InvalidConfig, Refused
 from agentflow.notebook.graph_layout import is_warm
 from agentflow.notebook.live import outputs, session

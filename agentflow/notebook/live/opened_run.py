@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from agentflow.cluster.run import Run
+from agentflow.cluster.runs.run import Run
 from agentflow.errors import AgentflowError, Closed
 from agentflow.notebook.live.feed import Feed, View
 from agentflow.notebook.live.frontend import module

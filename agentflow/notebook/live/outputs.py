@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 
 from agentflow._util.system.forks import free_in_children, in_children
-from agentflow.cluster.run import Run
+from agentflow.cluster.runs.run import Run
 from agentflow.errors import AgentflowError
 from agentflow.introspection.cells import current_cell
 from agentflow.notebook.html import escape

@@ -16,7 +16,7 @@ import msgspec
 
 from agentflow._util.text import shorten
 from agentflow.backends.started import Started
-from agentflow.cluster.run import cluster_of, progress_of
+from agentflow.cluster.runs.run import cluster_of, progress_of
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import AttemptRow, StateCode
 from agentflow.errors import InvalidConfig, NoSuchTask

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.cluster.run_progress import RunProgress
+from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.notebook.live.scene import ClusterReading, Pace, short
 from agentflow.notebook.pictures.functions import colours_of, legend_entries
 from agentflow.observe.status import AttemptStatus, RunStatus

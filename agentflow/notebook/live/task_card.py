@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from agentflow._util.text import visible_lines
-from agentflow.cluster.run import Run, progress_of
+from agentflow.cluster.runs.run import Run, progress_of
 from agentflow.core.control.commands import ErrorReport
 from agentflow.core.control.runs import SETTLED
 from agentflow.introspection.cells import with_cell_names

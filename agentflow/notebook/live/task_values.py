@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from agentflow._util.text import plural
-from agentflow.cluster.run_progress import RunProgress
+from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.core.scheduling.handles import substitute

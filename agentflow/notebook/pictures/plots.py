@@ -17,7 +17,7 @@ from agentflow._util.text import plural
 from agentflow.check import Verdict
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.checking import ViolationView, with_violations
-from agentflow.cluster.run import Run, progress_of
+from agentflow.cluster.runs.run import Run, progress_of
 from agentflow.core.agents.error_replies import content_summary
 from agentflow.core.agents.messages import MORE, STOP, AgentMessage
 from agentflow.core.record import Record

@@ -12,7 +12,7 @@ import agentflow
 from agentflow._util.system.paths import path_of
 from agentflow.backends.backend import BackendView
 from agentflow.cluster.api import ClusterAPI, backend_of
-from agentflow.cluster.run import Run, progress_of
+from agentflow.cluster.runs.run import Run, progress_of
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.as_of import as_of
 from agentflow.notebook.html import escape, image, remark, table

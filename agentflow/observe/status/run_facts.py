@@ -11,7 +11,7 @@ from agentflow.ids import AttemptId, RunId, TaskId
 
 
 class RunFacts(Protocol):
-    """A client's local state of a run; see `agentflow.cluster.run_progress`."""
+    """A client's local state of a run; see `agentflow.cluster.runs.run_progress`."""
 
     id: RunId
     flow: Workflow

@@ -24,7 +24,7 @@ from polling import SOON, until
 import agentflow as af
 from agentflow._util import patching
 from agentflow._util.patching import Patches
-from agentflow.cluster.run_manager import RunManager
+from agentflow.cluster.runs.run_manager import RunManager
 from agentflow.execution.cache.observing import patches
 from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.observation import Observation

@@ -30,8 +30,8 @@ from local_ray import local_ray, ray_node
 from polling import SOON, until, until_collected
 
 import agentflow as af
-from agentflow.cluster import engine_leftovers
 from agentflow.cluster.api import backend_of
+from agentflow.cluster.freeing import engine_leftovers
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.engines import engine_batch
 from agentflow.executors import RayExecutor

@@ -1,4 +1,4 @@
-"""`Cluster(initializer=)` on threads. `cluster/test_like_futures.py` compares it with a process pool."""
+"""`Cluster(initializer=)` on threads. `cluster/runs/test_like_futures.py` compares it with a process pool."""
 
 import asyncio
 import multiprocessing

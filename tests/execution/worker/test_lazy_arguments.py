@@ -12,7 +12,7 @@ import cloudpickle
 import pytest
 
 from agentflow import Cluster
-from agentflow.cluster.apply_calls import WithValue
+from agentflow.cluster.dataframes.apply_calls import WithValue
 from agentflow.execution.worker.lazy_arguments import LAZY_FROM_ITEMS, LazyCopy, copy_call
 from agentflow.objects.copying import BULK_BYTES, CopyContext
 from agentflow.objects.lending import Result, keep

@@ -6,7 +6,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 
 
 @pytest.mark.parametrize("executor", ["threads", "processes"])

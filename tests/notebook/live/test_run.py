@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 import agentflow as af
 from agentflow.backends.worker_spec import WorkerSpec
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 from agentflow.core.control.runs import StateCode
 from agentflow.notebook.live.frontend import module, text_of
 from agentflow.notebook.live.run import ATTEMPT_STATES, ROWS, RunScene, folded, lengths

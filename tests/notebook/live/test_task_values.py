@@ -12,7 +12,7 @@ from stopping import small_cluster
 
 import agentflow as af
 from agentflow.cluster.api import backend_of
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 from agentflow.notebook.live import task_values
 from agentflow.notebook.live.previews import preview
 from agentflow.notebook.live.run import RunScene

@@ -8,7 +8,7 @@ import pytest
 from conformance import conformance_files
 
 import agentflow as af
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 from agentflow.notebook.live.task_graph import WIDE
 from agentflow.notebook.pictures.boxes import GRAPH_PX, MIN_SCALE, arrange
 from agentflow.notebook.pictures.flow import workflow_parts, workflow_svg

@@ -11,7 +11,7 @@ import pytest
 
 import agentflow as af
 from agentflow.cluster.api import backend_of
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 from agentflow.core.raft.events import Role, RoleChanged
 from agentflow.core.record import Record
 from agentflow.notebook.pictures import picture as pictures

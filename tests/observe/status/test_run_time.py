@@ -10,7 +10,7 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.backends.waiting import Cause, Reason, Stretch, Wait
 from agentflow.cluster.api import backend_of
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 from agentflow.core.control.runs import StateCode
 from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.global_state.calls import TURN

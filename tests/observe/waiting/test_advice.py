@@ -6,7 +6,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow.cluster.run import progress_of
+from agentflow.cluster.runs.run import progress_of
 from agentflow.observe.waiting import WaitStatus, advice, progress_text, watcher
 from agentflow.observe.waiting.terminal_line import line
 

@@ -1,0 +1,328 @@
+"""Waits for the tasks of a run and reads their results.
+
+A wait that times out or is cancelled does not affect the run. `unattended` handles an interrupt.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any, Final, Protocol
+
+from agentflow.backends.checks import checked_timeout
+from agentflow.cluster.freeing.freed import freed_error, restore, restored_id
+from agentflow.cluster.runs.root_causes import RootCauses, recorded_root
+from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.cluster.runs.task_errors import ErrorSource, TaskErrors
+from agentflow.cluster.runs.task_output import wait_showing
+from agentflow.cluster.runs.task_waits import waiting_for_part
+from agentflow.core.control.rules import RULES
+from agentflow.core.control.runs import SETTLED, StateCode
+from agentflow.errors import (
+    NoQuorum,
+    ObjectLost,
+    TaskCancelled,
+    TaskFailed,
+    TimedOut,
+    Unknown,
+)
+from agentflow.errors.tracebacks import detached
+from agentflow.execution.worker.slot_lending import LEND_AFTER_SECS, is_in_task
+from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.objects.engine_values import fetching_until
+from agentflow.observe.diagnosis import diagnose_run
+from agentflow.observe.waiting import Watcher
+
+__all__ = ["COMPLETED", "ResultReader", "ResultSource", "raised_by", "wait_for"]
+
+COMPLETED: Final = int(StateCode.COMPLETED)
+"""A plain integer, because it is compared once for every result of a map."""
+
+_NO_DEADLINE: Final = nullcontext()
+
+
+def wait_for(
+    run: RunProgress,
+    done: Callable[[], bool],
+    timeout: float | None,
+    what: str | Callable[[], str],
+    *,
+    attentive: bool = True,
+    watcher: Callable[[], AbstractContextManager[Watcher]] | None = None,
+) -> None:
+    """Wait until `done()` is true, or raise `TimedOut`.
+
+    Parameters
+    ----------
+    run, done, timeout
+        The run, the condition and the timeout in seconds.
+    what : str or callable
+        Names what was awaited in the error message.
+    attentive : bool
+        Test `done` after every update, and not only when the run ends.
+    watcher : callable, optional
+        Creates the progress display.
+    """
+    timeout = checked_timeout(timeout)
+    with run.changed:
+        run.attentive += attentive
+    try:
+        is_done = _wait(run, done, timeout, watcher)
+    finally:
+        with run.changed:
+            run.attentive -= attentive
+    run.output.show()
+    if is_done:
+        return
+    what = what if isinstance(what, str) else what()
+    left = f"{run.left} of {len(run.ids)} tasks {'is' if run.left == 1 else 'are'} left"
+    if timeout is None:
+        fact = f"{run.id} will not finish {what}: {left}, and no event is left that could change that."
+    else:
+        fact = (
+            f"{run.id} did not finish {what} within {round(timeout, 3):g} s: {left}, and the run continues."
+        )
+    raise TimedOut(f"{fact} {diagnose_run(run.backend, run.id)}", run=run.id)
+
+
+def _wait(
+    run: RunProgress,
+    done: Callable[[], bool],
+    timeout: float | None,
+    make_watcher: Callable[[], AbstractContextManager[Watcher]] | None,
+) -> bool:
+    backend = run.backend
+    if backend.moves_time or not is_in_task():
+        with nullcontext(backend) if make_watcher is None or done() else make_watcher() as waiter:
+            wait = functools.partial(waiter.wait, run.changed, done)
+            return wait_showing(backend, wait, timeout, lambda: [run.output])
+    # A task that waits lends its slot to other tasks: the one that it waits for may need it.
+    brief = LEND_AFTER_SECS if timeout is None else min(timeout, LEND_AFTER_SECS)
+    if backend.wait(run.changed, done, brief):
+        return True
+    left = None if timeout is None else timeout - brief
+    with waiting_for_part(backend, run.id, lambda: run.done, left):
+        return backend.wait(run.changed, done, left)
+
+
+class ResultSource(ErrorSource, Protocol):
+    """The part of `RunManager` that a `ResultReader` uses."""
+
+    def value_of(self, attempt: AttemptId) -> Any: ...  # noqa: D102
+    def why_gone(self, run: RunId, task: TaskId) -> str: ...  # noqa: D102
+    def why_no_retry(self, run: RunId) -> str: ...  # noqa: D102
+    def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]: ...  # noqa: D102
+    def wait_for_tables(self, run: RunId) -> None: ...  # noqa: D102
+    def is_freed(self, run: RunId, attempt: AttemptId) -> bool: ...  # noqa: D102
+
+
+class ResultReader:
+    """Reads results for one call, and has lost values recomputed. It belongs to the calling thread.
+
+    A store on disk can lose values, for example in a power cut. All lost values that the call wants are recomputed
+    together, at most `RULES.lineage_limit` times each.
+
+    Parameters
+    ----------
+    source : ResultSource
+        Reads the store.
+    run : RunProgress
+        The run.
+    wanted : iterable of int, optional
+        The positions of all tasks that will be read; by default every task.
+    timeout : float, optional
+        Seconds from now after which waiting for a lost value, or for one on Dask or Ray, raises `TimedOut`.
+    waits : bool
+        If false, lost values are recomputed in the background, and reading a lost or freed one raises `ObjectLost`.
+    first_item : int, optional
+        As for `TaskErrors`.
+    """
+
+    def __init__(
+        self,
+        source: ResultSource,
+        run: RunProgress,
+        wanted: Iterable[int] | None = None,
+        timeout: float | None = None,
+        *,
+        waits: bool = True,
+        first_item: int | None = None,
+    ) -> None:
+        self._source = source
+        self._run = run
+        self._wanted = wanted
+        timeout = checked_timeout(timeout)
+        self._deadline = None if timeout is None else run.backend.clock() + timeout
+        self._fetch_deadline = None if timeout is None else time.monotonic() + timeout
+        self._waits = waits
+        root_of = RootCauses(functools.partial(_await_settled, self._deadline)).of if waits else recorded_root
+        self._errors = TaskErrors(source, run, first_item, root_of)
+        self._checked: dict[TaskId, AttemptId] = {}
+        """The values that were last checked for loss."""
+        self._recomputing: set[TaskId] = set()
+        """Those among them that are being recomputed."""
+        self._refusal: Exception | None = None
+        self._restored: dict[AttemptId, Exception | None] = {}
+        """The values that this reader has tried to restore, each with its error, if any."""
+        self._has_begun = False
+
+    def read(self, at: int) -> Any:
+        """Return the value of a settled task, or raise the error that explains why it has none."""
+        run, losses = self._run, 0
+        if self._waits:
+            run.output.show()
+        self._begin()
+        while True:
+            attempt = run.attempts[at]
+            try:
+                return self._read_once(at)
+            except ObjectLost:
+                losses += 1
+                is_current = run.states[at] in SETTLED and run.attempts[at] == attempt
+                if losses > RULES.lineage_limit:
+                    name = run.ids[at]
+                    raise ObjectLost(
+                        f"the value of {name!r} of {run.id} was lost {losses} times in a row, although it was computed "
+                        "again; check that all workers and this program use the same folder of values, and its disk",
+                        key=name,
+                    ) from None
+                if (is_current and not self._recompute(at, attempt)) or not self._waits:
+                    raise
+            self._await_new_outcome(at, attempt)
+
+    def read_small(self, tasks: Sequence[int]) -> list[Any]:
+        """Return the values of the tasks that the store can read together, and `UNREAD` for those that need `read`."""
+        run = self._run
+        self._begin()
+        with run.changed:
+            states, attempts, released = run.states, run.attempts, run.released
+            made = [attempts[at] if states[at] == COMPLETED and at not in released else -1 for at in tasks]
+        if self._restored:
+            made = [-1 if each in self._restored else each for each in made]
+        return run.backend.calls.objects.get_small(made)
+
+    def _read_once(self, at: int) -> Any:
+        run, source = self._run, self._source
+        with run.changed:  # an update sets a task's state before its error
+            state, name = run.states[at], run.ids[at]
+        if state == COMPLETED:
+            if at in run.released or run.attempts[at] in self._restored:
+                return self._read_freed(at)
+            try:
+                with _NO_DEADLINE if self._fetch_deadline is None else fetching_until(self._fetch_deadline):
+                    return source.value_of(run.attempts[at])
+            except ObjectLost:
+                if at in run.released:  # an update freed it just now
+                    return self._read_freed(at)
+                raise ObjectLost(
+                    f"the value of {name!r} of {run.id} is gone: {source.why_gone(run.id, name)}", key=name
+                ) from None
+        if state not in SETTLED:
+            raise ObjectLost(f"{name!r} of {run.id} is being computed again; wait for it", key=name)
+        if state == StateCode.CANCELLED:
+            raise TaskCancelled(f"{name!r} of {run.id} was cancelled before it finished", task=name)
+        if state == StateCode.SKIPPED:
+            raise self._errors.of_skipped(at)
+        raise self._errors.of_failed(at)
+
+    # --- Freed values ---------------------------------------------------------------------------------------
+
+    def _begin(self) -> None:
+        """Restore the freed values before any other is read, since that may outdate the others."""
+        run, is_first = self._run, not self._has_begun
+        self._has_begun = True
+        if is_first and self._waits and run.released:
+            freed = next((at for at in self._wanted or () if at in run.released), None)
+            if freed is not None and not self._source.is_freed(run.id, run.attempts[freed]):
+                self._restore_wanted(freed)
+
+    def _read_freed(self, at: int) -> Any:
+        run, source = self._run, self._source
+        name, attempt = run.ids[at], run.attempts[at]
+        if self._waits and not source.is_freed(run.id, attempt):
+            if attempt not in self._restored:
+                self._restore_wanted(at)
+            if (error := self._restored.get(attempt)) is not None:
+                raise freed_error(run, at, error)
+            if (
+                attempt in run.restored
+                and ("value", restored_id(run.id, attempt)) in run.backend.calls.objects
+            ):
+                return source.value_of(restored_id(run.id, attempt))
+        if self._waits and (why := source.why_no_retry(run.id)):
+            raise ObjectLost(f"the value of {name!r} of {run.id} is gone: {why}", key=name)
+        raise freed_error(run, at, None)
+
+    def _restore_wanted(self, first: int) -> None:
+        """Restore all wanted values together, since they may have the same ancestors."""
+        run = self._run
+        wanted = range(len(run.ids)) if self._wanted is None else [first, *self._wanted]
+        freed = {run.attempts[at]: None for at in wanted if at in run.released}
+        deadline = math.inf if self._deadline is None else self._deadline
+        self._source.wait_for_tables(run.id)
+        # Asking for whatever a run has is no reason to repeat the side effects of its tasks.
+        self._restored = {**freed, **restore(run, wanted, deadline, may_call=self._wanted is not None)}
+
+    # --- Lost values ----------------------------------------------------------------------------------------
+
+    def _recompute(self, at: int, attempt: AttemptId) -> bool:
+        """Request a lost value, along with all other wanted values that are lost; return whether it will be computed."""
+        run, name = self._run, self._run.ids[at]
+        if at in run.released:
+            return False
+        if self._checked.get(name) != attempt:
+            kept = run.kept_values()
+            names = kept if self._wanted is None else [run.ids[each] for each in self._wanted]
+            self._checked = {**{each: kept[each] for each in names if each in kept}, name: attempt}
+            self._recomputing, self._refusal = set(), None
+            self._request(self._checked)
+        elif name not in self._recomputing and self._refusal is None:
+            self._request({name: attempt})  # it may have been evicted from a cache since that check
+        if isinstance(self._refusal, ObjectLost):
+            raise ObjectLost(
+                f"the value of {name!r} of {run.id} is lost, and {self._refusal}", key=name
+            ) from None
+        if self._refusal is not None and self._waits:
+            self._refusal.add_note(f"the value of {name!r} is lost; reading it again recomputes it")
+            raise self._refusal
+        return name in self._recomputing
+
+    def _request(self, values: Mapping[TaskId, AttemptId]) -> None:
+        try:
+            self._recomputing.update(self._source.recompute(self._run, values))
+        except (NoQuorum, Unknown, ObjectLost) as error:
+            self._refusal = error
+
+    def _await_new_outcome(self, at: int, lost: AttemptId) -> None:
+        run = self._run
+
+        def has_settled_again() -> bool:
+            state = run.states[at]
+            return state in SETTLED and (state != COMPLETED or run.attempts[at] != lost)
+
+        what = f"{run.ids[at]!r}, whose value was lost,"
+        wait_for(run, lambda: run.done or has_settled_again(), _secs_until(self._deadline, run), what)
+        if run.lost is not None and not has_settled_again():
+            raise run.lost
+
+
+def _await_settled(deadline: float | None, run: RunProgress, at: int) -> None:
+    wait_for(
+        run, lambda: run.done or run.states[at] in SETTLED, _secs_until(deadline, run), "its earlier items"
+    )
+
+
+def _secs_until(deadline: float | None, run: RunProgress) -> float | None:
+    return None if deadline is None else max(0.0, deadline - run.backend.clock())
+
+
+def raised_by(failure: TaskFailed) -> BaseException:
+    """Return the exception that a task raised, with its traceback, or the failure itself if that is not stored."""
+    raised = failure.__cause__
+    if raised is None:
+        return failure
+    # The store holds this exception. The reader's real frames would hold the run, which could then never be freed.
+    return raised.with_traceback(detached(failure.__traceback__))

@@ -1,0 +1,73 @@
+"""Finds the failure because of which a task never ran.
+
+The masters record the first failure in time. Where a task takes several items of a map, a loop would have stopped at the
+first failure in their order, so a reader waits for the earlier items and reports that one.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Sequence
+
+from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.core.control.runs import StateCode
+from agentflow.core.scheduling.handles import item_ids
+from agentflow.execution.submission.batches import JOINED_SUFFIX
+from agentflow.ids import RunId, TaskId
+
+__all__ = ["RootCauses", "recorded_root"]
+
+
+def recorded_root(run: RunProgress, at: int) -> int:
+    """Return the root cause that the masters recorded for a task, or else the task itself."""
+    return run.roots.get(at, at)
+
+
+class RootCauses:
+    """The root causes that one reader has found. `await_settled` waits for a task of a run."""
+
+    def __init__(self, await_settled: Callable[[RunProgress, int], None]) -> None:
+        self._await_settled = await_settled
+        self._found: dict[tuple[RunId, int], int] = {}
+
+    def of(self, run: RunProgress, at: int) -> int:
+        """Return the failed or cancelled task because of which another never ran, or else that task itself."""
+        skipped = []
+        while (run.id, at) not in self._found and (root := run.roots.get(at)) is not None:
+            skipped.append((run.id, at))
+            at = self._failed_input(run, at, root)
+        found = self._found.get((run.id, at), at)
+        self._found.update(dict.fromkeys(skipped, found))
+        return found
+
+    def _failed_input(self, run: RunProgress, at: int, root: int) -> int:
+        """Return the input that leads to `root`, unless an earlier item of the same map leads to a failure too."""
+        inputs = _inputs_of(run, run.ids[at])
+        cause = next((each for each in inputs if recorded_root(run, each) == root), None)
+        if cause is None:  # the task belongs to a returned workflow, or has returned one
+            return root
+        whole = _map_of(run.ids[cause])
+        for each in inputs[: inputs.index(cause)] if whole else ():
+            if _map_of(run.ids[each]) == whole:
+                self._await_settled(run, each)
+                if run.states[each] == StateCode.FAILED or each in run.roots:
+                    return each
+        return cause
+
+
+def _inputs_of(run: RunProgress, task: TaskId) -> Sequence[int]:
+    """Return the items or chunks whose results a task joins, or else its dependencies as submitted."""
+    flow, position = run.flow, run.position
+    if task in flow.expansions:
+        items = itertools.takewhile(position.__contains__, (f"{task}[{each}]" for each in itertools.count()))
+        return [item for item in map(run.find, items) if item not in run.retired]
+    chunks = flow.maps.get(task.removesuffix(JOINED_SUFFIX))
+    if chunks is not None and chunks.static:
+        return run.find_all(item_ids(chunks))
+    dependencies = flow.tasks[task].dependencies if task in flow.tasks else ()
+    return [position[each] for each in dependencies if each in position]  # the workflow may have grown since
+
+
+def _map_of(task: TaskId) -> str:
+    """Return the id of the map of an item, or of a placeholder for one; empty for any other task."""
+    return task.rpartition("[")[0]

@@ -1,0 +1,1026 @@
+"""`Run`, the handle for one execution of a workflow."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import os
+import sys
+import threading
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, Self, TypeVar, overload
+
+from agentflow._util.result_type import Result_co
+from agentflow._util.short_tracebacks import errors_end_at_caller, iterates_to_caller
+from agentflow._util.suggestions import SuggestsNames
+from agentflow._util.text import plural
+from agentflow._util.views import Watchable, find
+from agentflow.backends.backend import Backend
+from agentflow.backends.checks import checked_timeout
+from agentflow.cluster.dataframes.table import table_of
+from agentflow.cluster.runs.like_futures import WENT_TO_FUNCTION, Waiters, read_outcome
+from agentflow.cluster.runs.results import COMPLETED, ResultReader, ResultSource, wait_for
+from agentflow.cluster.runs.run_items import (
+    final_map,
+    final_tasks,
+    is_in_chunks,
+    items_of_run,
+    only_map,
+    settled_since,
+)
+from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.cluster.runs.task_output import showing_on_loop
+from agentflow.cluster.runs.task_waits import awaiting_part
+from agentflow.cluster.runs.unattended import Runs, note_other_calls, on_interrupt, still_running_note
+from agentflow.cluster.suggestions import OF_RUN
+from agentflow.core.control.runs import SETTLED, StateCode
+from agentflow.core.origin import Origin
+from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow
+from agentflow.core.scheduling.handles import HasOutput, RunOutput, item_ids
+from agentflow.core.scheduling.tasks import PriorityLike, TaskPriority
+from agentflow.errors import (
+    InvalidConfig,
+    NoSuchTask,
+    ObjectLost,
+    Refused,
+    TaskCancelled,
+    TaskFailed,
+    UpstreamFailed,
+)
+from agentflow.errors.tracebacks import level_of_caller, without_ours
+from agentflow.execution.cache.unchanged import CodeMarks
+from agentflow.execution.submission.compile import task_id_of, task_ids_of
+from agentflow.execution.worker.call_runner import Missing
+from agentflow.execution.worker.slot_lending import is_in_task, lending, order_here
+from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.objects.base import UNREAD
+from agentflow.observe.diagnosis import diagnose_task
+from agentflow.observe.explaining import Explanation
+from agentflow.observe.run_explanation import explain_run
+from agentflow.observe.status.runs import published_provenance
+from agentflow.observe.tables.frames import RunFrames
+from agentflow.observe.tables.rows import Source
+from agentflow.observe.waiting import Watcher
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+__all__ = ["Cancelled", "Run", "cluster_of", "draw", "exception_among", "note_interrupt", "progress_of"]
+
+T = TypeVar("T")
+
+
+class Cancelled(int):
+    """The number of tasks that were cancelled.
+
+    Attributes
+    ----------
+    still_running : tuple of str
+        The tasks whose functions are still running, because a Python thread cannot be stopped from outside.
+    """
+
+    still_running: tuple[str, ...]
+
+    def __new__(cls, count: int, still_running: Iterable[str] = ()) -> Cancelled:  # noqa: D102
+        made = super().__new__(cls, count)
+        made.still_running = tuple(still_running)
+        return made
+
+    def __repr__(self) -> str:
+        tasks = plural(int(self), "task")
+        if not self.still_running:
+            return f"<{tasks} cancelled>"
+        return f"<{tasks} cancelled; still running in their threads: {', '.join(self.still_running)}>"
+
+
+class _Manager(ResultSource, Runs, Protocol):
+    """The part of `RunManager` that a run uses."""
+
+    cluster: Source
+
+    @property
+    def backend(self) -> Backend: ...
+    def cancel(self, run: RunId) -> Cancelled: ...
+    def retry(self, run: Run, tasks: tuple[TaskId, ...], everything: bool) -> int: ...
+    def reprioritize(self, run: RunId, priority: TaskPriority, tasks: tuple[TaskId, ...] | None) -> int: ...
+    def forget(self, run: RunId) -> None: ...
+    def local_call(self, run: RunProgress, at: int) -> Callable[[], Any]: ...
+
+
+@errors_end_at_caller()
+class Run(HasOutput, Watchable, SuggestsNames, Generic[Result_co]):
+    """One execution of a workflow, as returned by `Cluster.submit` and `Cluster.map`.
+
+    A task has *settled* once it has completed, failed, been skipped or been cancelled. A run is done when all its tasks
+    have settled. In a coroutine, `await run` waits for that, and `async for task in run` works like `as_completed`.
+
+    `for value in run` yields the results of a map in order. A `Run[int]` is a run whose `result()` is an `int`.
+
+    Any thread may use it.
+
+    Examples
+    --------
+    >>> import agentflow as af
+    >>> sim = af.Simulation(masters=1, workers=1)
+    >>> run = sim.map(abs, [-1, -2, -3])
+    >>> run.result()
+    [1, 2, 3]
+    >>> run
+    <Run run-1 'map abs': 3 completed>
+    """
+
+    _suggestions = OF_RUN
+
+    _hidden = frozenset({"marks", "values_made"})
+
+    def __init__(
+        self,
+        run_id: RunId,
+        flow: Workflow,
+        ids: tuple[TaskId, ...],
+        key: str,
+        home: _Manager,
+        ends: tuple[TaskId, ...],
+    ) -> None:
+        self._manager = home
+        self._progress = RunProgress(home.cluster, home.backend, run_id, flow, ids, key, ends)
+
+    # --- Attributes -----------------------------------------------------------------------------------------
+
+    @property
+    def id(self) -> RunId:
+        """`run-1`, `run-2` and so on, in the order in which the masters accepted the runs."""
+        return self._progress.id
+
+    @property
+    def flow(self) -> Workflow:
+        """The workflow that was submitted."""
+        return self._progress.flow
+
+    @property
+    def key(self) -> str:
+        """The idempotency key. Submitting again with this key returns this run."""
+        return self._progress.key
+
+    @property
+    def ends(self) -> tuple[TaskId, ...]:
+        """The final tasks and maps: those that no other task depended on at submission."""
+        return self._progress.ends
+
+    @property
+    def origin(self) -> Origin | None:
+        """The URL, ref, commit and path that `Workflow.from_git` read the workflow from."""
+        return self.flow.origin
+
+    @property
+    def marks(self) -> CodeMarks | None:
+        """The fingerprints of the workflow's code, which `reuse=` compares."""
+        return self._progress.marks
+
+    @marks.setter
+    def marks(self, marks: CodeMarks | None) -> None:
+        self._progress.marks = marks
+
+    @property
+    def tasks(self) -> tuple[TaskId, ...]:
+        """The task ids in order of submission, followed by those that tasks have added."""
+        return tuple(self._progress.ids)
+
+    @property
+    def done(self) -> bool:
+        """Whether every task has settled. Unlike the method of a future, it takes no parentheses."""
+        self._note_polling()
+        return self._progress.done
+
+    @property
+    def ok(self) -> bool:
+        """Whether the run is done, and no task failed or was cancelled. Skipped tasks are not failures."""
+        self._progress.note_outcome_read()
+        return self._progress.ok
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """The number of tasks in each final state, and the number that are still `unsettled`."""
+        self._note_polling()
+        self._progress.note_outcome_read()
+        return self._progress.counts
+
+    def _note_polling(self) -> None:
+        """Record that the program itself, and not a view, has read a property of an unfinished run."""
+        if not self._progress.done and level_of_caller() == 3:
+            self._progress.is_followed = True
+
+    def __len__(self) -> int:
+        # For a map this must be the number of results that a loop yields: pandas builds an index from it.
+        run, handle = self._progress, only_map(self._progress)
+        if handle is not None and is_in_chunks(run):
+            calls = self._manager.submitted_calls(run, item_ids(handle))
+            if len(calls) == len(handle):
+                return sum(len(call.args[0]) for call in calls)
+            if run.ok:  # the calls were freed
+                return len(self.result(run.ends[0]))
+        if handle is not None and not (handle.static or run.done):
+            raise TypeError(
+                f"{self.id} gets its items from another run, so it has no length yet; write len(run.wait())"
+            )
+        return len(items_of_run(run))
+
+    def __bool__(self) -> bool:
+        return True
+
+    def __repr__(self) -> str:
+        words = {"unsettled": "left"}
+        parts = [f"{count:,} {words.get(name, name.lower())}" for name, count in self.counts.items() if count]
+        remark = published_provenance(self._progress)
+        return (
+            f"<Run {self.id} {self.flow.name!r}: {', '.join(parts) or 'no tasks'}{remark and '; '}{remark}>"
+        )
+
+    # --- Waiting --------------------------------------------------------------------------------------------
+
+    def wait(self, timeout: float | None = None, *, progress: bool = True) -> Self:
+        """Block until every task has settled. A failed task does not raise here.
+
+        Parameters
+        ----------
+        timeout : float, optional
+            The maximum number of seconds to wait.
+        progress : bool
+            Show a progress line in a notebook or terminal if the wait takes longer than half a second.
+
+        Returns
+        -------
+        Run
+            This run.
+
+        Raises
+        ------
+        TimedOut
+            If the timeout expires; the run continues. In a simulation also without a timeout, if the run can never
+            finish. The message explains what the first unfinished task is waiting for.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> run = af.Simulation(masters=1, workers=1).submit(int, "no number").wait()
+        >>> run.done, run.ok
+        (True, False)
+        """
+        run = self._progress
+        self._check_not_waiting_for_itself()
+        self._wait(lambda: run.done, timeout, "all its tasks", attentive=False, goal="" if progress else None)
+        self._raise_if_lost()
+        return self
+
+    def _wait(
+        self,
+        done: Callable[[], bool],
+        timeout: float | None,
+        what: str | Callable[[], str],
+        *,
+        attentive: bool = True,
+        goal: str | None = None,
+    ) -> None:
+        """Call `wait_for`. Progress is shown unless `goal` is None; it names the awaited task, or is empty for all."""
+        watcher = None if goal is None else functools.partial(self._watcher, goal)
+        self._progress.is_followed = True
+        self._wait_for(done, timeout, what, attentive=attentive, watcher=watcher)
+
+    def _wait_for(self, *args: Any, **options: Any) -> None:
+        try:
+            wait_for(self._progress, *args, **options)
+        except KeyboardInterrupt as interrupt:
+            note_interrupt(self, interrupt)
+            raise
+
+    def _watcher(self, goal: str = "") -> Watcher:
+        return Watcher(self._progress, self, goal)
+
+    def _raise_if_lost(self) -> None:
+        if self._progress.lost is not None:
+            raise self._progress.lost
+
+    def _check_not_waiting_for_itself(self, task: int = -1) -> None:
+        """Raise if the caller is the task at this position, or, by default, any task of this run."""
+        caller = None if self._progress.done else order_here(self._progress.backend.calls)
+        if caller is not None and caller.run == self.id and task in (-1, caller.task):
+            raise Refused(
+                f"{caller.id!r} is a task of {self.id}, so it would wait for its own end; return the value, or wait for other "
+                "tasks by name: run.result(task)"
+            )
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        backend = self._progress.backend
+        if backend.moves_time and not backend.is_moving:
+            return self.wait()
+        self._progress.is_followed = True
+        with (
+            lending(backend.calls, self.id),
+            self._watcher() as watcher,
+            showing_on_loop(self._progress.output),
+        ):
+            try:
+                yield from watcher.wait_async(self._progress.when_done()).__await__()
+            except asyncio.CancelledError as error:
+                # A kernel interrupts an `await` this way, but so does a timeout, which must not end the run.
+                if not self._progress.done:
+                    error.add_note(still_running_note(self._manager, self._progress))
+                raise
+        self._raise_if_lost()
+        return self
+
+    def as_completed(self, timeout: float | None = None, *, progress: bool = True) -> Iterator[TaskId]:
+        """Yield the ids of the tasks in the order in which they settle. For a map, these are its calls or chunks.
+
+        Parameters
+        ----------
+        timeout : float, optional
+            Seconds after which `TimedOut` is raised if tasks are left.
+        progress : bool
+            As for `wait`.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> run = af.Simulation(masters=1, workers=1).map(abs, [-1, -2])
+        >>> sorted(run.result(task) for task in run.as_completed())
+        [1, 2]
+        """
+        run, clock = self._progress, self._progress.backend.clock
+        timeout = checked_timeout(timeout)
+        deadline = None if timeout is None else clock() + timeout
+        run.is_followed, seen = True, 0
+        with self._watcher() if progress else contextlib.nullcontext() as watcher:
+            while True:
+                new, seen, done = settled_since(run, seen)
+                run.output.show()
+                yield from (run.ids[task] for task in new)
+                if done and seen == len(run.settled):
+                    break
+                self._wait_for_more(seen, None if deadline is None else max(0.0, deadline - clock()), watcher)
+        self._raise_if_lost()
+
+    async def __aiter__(self) -> AsyncIterator[TaskId]:
+        run, backend = self._progress, self._progress.backend
+        run.is_followed, seen = True, 0
+        with self._watcher() as watcher:
+            while True:
+                new, seen, done = settled_since(run, seen)
+                run.output.show()
+                for task in new:
+                    yield run.ids[task]
+                if done and seen == len(run.settled):
+                    break
+                if backend.moves_time and not backend.is_moving:
+                    self._wait_for_more(seen, None, watcher)
+                else:
+                    async with awaiting_part(backend, self.id, lambda: run.done):
+                        with showing_on_loop(run.output):
+                            await watcher.wait_async(run.when_changed(seen))
+        self._raise_if_lost()
+
+    def _wait_for_more(self, seen: int, timeout: float | None, watcher: Watcher | None) -> None:
+        run = self._progress
+        kept_open = None if watcher is None else lambda: contextlib.nullcontext(watcher)
+        self._wait_for(lambda: run.done or len(run.settled) > seen, timeout, "more tasks", watcher=kept_open)
+
+    # `concurrent.futures.wait` and `as_completed` use these three attributes of a future.
+
+    @property
+    def _condition(self) -> threading.Condition:
+        return self._progress.changed
+
+    @property
+    def _state(self) -> str:
+        return "FINISHED" if self._progress.done else "RUNNING"
+
+    @property
+    def _waiters(self) -> Waiters:
+        return Waiters(self._progress, self)
+
+    # --- Results --------------------------------------------------------------------------------------------
+
+    def __iter__(self: Run[list[T]]) -> Iterator[T]:
+        """Yield the results of a map in order, each as soon as it exists. A call that failed raises at its position.
+
+        A map in chunks, or over the result of one task, first waits for all its results.
+        """
+        handle = only_map(self._progress)
+        if handle is None:
+            raise TypeError(
+                f"{self.id} is not a map, so it has no items; loop over run.result(), or over run.results().items()"
+            )
+        if sys._getframe(1).f_globals.get("__name__") == "concurrent.futures._base":
+            raise TypeError(
+                "a map is one run, not a list of futures; write af.as_completed(run), or run.wait()"
+            )
+        return self._each_result(handle)
+
+    @iterates_to_caller
+    def _each_result(self, handle: MapHandle) -> Generator[Any, None, None]:
+        run = self._progress
+        run.is_followed = True
+        if not handle.static or is_in_chunks(run):  # only the joined list is certain to be kept
+            yield from self.result(run.ends[0])
+            return
+        self._check_not_waiting_for_itself()
+        tasks = run.find_all(item_ids(handle))
+        reader = ResultReader(self._manager, run, tasks)
+        with self._watcher() as watcher:
+            for at in tasks:
+                while run.states[at] not in SETTLED and not run.done:
+                    with run.changed:
+                        seen, is_settled = len(run.settled), run.states[at] in SETTLED
+                    if not is_settled:
+                        self._wait_for_more(seen, None, watcher)
+                if run.states[at] not in SETTLED:
+                    self._raise_if_lost()
+                yield self._read(reader, at)
+
+    @overload
+    def result(
+        self, task: float | None = None, timeout: float | None = None, *, progress: bool = True
+    ) -> Result_co: ...
+    @overload
+    def result(self, task: TaskHandle[T], timeout: float | None = None, *, progress: bool = True) -> T: ...
+    @overload
+    def result(
+        self, task: MapHandle[T], timeout: float | None = None, *, progress: bool = True
+    ) -> list[T]: ...
+    @overload
+    def result(self, task: TaskId, timeout: float | None = None, *, progress: bool = True) -> Any: ...
+    def result(
+        self,
+        task: TaskId | TaskHandle | MapHandle | float | None = None,
+        timeout: float | None = None,
+        *,
+        progress: bool = True,
+    ) -> Any:
+        """Wait for a task and return its result.
+
+        Parameters
+        ----------
+        task : str or handle, optional
+            The task; by default the workflow's only final task. For the handle of a `map`, the result is a list.
+            A number is the timeout, as for a future, unless the run is a map.
+        timeout : float, optional
+            The maximum number of seconds to wait.
+        progress : bool
+            As for `wait`.
+
+        Raises
+        ------
+        TaskFailed
+            If the task's function raised. Its exception is the cause.
+        UpstreamFailed, TaskSkipped, TaskCancelled
+            If a dependency failed, the task was skipped, or it was cancelled.
+        ObjectLost
+            If the value was released, or is lost and cannot be recomputed. A cluster of processes recomputes a lost
+            value, and this call waits for it.
+        TimedOut
+            If the timeout expires; the run continues.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> flow = af.Workflow("sums")
+        >>> total = flow.add(sum, [1, 2, 3])
+        >>> square = flow.add(pow, total, 2)
+        >>> run = af.Simulation(masters=1, workers=1).submit(flow)
+        >>> run.result(), run.result(total)
+        (36, 6)
+        """
+        run = self._progress
+        if isinstance(task, int | float) and timeout is None:
+            if final_map(run) is not None:
+                raise InvalidConfig(
+                    f"{self.id} is a map, so {task!r} could be an item or a timeout; write run.result()[{task!r}] or "
+                    f"run.result(timeout={task!r})",
+                    field="task",
+                )
+            task, timeout = None, task
+        if task is None:
+            task = self._only_end()
+        name = task_id_of(task)
+        goal = None if not progress else "" if run.ends == (name,) else name
+        if isinstance(task, MapHandle) and task.static:
+            return self._results_of(run.find_all(item_ids(task)), timeout, goal)
+        at = run.find(name)
+        self._check_not_waiting_for_itself(at)
+        reader = ResultReader(self._manager, run, (at,), timeout)
+        if run.flow.returns_exceptions and name in run.flow.expansions:
+            self.wait(timeout, progress=progress)
+            if not run.ok:  # so the list was never joined
+                items = sorted(items_of_run(run), key=lambda item: (len(run.ids[item]), run.ids[item]))
+                return reader.read(at) if at in items else self._results_of(items, timeout, None)
+        self._wait(lambda: run.done or run.states[at] in SETTLED, timeout, repr(name), goal=goal)
+        if run.states[at] not in SETTLED:
+            self._raise_if_lost()
+        return self._read(reader, at)
+
+    def _read(self, reader: ResultReader, at: int) -> Any:
+        run = self._progress
+        if run.states[at] != COMPLETED:
+            run.note_outcome_read()
+        try:
+            return read_outcome(reader, at) if run.flow.returns_exceptions else reader.read(at)
+        except (TaskFailed, UpstreamFailed) as error:
+            run.caller.has_stopped_reading = True
+            if run.caller.expects_no_error:
+                error.add_note(WENT_TO_FUNCTION)
+            note_other_calls(self._manager, run, error)
+            raise
+
+    def _results_of(self, tasks: Sequence[int], timeout: float | None, goal: str | None) -> list[Any]:
+        """Return the results of several tasks; stop waiting as soon as the next one in order has no value."""
+        run, completed = self._progress, 0
+        reader = ResultReader(self._manager, run, tasks, timeout)
+        passed = SETTLED if run.flow.returns_exceptions else (COMPLETED,)
+
+        def is_over() -> bool:
+            nonlocal completed
+            while completed < len(tasks) and run.states[tasks[completed]] in passed:
+                completed += 1
+            return run.done or completed == len(tasks) or run.states[tasks[completed]] in SETTLED
+
+        if is_in_task():
+            for each in tasks:
+                self._check_not_waiting_for_itself(each)
+        self._wait(is_over, timeout, lambda: repr(run.ids[tasks[completed]]), goal=goal)
+        if completed < len(tasks) and run.states[tasks[completed]] not in SETTLED:
+            self._raise_if_lost()
+        return [
+            self._read(reader, at) if value is UNREAD else value
+            for at, value in zip(tasks, reader.read_small(tasks), strict=True)
+        ]
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        """Wait for the run, and return the exception that keeps it from having a result, or None.
+
+        As for a future, that is the function's own exception; for a map, that of its first failed item.
+
+        Raises
+        ------
+        TaskCancelled, TimedOut
+            If the run was cancelled, or the timeout expires.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> af.Simulation(masters=1, workers=1).submit(int, "two").exception()
+        ValueError("invalid literal for int() with base 10: 'two'")
+        """
+        self.wait(timeout)
+        return exception_among(self, final_tasks(self._progress))
+
+    def results(
+        self,
+        errors: Literal["raise", "skip", "return"] = "raise",
+        timeout: float | None = None,
+        *,
+        progress: bool = True,
+    ) -> dict[TaskId, Any]:
+        """Wait for all tasks and return their results.
+
+        Parameters
+        ----------
+        errors : {"raise", "skip", "return"}
+            How to treat tasks without a result: raise the first error, leave them out, or return the error in place of
+            the result.
+        timeout : float, optional
+            The maximum number of seconds to wait.
+        progress : bool
+            As for `wait`.
+
+        Returns
+        -------
+        dict
+            The results by task id, in order of submission. For a map, those of its calls or chunks.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> run = af.Simulation(masters=1, workers=1).map(int, ["1", "two", "3"])
+        >>> list(run.results(errors="skip").values())
+        [1, 3]
+        """
+        if errors not in ("raise", "skip", "return"):
+            raise InvalidConfig(f"errors must be 'raise', 'skip' or 'return', not {errors!r}", field="errors")
+        reader = ResultReader(self._manager, self._progress, None, timeout)
+        self.wait(timeout, progress=progress)
+        return self._read_all(errors, reader, items_of_run(self._progress))
+
+    def values_so_far(self) -> dict[TaskId, Any]:
+        """Return the results of the tasks that have completed, without waiting.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> run = af.Simulation(masters=1, workers=1).submit(pow, 2, 10)
+        >>> run.values_so_far()
+        {}
+        >>> run.wait().values_so_far()
+        {'pow': 1024}
+        """
+        settled = [at for at in items_of_run(self._progress) if self._progress.states[at] in SETTLED]
+        return self._read_all("skip", ResultReader(self._manager, self._progress, waits=False), settled)
+
+    def table(self, task: TaskId | TaskHandle | MapHandle | None = None) -> pd.DataFrame:
+        """Return the inputs, results and errors so far as one DataFrame, without waiting; `run.wait().table()` has all.
+
+        A run of `apply` has the index and columns of its rows. A run of `map` has one row per item, with the arguments
+        under the names of their parameters. Any other run has one row per task, indexed by its id.
+
+        Parameters
+        ----------
+        task : str or handle, optional
+            A map or task of a workflow, to get only its rows.
+
+        Returns
+        -------
+        DataFrame
+            The inputs, then `result`, then `error`. A result that is a dict or a Series is spread into one column per
+            key; one with the name of an input gets the suffix `_result`. `error` is text, such as `ValueError: ...`, for
+            a row that failed, was cancelled or lost its value. A row that has not finished has neither, and
+            causes a warning unless you have waited for the run or read its `done` or `counts`.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> def divide(n): return {"quotient": 7 // n, "rest": 7 % n}
+        >>> table = af.Simulation(masters=1, workers=1).map(divide, [2, 0]).wait().table()
+        >>> table.drop(columns="error")
+           n  quotient  rest
+        0  2         3     1
+        1  0      <NA>  <NA>
+        >>> table.error[1]
+        'ZeroDivisionError: ...'
+        """
+        self._progress.note_outcome_read()
+        return table_of(self._manager, self._progress, None if task is None else task_id_of(task))
+
+    def _read_all(
+        self, errors: Literal["raise", "skip", "return"], reader: ResultReader, tasks: Sequence[int]
+    ) -> dict[TaskId, Any]:
+        self._progress.note_outcome_read()
+        found: dict[TaskId, Any] = {}
+        ids = self._progress.ids
+        returns_exceptions = self.flow.returns_exceptions and errors != "skip"
+        read = functools.partial(read_outcome, reader) if returns_exceptions else reader.read
+        for at, value in zip(tasks, reader.read_small(tasks), strict=True):
+            try:
+                found[ids[at]] = read(at) if value is UNREAD else value
+            except (TaskFailed, UpstreamFailed, TaskCancelled, ObjectLost) as error:
+                if errors == "raise":
+                    raise
+                if errors == "return":
+                    found[ids[at]] = error
+        return found
+
+    def values_made(self) -> dict[TaskId, AttemptId]:
+        """Return the attempt that produced each value that is still kept, by task."""
+        return self._progress.kept_values()
+
+    def missing(self) -> list[Missing]:
+        """List the settled tasks that have no result, with their states."""
+        run = self._progress
+        run.note_outcome_read()
+        return [
+            Missing(run.ids[at], StateCode(run.states[at]).name)
+            for at in dict.fromkeys(settled_since(run, 0)[0])
+            if run.states[at] in SETTLED and run.attempts[at] < 0
+        ]
+
+    def output(self, task: TaskId | TaskHandle | MapHandle | None = None) -> RunOutput | list[RunOutput]:
+        """Return a handle to a task's result, to use as an argument in another workflow.
+
+        The run itself serves as the handle of its only final task: `flow.add(fn, run)`.
+
+        Parameters
+        ----------
+        task : str or handle, optional
+            The task; by default the only final task.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=1, workers=1)
+        >>> first = sim.submit(pow, 2, 10)
+        >>> sim.submit(str, first.output("pow")).result()
+        '1024'
+        """
+        task = self._only_end() if task is None else task
+        if isinstance(task, MapHandle) and task.static:
+            return [RunOutput(self._manager.cluster, self.id, self._task_id(each), self) for each in task]
+        return RunOutput(self._manager.cluster, self.id, self._task_id(task), self)
+
+    def _only_end(self) -> TaskHandle | MapHandle:
+        ends = self._progress.ends
+        if len(ends) == 1:
+            return self._progress.flow[ends[0]]
+        if not ends:
+            raise InvalidConfig(f"{self.id} has no tasks, so it has no result", field="task")
+        raise InvalidConfig(
+            f"{self.id} ends in {len(ends)} tasks; name the one whose result you want: "
+            f"{', '.join(map(repr, ends[:8]))}{', ...' if len(ends) > 8 else ''}",
+            field="task",
+        )
+
+    def _task_id(self, task: TaskId | TaskHandle | MapHandle) -> TaskId:
+        name = task_id_of(task)
+        self._progress.find(name)
+        self._progress.note_outcome_read()
+        return name
+
+    # --- Control --------------------------------------------------------------------------------------------
+
+    def cancel(self) -> Cancelled:
+        """Cancel every task that has not settled.
+
+        A task in a process is killed. A Python thread cannot be stopped, so its function runs to the end and its result
+        is discarded; a new thread takes over the slot meanwhile.
+
+        Returns
+        -------
+        Cancelled
+            The number of cancelled tasks. Its `still_running` names those whose functions are still running.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> af.Simulation(masters=1, workers=0).map(abs, [1, 2]).cancel()
+        <2 tasks cancelled>
+        """
+        self._check_known_to_masters()
+        return self._manager.cancel(self.id)
+
+    def reprioritize(
+        self,
+        priority: PriorityLike,
+        tasks: TaskId | TaskHandle | MapHandle | Iterable[TaskId | TaskHandle] | None = None,
+    ) -> int:
+        """Move waiting tasks up or down in the queue. They keep the time that they have waited.
+
+        A call that has begun is not interrupted.
+
+        Parameters
+        ----------
+        priority : str, int or TaskPriority
+            "low", "medium", "high" or "urgent".
+        tasks : str, handle, or list of these, optional
+            The tasks or maps to move; the tasks that they wait for inherit a higher priority. By default the whole run
+            moves, including the tasks that it adds later.
+
+        Returns
+        -------
+        int
+            The number of unsettled tasks whose priority has changed: 0 for a finished run or a repeated request.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=1, workers=1, max_tasks=1)
+        >>> backlog, report = sim.map(abs, range(9), duration=5), sim.submit(abs, -1)
+        >>> report.reprioritize("urgent")
+        1
+        >>> report.result(), backlog.done
+        (1, False)
+        """
+        self._check_known_to_masters()
+        # The masters check the names: they may know items of a map that this program has not heard of yet.
+        names = None if tasks is None else tuple(task_ids_of(tasks))
+        return self._manager.reprioritize(self.id, TaskPriority.of(priority), names)
+
+    if not TYPE_CHECKING:  # a type checker would accept every attribute
+
+        def __setattr__(self, name: str, value: Any) -> None:
+            if name == "priority":
+                raise AttributeError(f"a run's priority cannot be assigned; use run.reprioritize({value!r})")
+            super().__setattr__(name, value)
+
+    def retry(
+        self,
+        *,
+        failed_only: bool = True,
+        tasks: TaskId | TaskHandle | MapHandle | Iterable[TaskId | TaskHandle] | None = None,
+    ) -> Self:
+        """Run settled tasks again. Inputs that they need and that are no longer stored are recomputed.
+
+        If you have redefined a task's function or a helper that it calls, the retry uses the new definition and says so.
+        Arguments stay as they were submitted. If a completed task runs again, so does everything derived from its result.
+
+        A task that returned a workflow is called again only if one of its inputs is; otherwise the tasks of that workflow
+        are. A task that completed despite failed dependencies (`when="all_done"`) is not run again with them;
+        `submit(flow, reuse=run)` recomputes it.
+
+        Parameters
+        ----------
+        failed_only : bool
+            Retry only the tasks that failed or were cancelled, and those that never ran as a result. If false, run every
+            task again.
+        tasks : str, handle, or list of these, optional
+            Run these tasks instead. Their results are then kept, regardless of `keep=`.
+
+        Returns
+        -------
+        Run
+            This run.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> inputs = ["42", "not yet"]
+        >>> run = af.Simulation(masters=1, workers=1).submit(lambda: int(inputs.pop())).wait()
+        >>> run.ok, run.retry().result()
+        (False, 42)
+        """
+        self._check_known_to_masters()
+        names = () if tasks is None else tuple(map(self._task_id, task_ids_of(tasks)))
+        if tasks is None or names:
+            self._manager.retry(self, names, not failed_only)
+        return self
+
+    def _check_known_to_masters(self) -> None:
+        if isinstance(self._progress.lost, NoSuchTask):
+            raise self._progress.lost
+
+    def rerun(self, task: TaskId | TaskHandle | None = None, *, debug: bool = False) -> Any:
+        """Call a task's function in this thread with its actual inputs. The run does not change.
+
+        Parameters
+        ----------
+        task : str or handle, optional
+            A task whose dependencies have completed; by default the only final task.
+        debug : bool
+            Open the debugger if the function raises.
+
+        Returns
+        -------
+        Any
+            The function's result.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> af.Simulation(masters=1, workers=1).submit(int, "two").wait().rerun()
+        Traceback (most recent call last):
+        ValueError: invalid literal for int() with base 10: 'two'
+        """
+        name = task_id_of(self._only_end() if task is None else task)
+        self._progress.note_outcome_read()
+        call = self._manager.local_call(self._progress, self._progress.find(name))
+        try:
+            return call()
+        except Exception as error:
+            if debug:
+                post_mortem(error)
+            error.__traceback__ = without_ours(error.__traceback__)
+            raise
+
+    def release(self) -> None:
+        """Delete the run's results and tables from the cluster. This object keeps the states of the tasks.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> sim = af.Simulation(masters=1, workers=1)
+        >>> run = sim.submit(pow, 2, 10).wait()
+        >>> run.release()
+        >>> run.ok, len(sim.runs)
+        (True, 0)
+        """
+        self._manager.forget(self.id)
+
+    # --- Inspection -----------------------------------------------------------------------------------------
+
+    def explain(self, task: TaskId | TaskHandle | None = None) -> Explanation:
+        """Say where the run's time went and which change would help most, or explain one task.
+
+        Parameters
+        ----------
+        task : str or handle, optional
+            A task, to learn what it is waiting for, which line it is running, or how it ended.
+
+        Returns
+        -------
+        Explanation
+            A string. Its `cause` names the reason for the state in one word, and the details are attributes. For a
+            whole run they describe its only final task, if it has one, and `bottleneck` names what cost the most time.
+
+        Examples
+        --------
+        >>> from agentflow import Simulation
+        >>> sim = Simulation(masters=3, workers=1, seed=7)
+        >>> _ = sim.run_until(lambda s: len(s.plane().workers) == 1)
+        >>> why = sim.submit(int, group="gpu").explain()
+        >>> why.cause, why.group, why.groups
+        ('no_group', 'gpu', ('default',))
+        """
+        if task is None:
+            return explain_run(self._progress, self._progress.ends)
+        return diagnose_task(self._progress.backend, self.id, self._task_id(task))
+
+    @property
+    def frames(self) -> RunFrames:
+        """The run's tables as DataFrames: `tasks()`, `attempts()`, `results()` and `errors()`."""
+        self._progress.note_outcome_read()
+        return RunFrames(self._manager.cluster, self.id, self.values_so_far)
+
+    # No return annotation: given `Any`, Jedi offers no completions, and the real type is in a higher layer.
+    @property
+    def plot(self):  # type: ignore[no-untyped-def]  # noqa: ANN201
+        """Pictures of the run: `view()`, `graph()`, `gantt()`, `utilisation()` and `task(id)`.
+
+        Each picture displays itself and has `.save(path)` for SVG, HTML and PNG. `gantt` and `utilisation` draw on a
+        matplotlib axis if one is passed.
+        """
+        return draw("plot", self)
+
+    def gantt(self, *, start: float | None = None, end: float | None = None) -> Any:
+        """Return a Gantt chart of the attempts by worker and time, coloured by function.
+
+        Parameters
+        ----------
+        start, end : float, optional
+            The interval to show, in seconds since the submission; by default the whole run.
+
+        Examples
+        --------
+        >>> import agentflow as af
+        >>> run = af.Simulation(masters=1, workers=2).map(abs, range(8)).wait()
+        >>> run.gantt().svg().startswith("<svg")
+        True
+        """
+        return self.plot.gantt(start=start, end=end)
+
+    def graph(self) -> Any:
+        """Return a picture of the task graph, coloured by state, with the critical path marked."""
+        return self.plot.graph()
+
+    def report(self, path: str | os.PathLike[str]) -> Path:
+        """Write a self-contained HTML report: graph, Gantt chart, elections, workers, slowest tasks, errors, versions.
+
+        Parameters
+        ----------
+        path : str or path
+            The file to write; it must end in `.html`.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> run = af.Simulation(masters=1, workers=1).submit(pow, 2, 10).wait()
+        >>> with tempfile.TemporaryDirectory() as folder:
+        ...     run.report(f"{folder}/run.html").name
+        'run.html'
+        """
+        written: Path = draw("report", self)(path)
+        return written
+
+
+def progress_of(run: Run) -> RunProgress:
+    """Return the state behind a run. This is a function so that it stays out of the public API."""
+    return run._progress
+
+
+def exception_among(run: Run, tasks: Iterable[int]) -> BaseException | None:
+    """Return the exception of the first of these settled tasks that has one, without loading any value."""
+    progress = run._progress
+    progress.note_outcome_read()
+    for at in tasks:
+        if progress.states[at] in (StateCode.FAILED, StateCode.CANCELLED) or at in progress.roots:
+            error: BaseException = read_outcome(ResultReader(run._manager, progress, (at,)), at)
+            return error
+    return None
+
+
+def note_interrupt(run: Run, interrupt: KeyboardInterrupt) -> None:
+    """Handle the interrupt of a wait for a run; see `on_interrupt`."""
+    on_interrupt(run._manager, run._progress, interrupt)
+
+
+def cluster_of(run: Run) -> Any:
+    """Return the `Cluster` or `Simulation` that a run belongs to."""
+    return run._manager.cluster
+
+
+def post_mortem(error: BaseException) -> None:
+    """Open the debugger where an exception was raised; in a notebook, IPython's debugger."""
+    if "IPython" in sys.modules and sys.modules["IPython"].get_ipython() is not None:
+        from IPython.core.debugger import Pdb
+
+        debugger: Any = Pdb()
+        debugger.reset()
+        debugger.interaction(None, error.__traceback__)
+    else:
+        import pdb
+
+        pdb.post_mortem(error.__traceback__)
+
+
+def draw(kind: str, subject: Any) -> Any:
+    """Call the view of this kind; the first call imports the notebook package."""
+    view = find(kind, type(subject))
+    assert view is not None, f"the notebook package registers {kind!r} for {type(subject).__name__}"
+    return view(subject)

@@ -1,0 +1,851 @@
+"""Submits runs, follows their progress, and cancels, retries and releases them."""
+
+from __future__ import annotations
+
+import contextvars
+import functools
+import logging
+import math
+import secrets
+import threading
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from agentflow._util.system.garbage import CollectionWatcher
+from agentflow.backends.backend import Backend
+from agentflow.backends.checks import check_readable
+from agentflow.cluster.cache import Cache, key_maker_of
+from agentflow.cluster.commands import Commands
+from agentflow.cluster.freeing.freed import call_here, freed_error, restore, restore_sources, with_restored
+from agentflow.cluster.freeing.retention import (
+    Retention,
+    RunRegistry,
+    delete_stored,
+    exclusive_attempts,
+    side_keys,
+)
+from agentflow.cluster.freeing.spare_results import SpareResults
+from agentflow.cluster.runs.results import COMPLETED, wait_for
+from agentflow.cluster.runs.run import Cancelled, Run, progress_of
+from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.cluster.submitting.handle_checks import check_handles
+from agentflow.cluster.submitting.reuse import Reusable, reusable, some_of, tables_of
+from agentflow.cluster.submitting.revision import revise
+from agentflow.cluster.submitting.slot_shortage import SlotShortage, count_slots
+from agentflow.cluster.submitting.start_over import report_start_over
+from agentflow.cluster.submitting.submit import map_flow
+from agentflow.core.control.commands import (
+    FIRST_CACHED,
+    CancelRun,
+    ForgetRun,
+    KeyGet,
+    Reprioritize,
+    RetryRun,
+    SubmitRun,
+    Tick,
+)
+from agentflow.core.control.placement import MAX_NESTING
+from agentflow.core.control.runs import RunState
+from agentflow.core.nodes.client import Watch
+from agentflow.core.nodes.orders import order_again
+from agentflow.core.scheduling import Call, Workflow
+from agentflow.core.scheduling.call_columns import CallColumns
+from agentflow.core.scheduling.tasks import TaskPriority
+from agentflow.errors import (
+    AgentflowError,
+    InvalidConfig,
+    NoSuchTask,
+    ObjectLost,
+    Refused,
+    StorageFailed,
+    Unknown,
+)
+from agentflow.execution.cache.fingerprints.calls import Fingerprinter
+from agentflow.execution.cache.keys import KeyMaker, Repeats
+from agentflow.execution.cache.observing.observation import PATCHES
+from agentflow.execution.cache.plan import TASK_SECS, Plan, plan_flow
+from agentflow.execution.cache.reused_items import ReusedItems
+from agentflow.execution.cache.run_facts import RunHints, hints_of_flow, needs_observation
+from agentflow.execution.cache.unchanged import CodeMarks, differing_part, marks_of, note_retry
+from agentflow.execution.cache.unstored import warn_of_no_cache
+from agentflow.execution.cache.values import is_evicted, loaded, put_hit
+from agentflow.execution.engines.future_arguments import future_types, mark_futures
+from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep, compile_flow
+from agentflow.execution.submission.copied_generators import warn_of_copied_generators
+from agentflow.execution.submission.definitions import Definitions, definitions_in
+from agentflow.execution.submission.lost_writes import LostWrites
+from agentflow.execution.submission.shared_globals import SharedGlobals
+from agentflow.execution.task_context.caller_settings import CallerSettings
+from agentflow.execution.task_context.initializer import Initializer
+from agentflow.execution.telemetry.tracing import spans_here
+from agentflow.execution.worker.call_runner import InputsLost
+from agentflow.execution.worker.failures import Raised
+from agentflow.execution.worker.slot_lending import level_here
+from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
+from agentflow.objects.base import Key
+from agentflow.objects.lending import StoredValue
+from agentflow.objects.memory_limit import allowed_bytes
+from agentflow.observe.tables.rows import Source
+
+__all__ = ["RunManager"]
+
+REGISTER_SECS: Final = 5.0
+"""How long `attach` waits for the reply that registers a run that the masters already have."""
+
+_T = TypeVar("_T")
+
+_log = logging.getLogger("agentflow")
+
+
+class RunManager:
+    """The runs of one cluster, as seen by this process.
+
+    Any thread may call it. Only the loop registers, resumes and removes runs, when the masters' reply arrives, so an
+    interrupt of the caller cannot separate a command from its bookkeeping. Other state changes in single operations.
+
+    Parameters
+    ----------
+    cluster : Cluster or Simulation
+        The public object. Runs refer to it for their tables and views; the manager does not call it.
+    backend : Backend
+        The cluster's nodes and object store.
+    commands : Commands
+        Sends commands to the masters.
+    retention : Retention, optional
+        Frees unreferenced runs. Without it, as in a simulation, every run is kept.
+
+    Attributes
+    ----------
+    registry : RunRegistry
+        The runs that this process knows.
+    cache : Cache or None
+        The cache that its runs use.
+    initializer : Initializer or None
+        What a thread or process calls before its first task of these runs.
+    """
+
+    is_traced = True
+    """Whether runs get OpenTelemetry spans if the program has a tracer."""
+
+    def __init__(
+        self, cluster: Source, backend: Backend, commands: Commands, retention: Retention | None = None
+    ) -> None:
+        self.cluster = cluster
+        self.backend = backend
+        self.retention = retention
+        self.registry = RunRegistry() if retention is None else retention.registry
+        self._shortage = SlotShortage(backend)
+        self._spare = SpareResults()
+        self.lost_writes = LostWrites()
+        self._shared_globals = SharedGlobals(backend.sends_functions, functools.partial(count_slots, backend))
+        self._commands = commands
+        self._undeleted: dict[RunId, tuple[RunState, set[AttemptId]]] = {}
+        """The released runs that still have objects in the store, with the attempts of their values."""
+        self.cache: Cache | None = None
+        self.initializer: Initializer | None = None
+        self._key_maker: KeyMaker | None = None
+        self._unreadable: set[AttemptId] = set()
+        """The values that could not be loaded from the cache."""
+        self._collections: CollectionWatcher | None = None
+        self._watching_collections = threading.Lock()
+
+    @functools.cached_property
+    def _memory_bytes(self) -> float:
+        # A simulation gives the same run on every machine, and also works without psutil.
+        return math.inf if self.backend.moves_time else allowed_bytes()
+
+    def watch_collections(self) -> CollectionWatcher:
+        """Return a watcher of the garbage collector that lasts until `abandon_all`."""
+        with self._watching_collections:
+            if self._collections is None:
+                self._collections = CollectionWatcher()
+            return self._collections
+
+    # --- Submitting -----------------------------------------------------------------------------------------
+
+    def submit(
+        self,
+        flow: Workflow,
+        key: str | None = None,
+        timeout: float | None = None,
+        *,
+        keep: Keep = None,
+        reuse: Run | None = None,
+        settings: CallerSettings | None = None,
+        tick: Tick | None = None,
+        repeats: Repeats | None = None,
+        is_reusable: bool = True,
+    ) -> Run:
+        """Submit a workflow and return its run once a majority of the masters has stored it.
+
+        `settings` are the library settings for its tasks; by default those of this thread. `tick` marks the run of a
+        schedule. `repeats` counts the calls of the job that the workflow is a part of, for the cache's keys. Such a
+        part never reaches the user as a run, so like one that is not `is_reusable` it is not observed for `reuse=`.
+        `ClusterAPI.submit` documents the other parameters.
+        """
+        spans = spans_here() if self.is_traced else None
+        plan, settings = None, self.settings_for_tasks(settings)
+        if self._key_maker is not None:
+            plan = plan_flow(self._key_maker, flow, settings, repeats)
+            if reuse is None and not (repeats and repeats.has_committed):
+                report_start_over(flow, plan)
+        observes = is_reusable and repeats is None
+        submit = functools.partial(
+            self._submit, flow, key, timeout, keep, reuse, settings, tick, plan, observes
+        )
+        run: Run = submit() if spans is None else spans.submit(flow.name, submit, progress_of)
+        if repeats is not None:
+            repeats.commit()
+        return run
+
+    def settings_for_tasks(self, captured: CallerSettings | None = None) -> CallerSettings:
+        """Return the caller's settings, by default this thread's, with the cluster's initializer."""
+        settings = CallerSettings.capture() if captured is None else captured
+        return settings._replace(initializer=self.initializer) if self.initializer else settings
+
+    def submit_map(
+        self,
+        fn: Callable[..., Any],
+        columns: Sequence[Sequence[Any]],
+        options: dict[str, Any],
+        key: str | None,
+        repeats: Repeats,
+        first_item: int,
+    ) -> Run:
+        """Submit a batch of a stream: one task for each row of `columns`."""
+        flow = map_flow(fn, columns, None, options)
+        flow.first_item = first_item
+        return self.submit(flow, key, repeats=repeats)
+
+    def use_cache(self, cache: Cache) -> None:
+        """Make all further runs use a cache."""
+        self.cache = cache
+        self._key_maker = key_maker_of(cache)
+
+    def observe(self) -> None:
+        """Prepare for observed calls. A cache keeps their hooks in place until `abandon_all`."""
+        # A simulation is never closed, so it has them only during each call.
+        if self.cache is not None and not (self.backend.closed or self.backend.moves_time):
+            PATCHES.hold(self)
+        if self.retention is not None:
+            self.retention.has_facts = True
+
+    def _submit(
+        self,
+        flow: Workflow,
+        key: str | None,
+        timeout: float | None,
+        keep: Keep,
+        reuse: Run | None,
+        settings: CallerSettings | None,
+        tick: Tick | None,
+        plan: Plan | None,
+        observes: bool,
+        traceparent: str = "",
+    ) -> Run:
+        if key is not None and (not isinstance(key, str) or not key):
+            raise InvalidConfig(
+                f"an idempotency key must be a non-empty string, not {key!r}", field="idempotency_key"
+            )
+        is_new_key = key is None
+        key = key or self.backend.new_key()
+        for output in flow.sources.values():
+            if output.home is not self.cluster:
+                raise InvalidConfig(
+                    f"{output!r} belongs to another cluster; pass its value instead", field="args"
+                )
+        if isinstance(keep, Iterator):  # it is read twice
+            keep = list(keep)
+        marks, definitions, hints = self._examine(flow, is_thorough=reuse is not None, observes=observes)
+        taken, items, freed = Reusable()
+        if reuse is not None and hints is not None:
+            taken, items, freed = self._reusable(flow, marks, hints, reuse, plan, keep, timeout)
+        hits = {} if plan is None else plan.hits
+        cached = _numbered(hits) if hits else {}
+        sources = self._sources_of(flow)
+        for source, _ in sources.values():
+            source.caller.has_passed_on = True
+        # An unfinished run may free a result before the masters get this submission.
+        at_risk = [name for name, (source, at) in sources.items() if not _is_freed_or_final(source, at)]
+        for source_id in {source.id for source, at in sources.values() if at in source.released}:
+            self.wait_for_tables(source_id)
+        taken = {**taken, **cached, **restore_sources(sources)}
+        command, table = compile_flow(
+            flow,
+            key=key,
+            payload=key,
+            keep=keep,
+            taken=taken,
+            settings=settings,
+            memory_bytes=self._memory_bytes,
+        )
+        # On threads alone a task can use the future itself, as it would in a plain loop.
+        if future_types() and self.backend.sends_functions():
+            mark_futures(table)
+        if items:
+            table.reused = ReusedItems({table.position[task + ITEMS_SUFFIX]: items[task] for task in items})
+        if plan is not None:
+            table.cache = plan.keys
+            # A result reaches the cache only if it is stored.
+            rules = msgspec.structs.replace(command.rules, may_consume=False, task_secs=TASK_SECS)
+            command = msgspec.structs.replace(command, rules=rules)
+        if freed:
+            command = msgspec.structs.replace(command, freed=tuple(table.position[task] for task in freed))
+        if at_risk:
+            presumed_stored = tuple(table.position[name] for name in at_risk if name not in taken)
+            command = msgspec.structs.replace(command, presumed_stored=presumed_stored)
+        table.about, table.traceparent = (flow, marks), traceparent
+        table.hints = hints if hints and hints.needs_observation else None
+        command = self._completed(command, flow, tick)
+        if flow.asks_for_cache and self.cache is None and reuse is None:
+            warn_of_no_cache()
+        check_handles(self.backend, command, table)
+        self.lost_writes.check_all(table.calls)
+        self._shortage.check(command)
+        warn_of_copied_generators(command, table, sends_functions=self.backend.sends_functions)
+
+        run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id
+        progress = progress_of(run)
+        progress.marks, progress.definitions = marks, definitions
+        if not self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order
+            progress.watch = self._shared_globals.watch(command, table)
+        if plan is not None:
+            progress.cache_hits = {at: hits[task].receipt.created for task, at in cached.items()}
+
+        # Functions and arguments go to the object store. The masters get only the graph.
+        objects = self.backend.calls.objects
+        submission = _Submission(self, run, reuse, is_first=is_new_key or not self._has_calls(key))
+        try:
+            if submission.is_first or self._are_calls_stale(key):
+                self.backend.prepare_calls(table)
+                objects.put(("payload", key), StoredValue(table))  # its arguments are copies already
+                if table.hints:
+                    objects.put(("facts", key), True)
+            submission.cached_bytes = sum(put_hit(objects, at, hits[task]) for task, at in cached.items())
+        except StorageFailed as error:
+            error.add_note(f"{flow.name!r} was not submitted")
+            raise
+        except KeyboardInterrupt:
+            submission.delete_stored()
+            raise
+        try:
+            self._commands.send(CLIENT, command, timeout, on_reply=submission.on_reply)
+        except Unknown as error:
+            error.key = key  # type: ignore[attr-defined]
+            raise
+        except Refused as error:
+            if not hasattr(error, "freed"):
+                raise
+            source, at = sources[error.freed]
+            wait_for(source, functools.partial(_is_freed_or_final, source, at), timeout, "its update")
+            return self._submit(flow, key, timeout, keep, reuse, settings, tick, plan, observes, traceparent)
+        if submission.earlier is None:
+            return run
+        self._check_same_work(submission.earlier, table)
+        return submission.earlier
+
+    def _examine(
+        self, flow: Workflow, *, is_thorough: bool, observes: bool
+    ) -> tuple[CodeMarks, Definitions, RunHints | None]:
+        """Read a workflow's code. It gets hints if it has to be observed, or if `reuse=` has to know whether it reads a clock."""
+        fingerprinter = Fingerprinter(is_thorough=is_thorough)
+        marks, hints = marks_of(flow, fingerprinter), None
+        if observes and needs_observation(flow, fingerprinter):
+            self.observe()
+            hints = hints_of_flow(flow, fingerprinter)
+        elif is_thorough:
+            hints = hints_of_flow(flow, fingerprinter)
+        return marks, definitions_in(filter(callable, fingerprinter.hashed_code())), hints
+
+    def _sources_of(self, flow: Workflow) -> dict[TaskId, tuple[RunProgress, int]]:
+        """Return the run and the task for each of a workflow's placeholders."""
+        sources = {}
+        for name, output in flow.sources.items():
+            run = self.registry.progress(output.run)
+            if run is None or self.backend.closed or output.task not in run.position:
+                return {}  # the submission is refused
+            sources[name] = run, run.position[output.task]
+        return sources
+
+    def _reusable(
+        self,
+        flow: Workflow,
+        marks: CodeMarks,
+        hints: RunHints,
+        run: Run,
+        plan: Plan | None,
+        keep: Keep,
+        timeout: float | None,
+    ) -> Reusable:
+        if not isinstance(run, Run) or run.id not in self.registry:
+            hint = (
+                f"; write reuse=cluster.attach({run!r})" if isinstance(run, str) and run in self.all() else ""
+            )
+            raise InvalidConfig(f"reuse={run!r} is not a run of this cluster{hint}", field="reuse")
+        progress_of(run).note_outcome_read()
+        kept = {task: each for task, each in run.values_made().items() if not self.is_freed(run.id, each)}
+        tables = self._read_current(run.id, lambda: tables_of(self.backend.plane().runs.get(run.id)), timeout)
+        return reusable(
+            flow,
+            marks,
+            hints,
+            progress_of(run),
+            kept,
+            tables,
+            None if plan is None else plan.hits,
+            keep,
+            self.settings_for_tasks(),
+        )
+
+    def _completed(self, command: SubmitRun, flow: Workflow, tick: Tick | None) -> SubmitRun:
+        """Add the nesting level and the tick to a command, and check that the cluster can accept it."""
+        if level := level_here():
+            if level > MAX_NESTING:
+                raise Refused(
+                    f"{command.name!r} would be nested {level} levels deep in runs that tasks submitted, and "
+                    f"{MAX_NESTING} is the most. If you intend that, let the tasks return a Workflow, so that none has to wait"
+                )
+            command = msgspec.structs.replace(command, level=level)
+        if tick is not None:
+            command = msgspec.structs.replace(command, tick=tick)
+        check_readable(command)
+        return command
+
+    def _are_calls_stale(self, key: str) -> bool:
+        """Return whether the calls stored under an idempotency key were left by a crash and must be replaced."""
+        return False
+
+    def _check_same_work(self, known: Run, table: CallTable) -> None:
+        """Raise if an idempotency key is reused for other calls. The masters can compare only the task ids."""
+        if not self._has_calls(known.key):
+            return
+        before: CallTable = self.backend.calls.objects.get(("payload", known.key))
+        for task, at in table.position.items():
+            old, new = before.calls[before.position[task]], table.calls[at]
+            if old is not None and new is not None and old is not new and (what := differing_part(old, new)):
+                raise InvalidConfig(
+                    f"the idempotency key {known.key!r} belongs to {known.id} ({known.flow.name!r}), where {task!r} has "
+                    f"{'another function' if what == 'function' else 'other arguments'}; give other work another key",
+                    field="idempotency_key",
+                )
+
+    # --- Following runs, on the loop ------------------------------------------------------------------------
+
+    def register(self, run: Run, *, is_followed: bool = False) -> None:
+        """Add a run to the registry, and request its updates unless the client follows it already."""
+        self.registry[run.id] = run
+        progress = progress_of(run)
+        if not progress.done:
+            progress.handle = run
+            if not is_followed:
+                self._follow(progress)
+
+    def _follow(self, progress: RunProgress) -> None:
+        """Request the updates that a run lacks."""
+        watch = Watch(progress.id, len(progress.ids), progress.version)
+        self.backend.ask(CLIENT, watch, functools.partial(self.on_update, progress))
+
+    def on_update(self, progress: RunProgress, update: Any, final: bool) -> None:
+        """Pass an update from the client to its run."""
+        if progress.is_outdated_end(update):  # the reply to a retry overtook it
+            self._follow(progress)
+            return
+        # Only once, because workers may find thousands of lost values one by one.
+        if not progress.has_reported_loss and (repeated := progress.replaced_unasked(update)):
+            progress.has_reported_loss = True
+            progress.context.copy().run(_report_repeats, progress, repeated)
+        progress.update(update, final)
+        self._spare.note_update(progress, update)
+
+    def _resume(self, run_id: RunId, version: int, pending: Iterable[int] = ()) -> None:
+        """Follow a run again that a retry has brought to `version`."""
+        run = self.registry.get(run_id)
+        if run is not None and progress_of(run).resume(version, pending):
+            progress_of(run).handle = run
+            self._follow(progress_of(run))
+
+    # --- Finding runs ---------------------------------------------------------------------------------------
+
+    def attach(self, run_id: RunId) -> Run:
+        """Return the run with this id, or raise `NoSuchTask`."""
+        backend, registry = self.backend, self.registry
+        is_live = not (backend.moves_time or backend.closed)
+        if run_id not in registry and is_live and backend.read(lambda: self._is_in_tables(run_id)):
+            # A task may ask for its own run before `submit` has returned.
+            backend.wait(None, lambda: run_id in registry or not self._is_in_tables(run_id), REGISTER_SECS)
+        run = registry.get(run_id)
+        if run is None:
+            known = list(registry)
+            names = ", ".join(known if len(known) <= 20 else [*known[:10], "...", *known[-10:]])
+            message = f"there is no run {run_id!r}; this cluster has {names or 'none'}"
+            if self.retention is not None and self.retention.has_dropped_tables:
+                message += (
+                    ". Older runs that no variable held were freed; Cluster(keep_runs=...) sets how many stay"
+                )
+            raise NoSuchTask(message, task=run_id)
+        return run
+
+    def all(self) -> dict[RunId, Run]:
+        """Return all runs by id."""
+        # The loop may remove a run between the listing and the lookup.
+        return {each: run for each in self.registry if (run := self.registry.get(each)) is not None}
+
+    def count(self) -> int:
+        """Return the number of runs, without contacting any node."""
+        return len(self.registry)
+
+    def _is_in_tables(self, run_id: RunId) -> bool:
+        return run_id in self.backend.plane().runs
+
+    def _sync_with_leader(self, timeout: float | None = None) -> None:
+        """Do a linearizable read. Afterwards, `read` sees every run that the leader had."""
+        self._commands.send(CLIENT, KeyGet(""), timeout)
+
+    def _read_current(self, run_id: RunId, read: Callable[[], _T], timeout: float | None = None) -> _T:
+        """Call `read` on tables that have all updates of a run. Without a leader, as after a restart, they may lack some."""
+        backend, run = self.backend, self.registry.progress(run_id)
+        version = 0 if run is None else run.version
+
+        def is_behind() -> bool:
+            state = backend.plane().runs.get(run_id)
+            return state is None or len(state.changes) < version
+
+        found, is_stale = backend.read(lambda: (read(), run is not None and is_behind()))
+        if not is_stale:
+            return found
+        self._sync_with_leader(timeout)
+        return backend.read(read)
+
+    def wait_for_tables(self, run: RunId) -> None:
+        """Wait until the tables have all updates of a run, if this thread can."""
+        if not (self.backend.closed or self.backend.must_await):
+            self._read_current(run, lambda: None)
+
+    def _has_calls(self, key: str) -> bool:
+        return ("payload", key) in self.backend.calls.objects
+
+    def submitted_calls(self, run: RunProgress, tasks: Sequence[TaskId]) -> Sequence[Call]:
+        """Return the calls of those tasks that have one, as submitted; once those are gone, as the workflow has them."""
+        try:
+            table: CallTable = self.backend.calls.objects.get(("payload", run.key))
+        except AgentflowError:
+            return list(filter(None, map(run.flow.calls.get, tasks)))
+        if type(table.calls) is CallColumns and tasks == run.submitted:
+            return table.calls
+        return list(filter(None, [table.call_of(task) for task in tasks if task in table.position]))
+
+    def task_names(self, run_id: RunId) -> Mapping[TaskId, str]:
+        """Return the names of those tasks of a run whose names differ from their ids."""
+        run = self.registry.progress(run_id)
+        nodes = () if run is None else (node for _, node in run.flow.parts()[2])
+        return {node.id: node.name for node in nodes if node.name != node.id}
+
+    # --- Changing runs --------------------------------------------------------------------------------------
+
+    def cancel(self, run: RunId) -> Cancelled:
+        """Cancel the unsettled tasks of a run."""
+        count = int(self._commands.send(CLIENT, CancelRun(run)))
+        if (progress := self.registry.progress(run)) is not None:
+            progress.caller.has_cancelled = True
+        return Cancelled(count, self.backend.still_running(run))
+
+    def reprioritize(self, run: RunId, priority: TaskPriority, tasks: tuple[TaskId, ...] | None) -> int:
+        """Change the priority of some tasks, or with None of the whole run; return the number that changed."""
+        command = Reprioritize(run, int(priority), tasks)
+        check_readable(command)
+        return int(self._commands.send(CLIENT, command))
+
+    def retry(self, run: Run, tasks: tuple[TaskId, ...], everything: bool) -> int:
+        """Run the given tasks again, or else the failed ones or `everything`; return their number."""
+        progress = progress_of(run)
+        self._check_can_run_again(progress)
+        note_retry(progress.marks, progress.flow)
+        has_work = tasks or everything or not progress.ok
+        if has_work and not self.backend.closed and self._has_calls(run.key):
+            revise(progress, functools.partial(self._returned_payloads, run.id))
+        if self.backend.deployment.holds_nodes and self._has_calls(run.key):
+            # Pickle the calls afresh: the user may have corrected a helper or a global since.
+            self.backend.calls.objects.get(("payload", run.key)).shipped.clear()
+        # The output of the submitting cell is gone if the user has corrected the function there.
+        progress.context = contextvars.copy_context()
+        progress.caller.note_retry()
+        return self._send_retry(progress, RetryRun(run.id, tasks, everything))
+
+    def _send_retry(self, run: RunProgress, command: RetryRun) -> int:
+        """Have the masters run tasks again, and follow their run. Return the number of tasks."""
+        token = object()
+
+        def on_reply(reply: Any, final: bool) -> None:
+            run.open_retries.discard(token)
+            if not isinstance(reply, BaseException):
+                version, _, pending = reply
+                # The reader of a lost value waits for a new attempt, so its task need not be shown as pending.
+                self._resume(command.run, version, () if command.lost else pending)
+
+        with run.changed:
+            states = bytes(run.states)
+        run.open_retries.add(token)
+        _, count, pending = self._commands.send(CLIENT, command, on_reply=on_reply)
+        if command.tasks or not command.everything:
+            completed = {at for at in pending if at < len(states) and states[at] == COMPLETED}
+            _report_repeats(run, completed.difference(map(run.position.get, command.tasks)))
+        return int(count)
+
+    def _returned_payloads(self, run: RunId) -> list[Key]:
+        """List the stored calls of the workflows that the tasks of a run returned."""
+        backend = self.backend
+        keys = self._read_current(
+            run, lambda: list(side_keys(backend.plane().runs[run])) if self._is_in_tables(run) else []
+        )
+        return [key for key in keys if key[0] == "payload" and key in backend.calls.objects]
+
+    def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]:
+        """Recompute those values that have left the cache or an engine, and return their tasks. Only shared stores lose others."""
+        backend = self.backend
+        if backend.closed or backend.must_await or run.id not in self.registry:
+            return ()
+        lost = {task: attempt for task, attempt in values.items() if self._is_lost(attempt)}
+        if not lost or not self._has_calls(run.key):
+            return ()
+        self._run_again(run, lost)
+        return lost
+
+    def _is_lost(self, attempt: AttemptId) -> bool:
+        objects = self.backend.calls.objects
+        if (held := objects.on_engine(("value", attempt))) is not None:
+            return held.is_lost
+        return bool(self._unreadable) and (attempt in self._unreadable or is_evicted(objects, attempt))
+
+    def _run_again(self, run: RunProgress, lost: Mapping[TaskId, AttemptId]) -> int:
+        """Have the masters recompute lost values, and follow the run again. Return the number of tasks."""
+        note_retry(run.marks, run.flow)
+        return self._send_retry(run, RetryRun(run.id, tuple(lost), lost=tuple(lost.values())))
+
+    def local_call(self, run: RunProgress, at: int) -> Callable[[], Any]:
+        """Return a function that runs a task in the calling thread, with its actual inputs and its locks."""
+        backend = self.backend
+        self._check_can_run_again(run)
+        self.wait_for_tables(run.id)
+        order = backend.read(lambda: order_again(backend.plane(), run.id, at))
+        restored = restore(run, [order.base + each for each, _ in order.inputs])
+        for task, attempt in order.inputs:
+            if (cause := restored.get(attempt)) is not None:
+                raise freed_error(run, order.base + task, cause)
+        try:
+            call = backend.calls.local_call(with_restored(order, restored))
+        except InputsLost as error:
+            lost = [run.ids[task] for task in error.tasks]
+            raise ObjectLost(
+                f"{order.id!r} needs values that are gone; run.retry(tasks={lost!r}) computes them again",
+                key=order.id,
+            ) from None
+        return lambda: call_here(backend, order, call, contextvars.Context())
+
+    def _check_can_run_again(self, run: RunProgress) -> None:
+        """Raise if the functions and arguments of a run have been freed."""
+        if self.retention is None:
+            return
+        if run.id not in self.registry:
+            raise NoSuchTask(f"{run.id} was released; submit the work again", task=run.id)
+        if self.retention.has_freed(run.id) and not self._has_calls(run.key):
+            raise ObjectLost(
+                f"{run.id} cannot run again: no variable held it after it finished, so its functions and arguments "
+                "were freed with its values; submit the work again",
+                key=run.id,
+            )
+        if run.flow.tasks and not run.flow.calls and not self._has_calls(run.key):
+            raise ObjectLost(
+                f"{run.id} cannot run again: an executor keeps no functions and arguments of calls that succeeded; "
+                "submit the call again",
+                key=run.id,
+            )
+
+    def forget(self, run: RunId) -> None:
+        """Delete the values, calls and tables of a finished run."""
+        backend = self.backend
+
+        def read() -> dict[RunId, tuple[RunState, set[AttemptId]]]:
+            plane = backend.plane()
+            state = plane.runs.get(run)
+            return {} if state is None else {run: (state, exclusive_attempts(plane, [state])[0])}
+
+        def on_reply(reply: Any, final: bool) -> None:
+            if isinstance(reply, BaseException):
+                return
+            self._undeleted.update(stored)
+            if self.retention is None:
+                self.registry.pop(run, None)
+            else:
+                self.retention.forget(run)
+
+        stored = self._read_current(run, read)
+        try:
+            self._commands.send(CLIENT, ForgetRun(run), on_reply=on_reply)
+            self._delete_released()
+        except KeyboardInterrupt:
+            self._delete_released()
+            raise
+
+    def _delete_released(self) -> None:
+        """Delete the objects of released runs. The store may block, so the loop leaves this to the callers of `forget`."""
+        calls = self.backend.calls
+        for state, attempts in self._undeleted.copy().values():
+            delete_stored(calls.objects, state, attempts, has_cache=self.cache is not None)
+            calls.forget(state.payload)
+            self._undeleted.pop(state.id, None)
+
+    def prune(self) -> None:
+        """Apply `keep_bytes` to the runs of programs that have ended. Only a home has that setting."""
+
+    def release_calls(self, run: RunProgress) -> None:
+        """Delete the functions and arguments of a finished run, which then cannot be retried."""
+        if self.retention is not None and not self.backend.closed:
+            self.retention.release_calls(run.id)
+            self.backend.calls.forget(run.key)
+
+    def abandon_all(self) -> None:
+        """End every unfinished run with `Closed`, because no more updates will arrive."""
+        PATCHES.release(self)
+        for run in self.registry.all_progress():
+            run.abandon()
+        if self._collections is not None:
+            self._collections.close()
+
+    # --- Values ---------------------------------------------------------------------------------------------
+
+    def value_of(self, attempt: AttemptId) -> Any:
+        """Return the value of an attempt."""
+        value = self.backend.calls.objects.get(("value", attempt))
+        try:
+            return loaded(value, attempt)
+        except ObjectLost:
+            self._unreadable.add(attempt)
+            raise
+
+    def progress_by_id(self, run: RunId) -> RunProgress | None:
+        """Return the state of a run, or None if it was released."""
+        return self.registry.progress(run)
+
+    def error_of(self, attempt: AttemptId) -> Raised | None:
+        """Return the exception of an attempt, if it is still stored."""
+        objects, key = self.backend.calls.objects, ("error", attempt)
+        try:
+            return objects.get(key) if key in objects else None
+        except ObjectLost:  # the file is damaged; the masters still have the type, message and traceback
+            return None
+
+    def discard(self, attempt: AttemptId) -> None:
+        """Delete a value at the user's request. Reading it afterwards does not recompute it."""
+        self.backend.calls.objects.delete(("value", attempt))
+
+    def is_freed(self, run: RunId, attempt: AttemptId) -> bool:
+        """Return whether a value was freed because its run was unreferenced."""
+        return self.retention is not None and self.retention.is_freed(run, attempt)
+
+    def why_gone(self, run_id: RunId, task: TaskId) -> str:
+        """Explain why a task's value is not in the store, and how to get it back."""
+        if self.backend.closed:
+            return "its file was deleted when the cluster was closed, or it was left on an engine that has closed too; submit the workflow to a new one"
+        run, retry = self.registry.progress(run_id), f"run.retry(tasks=[{task!r}]) computes it again"
+        if run is None or self.retention is None or not self.retention.has_freed(run_id):
+            return self.why_no_retry(run_id) or f"it is no longer in the store; {retry}"
+        if not self._has_calls(run.key) or self.why_no_retry(run_id):
+            retry = "submit the work again"
+        return (
+            f"no variable held the run after it finished, and only the newest {self.retention.max_bytes:,} bytes of such "
+            f"runs are kept. {retry}. A run that you hold keeps its values, and Cluster(keep_bytes=...) raises the limit"
+        )
+
+    def why_no_retry(self, run: RunId) -> str:
+        """Explain why a run cannot be retried, and what to do instead; empty if it can."""
+        return "" if run in self.registry else "the run was released; submit the workflow again"
+
+
+class _Submission:
+    """Registers a run when the masters accept it. The submitting thread owns it until it is sent, and then the loop.
+
+    Attributes
+    ----------
+    is_first : bool
+        Whether no calls were stored under the run's idempotency key before.
+    cached_bytes : int
+        The size in the store of the values that the run takes from a cache.
+    earlier : Run or None
+        The run that this process already had for the key. It is used instead, because the client sends the updates of a
+        run to one receiver.
+    """
+
+    def __init__(self, manager: RunManager, run: Run, reuse: Run | None, *, is_first: bool) -> None:
+        self.is_first = is_first
+        self.cached_bytes = 0
+        self.earlier: Run | None = None
+        self._manager = manager
+        self._run: Run | None = run
+        """Until it is registered. A lasting reference would hide that the program has dropped it."""
+        self._progress = progress_of(run)
+        self._reuse = reuse
+
+    def on_reply(self, reply: Any, final: bool) -> None:
+        """Handle the masters' reply, or one of the updates that follow it."""
+        if self.earlier is not None:
+            return
+        if self._run is None:
+            self._manager.on_update(self._progress, reply, final)
+        elif isinstance(reply, Refused):
+            self.delete_stored()
+        elif not isinstance(reply, BaseException):
+            self._register(self._run, reply, is_followed=not final)
+
+    def _register(self, run: Run, run_id: RunId, *, is_followed: bool) -> None:
+        manager, progress = self._manager, self._progress
+        self.earlier = manager.registry.get(run_id)
+        if self.earlier is not None:
+            if not self.is_first:  # otherwise this is our run, which another thread has attached meanwhile
+                self.delete_stored()
+            return
+        progress.id = run_id
+        sources = map(
+            manager.registry.progress, dict.fromkeys(each.run for each in progress.flow.sources.values())
+        )
+        progress.output.begin(run_id, [each.output for each in sources if each is not None])
+        self._run = None
+        manager.register(run, is_followed=is_followed)
+        reuse, self._reuse = self._reuse, None
+        if manager.retention is None:
+            return
+        if progress.cache_hits is not None:
+            manager.retention.add_cached(run_id, progress.cache_hits, self.cached_bytes)
+        if progress.flow.sources or reuse is not None:
+            manager.retention.keep_sources(progress, None if reuse is None else reuse.id)
+
+    def delete_stored(self) -> None:
+        """Delete what was stored for a run that will not start."""
+        objects = self._manager.backend.calls.objects
+        if self.is_first:
+            objects.delete(("payload", self._progress.key))
+            objects.delete(("facts", self._progress.key))
+        for attempt in self._progress.cache_hits or ():
+            objects.delete(("value", attempt))
+
+
+def _is_freed_or_final(run: RunProgress, at: int) -> bool:
+    with run.changed:
+        return run.done or at in run.released
+
+
+def _numbered(tasks: Collection[TaskId]) -> dict[TaskId, AttemptId]:
+    """Give tasks attempt ids of their own. They start at random, because programs that share a cluster each choose some."""
+    return {task: at for at, task in enumerate(tasks, FIRST_CACHED + secrets.randbits(61))}
+
+
+def _report_repeats(run: RunProgress, repeated: set[int]) -> None:
+    """Tell the user which completed tasks run again although no retry named them."""
+    if repeated:
+        _log.warning(
+            "%s also runs %s again: a result that is needed and gone is computed again, and so is everything derived "
+            "from a result that is replaced",
+            run.id,
+            some_of([run.ids[at] for at in sorted(repeated)]),
+        )

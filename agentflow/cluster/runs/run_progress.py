@@ -1,0 +1,387 @@
+"""The state of a run's tasks, built from the updates that the leader sends.
+
+Reading this state never contacts a master, so it stays available when the masters are down or the cluster is closed.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import itertools
+import threading
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import Any
+
+from agentflow._util.system.forks import free_in_children
+from agentflow._util.text import plural
+from agentflow.backends.backend import Backend
+from agentflow.cluster.runs.task_output import TaskOutput
+from agentflow.core.control.runs import SETTLED, StateCode
+from agentflow.core.nodes.messages import Progress, TaskFailure
+from agentflow.core.scheduling import Workflow
+from agentflow.errors import AgentflowError, Closed, NoSuchTask
+from agentflow.execution.cache.unchanged import CodeMarks
+from agentflow.execution.submission.definitions import Definitions
+from agentflow.execution.submission.shared_globals import GlobalsWatch
+from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.runtime.wait import InterruptSafeCondition, interrupt_safe_future
+
+__all__ = ["Caller", "RunProgress"]
+
+
+@dataclass(slots=True)
+class Caller:
+    """What the program has done with a run; see `unattended`. Any thread sets a field, in one assignment.
+
+    Attributes
+    ----------
+    is_owner : bool
+        It got the run from `submit`, `map` or `apply`.
+    can_look_up : bool
+        It finds the run without a reference to it: by its id, or by an idempotency key.
+    expects_no_error : bool
+        It wrote `return_exceptions=True`, but the function took that keyword.
+    has_seen_failure : bool
+        It has read or shown that a task failed.
+    has_passed_on : bool
+        Another run takes its results, and with them its failures.
+    has_stopped_reading : bool
+        An error or an interrupt ended its wait for the results, as it would end a loop.
+    has_cancelled : bool
+        It has asked to cancel the run.
+    """
+
+    is_owner: bool = False
+    can_look_up: bool = False
+    expects_no_error: bool = False
+    has_seen_failure: bool = False
+    has_passed_on: bool = False
+    has_stopped_reading: bool = False
+    has_cancelled: bool = False
+
+    def note_retry(self) -> None:
+        """Forget what concerned the earlier attempts."""
+        self.has_seen_failure = self.has_stopped_reading = self.has_cancelled = False
+
+    @property
+    def expects_all_calls(self) -> bool:
+        """Whether it would be surprised if some calls were never made."""
+        return self.is_owner and not (self.has_stopped_reading or self.has_cancelled)
+
+
+class RunProgress:
+    """Everything that this process knows about one run.
+
+    Tasks are identified by their position in `ids`. `update` and `resume` run on the loop and hold `changed`; other
+    threads hold it to read several fields consistently.
+
+    Parameters
+    ----------
+    cluster : object
+        The public object, which lines of code in messages refer to.
+    backend : Backend
+        Its nodes. Values that the masters report as released are deleted from its store.
+    run_id, flow, key, ends
+        The attributes of `Run`.
+    ids : tuple of str
+        The tasks that were submitted, in order.
+
+    Attributes
+    ----------
+    marks : CodeMarks or None
+        The fingerprints of the code at submission, for `reuse=`.
+    definitions : set or None
+        The user's functions at submission; None if another program submitted the run.
+    watch : GlobalsWatch or None
+        Watches the globals that its calls share with the program, until the run first ends.
+    retry_note : str
+        Which redefined functions the latest retry used, in words.
+    cache_hits : dict or None
+        When each result that came from the cache was computed, by attempt, as far as known; None without a cache.
+    states : bytearray
+        The `StateCode` of each task. Only the settled states are reported.
+    attempts : list of int
+        The attempt that produced each task's value, or -1.
+    settled : list of int
+        The tasks in the order in which they settled; a task that was retried appears again.
+    left : int
+        The number of tasks that have not settled.
+    version : int
+        The number of task changes received.
+    retried_at : int
+        The version that the latest retry gave the run. An end that is reported for an earlier version is out of date.
+    open_retries : set
+        A token for each retry that has no reply yet. Any thread adds or removes one.
+    has_reported_loss : bool
+        Whether the user was told, since the latest retry, of completed tasks that run again unasked.
+    released : set of int
+        The tasks whose values the masters have released.
+    retired : set of int
+        The tasks that only an earlier execution of their map or returned workflow had.
+    restored : dict
+        The attempts whose values were stored again for a reader, each with the generation of that value; see `freed`.
+    lent : dict
+        The same for the copies of those values that other runs take.
+    called_again : dict
+        The attempts whose functions a reader has called again, each with the generation of the latest call.
+    restoring : RLock
+        Held by the reader that writes to those three, so that it deletes no value that another is using.
+    errors : dict of int to TaskFailure
+        The error of each failed task, and the reason of each task that skipped itself.
+    roots : dict of int to int
+        For each task that never ran, the upstream task that failed or was cancelled.
+    lost : AgentflowError or None
+        Why no more updates will arrive although the run has not finished.
+    output : TaskOutput
+        What the tasks have printed, until a wait shows it.
+    attentive : int
+        The number of threads that wait for single tasks. Without any, waiters are woken only at the end.
+    is_followed : bool
+        Whether the program has waited for the run or asked for its state, and so knows that it may be unfinished.
+    caller : Caller
+        What else the program has done with the run.
+    handle : Run, weak reference or None
+        Keeps the `Run` of an unfinished run alive. After an interrupt, it watches that instead.
+    waiters : dict
+        What to call for each waiter of `concurrent.futures` when the run ends, while `changed` is held.
+    """
+
+    def __init__(
+        self,
+        cluster: object,
+        backend: Backend,
+        run_id: RunId,
+        flow: Workflow,
+        ids: tuple[TaskId, ...],
+        key: str,
+        ends: tuple[TaskId, ...],
+    ) -> None:
+        self._cluster = cluster
+        self.backend = backend
+        self.id = run_id
+        self.flow = flow
+        self.key = key
+        self.ends = ends
+        self.submitted = ids
+        self.marks: CodeMarks | None = None
+        self.definitions: Definitions | None = None
+        self.watch: GlobalsWatch | None = None
+        self.retry_note = ""
+        self.cache_hits: dict[AttemptId, float | None] | None = None
+        self.ids: list[TaskId] = list(ids)
+        self._position: dict[TaskId, int] = {}
+        self.states = bytearray(len(ids))
+        self.attempts: list[AttemptId] = [-1] * len(ids)
+        self.settled: list[int] = []
+        self.left = len(ids)
+        self.version = self.retried_at = 0
+        self.open_retries: set[object] = set()
+        self.has_reported_loss = False
+        self.released: set[int] = set()
+        self.retired: set[int] = set()
+        self.restored: dict[AttemptId, int] = {}
+        self.lent: dict[AttemptId, int] = {}
+        self.called_again: dict[AttemptId, int] = {}
+        self.restoring = free_in_children(threading.RLock())
+        self.errors: dict[int, TaskFailure] = {}
+        self.roots: dict[int, int] = {}
+        self.done = not ids
+        self.lost: AgentflowError | None = None
+        self.changed = free_in_children(InterruptSafeCondition())
+        self.output = TaskOutput(cluster, backend, run_id)
+        self.attentive = 0
+        self.is_followed = False
+        self.caller = Caller()
+        self.handle: object = None
+        self.waiters: dict[object, Callable[[], None]] = {}
+        self.context = contextvars.copy_context()
+        """That of the submission or the last retry. ipykernel finds in it the cell under which warnings appear."""
+        self._on_change: list[Future[None]] = []
+        self._on_end: list[Future[None]] = []
+
+    # --- Updates --------------------------------------------------------------------------------------------
+
+    def update(self, message: Any, final: bool) -> None:
+        """Apply a `Progress` message, or an error that ends the updates."""
+        for warning in message.warnings if isinstance(message, Progress) else ():
+            self.context.copy().run(self.backend.show_warning, warning)
+        with self.changed:
+            if isinstance(message, Progress):
+                self.output.add(message)
+                self._apply(message)
+            elif isinstance(message, AgentflowError):
+                self.lost = self._closed_error() if isinstance(message, Closed) else message
+                self.done = True
+            if self.done or self.attentive:
+                self.changed.notify_all()
+            futures, self._on_change = self._on_change, []
+            if self.done:
+                if self.watch is not None:
+                    self.watch.close()
+                self.handle = self.watch = None
+                futures, self._on_end = futures + self._on_end, []
+                while self.waiters:
+                    self.waiters.popitem()[1]()
+        for future in futures:
+            if future.set_running_or_notify_cancel():
+                future.set_result(None)
+
+    def _apply(self, update: Progress) -> None:
+        self.states.extend(bytes(len(update.added)))
+        self.attempts.extend([-1] * len(update.added))
+        self.ids += update.added  # after their states, which readers look up without the lock
+        self.left += len(update.added)
+        settled, states, attempts = self.settled, self.states, self.attempts
+        for task, state, attempt in zip(update.tasks, update.states, update.values, strict=True):
+            before, states[task], attempts[task] = states[task], state, attempt
+            if state in SETTLED:
+                if before not in SETTLED:
+                    settled.append(task)
+                    self.left -= 1
+            else:
+                self.left += before in SETTLED
+        for task in update.tasks if self.errors or self.roots or self.released else ():
+            # The task may have been retried and have settled again since the last update, which then never shows it as
+            # pending. The update lists its error, root and release again if they still hold.
+            self.errors.pop(task, None)
+            self.roots.pop(task, None)
+            self.released.discard(task)
+        self.version += len(update.tasks)
+        self.errors.update(update.errors)
+        self.roots.update(update.roots)
+        if self.retired:
+            self.retired.difference_update(update.tasks)
+        self.retired.update(update.retired)
+        for task in update.released:
+            self.released.add(task)
+            self.backend.calls.objects.delete(("value", attempts[task]))
+        self.done = update.done
+
+    def abandon(self) -> None:
+        """End an unfinished run with `Closed`, because its cluster is gone."""
+        if not self.done:
+            self.update(self._closed_error(), True)
+
+    def _closed_error(self) -> Closed:
+        left = f"{plural(self.left, 'task')} of {self.id} {'was' if self.left == 1 else 'were'}"
+        return Closed(f"the cluster was closed while {left} left", run=self.id)
+
+    def resume(self, version: int, tasks: Iterable[int]) -> bool:
+        """Mark the run as unfinished after a retry. Return whether its updates had ended and must be requested again.
+
+        `tasks` become pending. Nothing changes if the updates have reached `version`, the run's version after the retry.
+        """
+        with self.changed:
+            if self.version >= version:
+                return False
+            self.retried_at = max(self.retried_at, version)
+            self.has_reported_loss = False
+            self.output.renew()
+            for task in tasks:
+                if task < len(self.ids):
+                    self.left += self.states[task] in SETTLED
+                    self.states[task] = StateCode.PENDING
+            was_done, self.done, self.lost = self.done, False, None
+            return was_done
+
+    def is_outdated_end(self, message: Any) -> bool:
+        """Return whether an update reports an end of the run that came before the latest retry."""
+        is_end = isinstance(message, Progress) and message.done
+        return is_end and self.version + len(message.tasks) < self.retried_at
+
+    def replaced_unasked(self, message: Any) -> set[int]:
+        """Return the tasks whose stored values an update replaces, unless a retry of this program may be the cause."""
+        if not isinstance(message, Progress) or self.open_retries or self.version < self.retried_at:
+            return set()
+        attempts, known = self.attempts, len(self.attempts)
+        changes = zip(message.tasks, message.values, strict=True)
+        return {task for task, new in changes if task < known and 0 <= attempts[task] != new} - self.released
+
+    def reset(self) -> None:
+        """Forget all updates; a simulation that was rewound then repeats those up to its current time."""
+        RunProgress.__init__(
+            self, self._cluster, self.backend, self.id, self.flow, self.submitted, self.key, self.ends
+        )
+
+    # --- Futures --------------------------------------------------------------------------------------------
+
+    def when_done(self) -> Future[None]:
+        """Return a new future that completes with the run. Cancelling it does not affect the run."""
+        future = interrupt_safe_future()
+        with self.changed:
+            if self.done:
+                future.set_result(None)
+            else:
+                self._on_end.append(future)
+        return future
+
+    def when_changed(self, seen: int) -> Future[None]:
+        """Return a future that completes at the next update, or at once if more than `seen` tasks have settled."""
+        future = interrupt_safe_future()
+        with self.changed:
+            if self.done or len(self.settled) > seen:
+                future.set_result(None)
+            else:
+                self._on_change.append(future)
+        return future
+
+    # --- Reading --------------------------------------------------------------------------------------------
+
+    @property
+    def position(self) -> dict[TaskId, int]:
+        """The position of each task. It is built on demand, since a map that is read as a whole does not need it."""
+        known = len(self._position)
+        if known < len(self.ids):
+            with self.changed:
+                self._position.update(zip(self.ids[known:], itertools.count(known)))
+        return self._position
+
+    def find_all(self, tasks: tuple[TaskId, ...]) -> Sequence[int]:
+        """Return the positions of tasks, or raise `NoSuchTask`."""
+        return range(len(tasks)) if tasks == self.submitted else list(map(self.find, tasks))
+
+    def find(self, task: TaskId) -> int:
+        """Return the position of a task, or raise `NoSuchTask`."""
+        at = self.position.get(task)
+        if at is None:
+            raise NoSuchTask(f"{self.id} has no task {task!r}; run.tasks lists them", task=task)
+        return at
+
+    def note_outcome_read(self) -> None:
+        """Record that the program has read or shown how the tasks have ended so far."""
+        if self.errors:
+            self.caller.has_seen_failure = True
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """The number of tasks in each settled state, and the number that are `unsettled`."""
+        with self.changed:
+            counts = {state.name: self.states.count(state) for state in StateCode if state in SETTLED}
+            return {**counts, "unsettled": self.left}
+
+    @property
+    def ok(self) -> bool:
+        """Whether the run has finished, and no task failed or was cancelled."""
+        states = self.states
+        return (
+            self.done
+            and self.lost is None
+            and not (StateCode.FAILED in states or StateCode.CANCELLED in states)
+        )
+
+    @property
+    def failures(self) -> dict[int, TaskFailure]:
+        """The entries of `errors` that are failures, and not reasons for skipping."""
+        self.note_outcome_read()
+        errors = list(self.errors.items())
+        return {task: failure for task, failure in errors if self.states[task] != StateCode.SKIPPED}
+
+    def kept_values(self) -> dict[TaskId, AttemptId]:
+        """Return the attempt of each completed task whose value has not been released."""
+        with self.changed:
+            return {
+                name: self.attempts[at]
+                for at, name in enumerate(self.ids)
+                if self.states[at] == StateCode.COMPLETED and at not in self.released
+            }

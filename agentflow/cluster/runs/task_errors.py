@@ -1,0 +1,178 @@
+"""Builds the error that a reader gets for a task that failed or never ran."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Final, Protocol
+
+from agentflow._util.text import short_repr
+from agentflow.cluster.runs.root_causes import recorded_root
+from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.core.control.commands import ErrorReport
+from agentflow.core.control.runs import StateCode
+from agentflow.core.nodes.messages import TaskFailure
+from agentflow.core.scheduling import Call
+from agentflow.errors import AgentflowError, TaskCancelled, TaskFailed, TaskSkipped, UpstreamFailed
+from agentflow.execution.submission.batches import JOINED_SUFFIX, failed_item
+from agentflow.execution.worker.failures import Raised, error_from_report
+from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.introspection.cells import variable_of, with_cell_names
+from agentflow.serialization.own_type import with_own_type
+
+__all__ = ["ErrorSource", "TaskErrors", "reason_of"]
+
+_UNKNOWN_FAILURE: Final = TaskFailure(-1, "", ErrorReport("TaskFailed", "no reason was given"))
+
+_TASK_OF_MAP: Final = re.compile(r"(.*)\[(\d+)\]")
+
+
+class ErrorSource(Protocol):
+    """The part of `RunManager` that `TaskErrors` uses."""
+
+    @property
+    def cluster(self) -> object: ...  # noqa: D102
+    def progress_by_id(self, run: RunId) -> RunProgress | None: ...  # noqa: D102
+    def error_of(self, attempt: AttemptId) -> Raised | None: ...  # noqa: D102
+    def submitted_calls(self, run: RunProgress, tasks: Sequence[TaskId]) -> Sequence[Call]: ...  # noqa: D102
+
+
+class TaskErrors:
+    """The errors of one run's tasks.
+
+    If the run is a part of `imap`, `first_item` is the number of its first item. `root_of` is one of `root_causes`.
+    """
+
+    def __init__(
+        self,
+        source: ErrorSource,
+        run: RunProgress,
+        first_item: int | None = None,
+        root_of: Callable[[RunProgress, int], int] = recorded_root,
+    ) -> None:
+        self._source = source
+        self._run = run
+        self._first_item = first_item
+        self._root_of = root_of
+
+    def of_skipped(self, at: int) -> AgentflowError:
+        """Return the error of a task that never ran."""
+        run = self._run
+        name, root = run.ids[at], self._root_of(run, at)
+        if root == at:
+            reason = run.errors[at].report.message if at in run.errors else ""
+            why = f": {reason}" if reason else ", and nothing failed; run.explain(task) says why"
+            return TaskSkipped(f"{name!r} of {run.id} was skipped{why}", task=name, root=None)
+        cause = run.ids[root]
+        if run.states[root] == StateCode.CANCELLED:
+            return TaskCancelled(
+                f"{name!r} of {run.id} never ran: {cause!r} before it was cancelled", task=name
+            )
+        failure = self.of_failed(root)
+        function, item = self.subject(root, failure.__cause__)
+        if name == function + JOINED_SUFFIX:  # the user wrote one map, and knows of no task that joins chunks
+            message = str(failure)
+        elif cause in run.flow.sources:  # nor of the task that stands for the result of another run
+            message = f"{name!r} of {run.id} never ran: {failure}"
+        else:
+            reason = reason_of(run.errors.get(root))
+            message = f"{name!r} of {run.id} never ran: {function!r} before it failed{item}: {reason}"
+        facts = {each: getattr(failure, each) for each in ("attempt", "worker", "traceback")}
+        error = _in_place_of(failure, UpstreamFailed(message, task=name, root=cause, **facts))
+        error.__cause__ = failure
+        return error
+
+    def of_failed(self, at: int) -> TaskFailed:
+        """Return the error of a failed task, with a traceback that leads into the user's function."""
+        run = self._run
+        failure = run.errors.get(at) or _UNKNOWN_FAILURE
+        report, raised = failure.report, self._source.error_of(failure.attempt)
+        cause = error_from_report(report) if raised is None else raised.error
+        # The message leaves out the attempt id: ids count across all runs, and would be mistaken for a retry count.
+        where = f" on {failure.worker}" if failure.attempt >= 0 else ""
+        details = f"\n\n{with_cell_names(report.traceback)}" if report.traceback and raised is None else ""
+        function, item = self.subject(at, cause)
+        error = TaskFailed(
+            f"{function!r} of {run.id} failed{where}{item}: {reason_of(failure)}{details}",
+            task=run.ids[at],
+            attempt=failure.attempt,
+            worker=failure.worker,
+            traceback=report.traceback,
+        )
+        origin, at = self._origin(at)
+        if cause is not None and origin is not run and origin.states[at] == StateCode.FAILED:
+            cause.__cause__ = earlier = TaskErrors(self._source, origin).of_failed(at)
+            error.args = (f"{run.id} lacks an input, because {earlier}",)
+            error = _in_place_of(earlier, error)
+        elif raised is not None:
+            error = with_own_type(error, raised.error)
+            if isinstance(error, SyntaxError):  # Python displays its `msg` in place of our message
+                error.add_note(str(error))
+            with_variables = raised.trace_with_variables()
+            error.__traceback__ = with_variables or raised.trace
+            if raised.trace is not None and with_variables is None:
+                error.add_note(self._how_to_debug(at))
+        error.__cause__ = cause
+        return error
+
+    def _origin(self, at: int) -> tuple[RunProgress, int]:
+        """Return the run and the task whose function raised. A task may stand for the result of another run."""
+        run = self._run
+        while (output := run.flow.sources.get(run.ids[at])) is not None:
+            earlier = self._source.progress_by_id(output.run)
+            if earlier is None:  # it was released
+                break
+            run, at = earlier, earlier.find(output.task)
+            at = self._root_of(run, at)
+        return run, at
+
+    def _how_to_debug(self, at: int) -> str:
+        run, cluster = self._run, variable_of(self._source.cluster, "cluster")
+        line = f"runs[{run.id!r}].rerun({run.ids[at]!r}, debug=True)"
+        if self._first_item is not None:  # imap releases its runs
+            line = "submit(function, item).wait().rerun(debug=True)"
+        return f"To debug it with its variables: {cluster}.{line}"
+
+    def subject(self, at: int, raised: BaseException | None) -> tuple[str, str]:
+        """Return the name of a failed task, and the words for its item if that name does not identify it."""
+        run, name = self._run, self._run.ids[at]
+        found = _TASK_OF_MAP.fullmatch(name)
+        if found is None:
+            return name, ""
+        whole, number = found[1], int(found[2])
+        if self._first_item is not None:
+            return whole, f" at item {self._first_item + number}"
+        if whole + JOINED_SUFFIX not in run.position:
+            return name, f" at {self._item(whole, number)}" if whole in run.flow.rows else ""
+        chunks = [call.args[0] for call in self._source.submitted_calls(run, [f"{whole}[0]", name])]
+        if not chunks:  # the calls were freed
+            return whole, ""
+        first, offset = number * len(chunks[0]), failed_item(raised)
+        last = first + len(chunks[-1]) - 1
+        if offset is None and first < last:  # the chunk timed out, or its process died
+            return whole, f" between {self._item(whole, first)} and {self._item(whole, last)}"
+        return whole, f" at {self._item(whole, first + (offset or 0))}"
+
+    def _item(self, whole: TaskId, number: int) -> str:
+        rows = self._run.flow.rows.get(whole)
+        if rows is None:
+            return f"item {number}"
+        (label,) = rows.index[number : number + 1].tolist()  # which converts NumPy's scalars
+        layout = self._run.flow.row_layout
+        is_group = layout is not None and layout.labels is not None
+        return f"{'group' if is_group else 'row'} {short_repr(label, 200)}"
+
+
+def _in_place_of(earlier: TaskFailed, error: TaskFailed | UpstreamFailed) -> TaskFailed:
+    """Return `error` with the class of an earlier failure, whose notes and traceback move to it to be shown last."""
+    made = with_own_type(error, earlier)
+    for note in vars(earlier).pop("__notes__", ()):
+        made.add_note(note)
+    made.__traceback__, earlier.__traceback__ = earlier.__traceback__, None
+    return made
+
+
+def reason_of(failure: TaskFailure | None) -> str:
+    """Return the type and message of a failure's exception."""
+    report = (failure or _UNKNOWN_FAILURE).report
+    return f"{report.type}: {report.message}" if report.message else report.type

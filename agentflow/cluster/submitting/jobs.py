@@ -1,0 +1,107 @@
+"""Divides the keywords of `submit`, `map`, `starmap` and `apply` between the submission and its workflow."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+from agentflow._util.text import short_repr
+from agentflow.cluster.dataframes.apply import apply_flow
+from agentflow.cluster.runs.run import Run
+from agentflow.cluster.submitting.submit import (
+    Spread,
+    check_iterables,
+    check_unambiguous,
+    flow_of,
+    map_flow,
+    yield_to_function,
+)
+from agentflow.core.scheduling import Option, Workflow
+from agentflow.core.scheduling.signatures import takes_keyword
+from agentflow.errors import InvalidConfig
+from agentflow.execution.submission.compile import Keep
+
+__all__ = ["Job", "job_of_apply", "job_of_map", "job_of_starmap", "job_of_submit", "pop_return_exceptions"]
+
+
+class Job(NamedTuple):
+    """A workflow with the options of its submission."""
+
+    flow: Workflow
+    idempotency_key: str | None
+    commit_timeout: float | None
+    keep: Keep
+    reuse: Run | None
+
+
+_OF_SUBMISSION: Final = Job._fields[1:]
+
+
+def job_of_submit(work: Any, args: tuple[Any, ...], words: dict[str, Any]) -> Job:
+    """Return the job of a workflow or of one call."""
+    own = {name: words.pop(name, None) for name in _OF_SUBMISSION}
+    if isinstance(work, Workflow):
+        return Job(flow_of(work, args, words), **own)
+    returns_exceptions = pop_return_exceptions(work, words)
+    flow = flow_of(work, args, words)
+    check_unambiguous(work, own)
+    return _job(flow, own, returns_exceptions)
+
+
+def job_of_map(fn: Any, iterables: Sequence[Iterable[Any]], words: dict[str, Any]) -> Job:
+    """Return the job of a map."""
+    own, chunksize, returns_exceptions = _pop_map_options(fn, words)
+    return _job(map_flow(fn, iterables, chunksize, words), own, returns_exceptions)
+
+
+def job_of_starmap(fn: Any, rows: Any, words: dict[str, Any]) -> Job:
+    """Return the job of a map whose items hold the arguments of the calls."""
+    check_iterables([rows])
+    return job_of_map(Spread(fn), [_as_tuples(rows.result() if isinstance(rows, Run) else rows)], words)
+
+
+def job_of_apply(fn: Any, rows: Any, words: dict[str, Any]) -> Job:
+    """Return the job of `apply`."""
+    columns = rows.columns if hasattr(type(rows), "columns") else ()
+    own, chunksize, returns_exceptions = _pop_map_options(fn, words, columns)
+    if own["keep"] is None:
+        # If a row fails, the results of the other chunks exist only as intermediate values.
+        own["keep"] = True
+    return _job(apply_flow(fn, rows, chunksize, words), own, returns_exceptions)
+
+
+def pop_return_exceptions(fn: Any, words: dict[str, Any]) -> bool:
+    """Remove `return_exceptions=` from the keywords and return it, unless it is an argument of the function."""
+    word = "return_exceptions"
+    if type(words.get(word)) is Option:
+        return bool(words.pop(word).value)
+    return word in words and not takes_keyword(fn, word) and bool(words.pop(word))
+
+
+def _pop_map_options(
+    fn: Any, words: dict[str, Any], filled: Container[str] = ()
+) -> tuple[dict[str, Any], int | None, bool]:
+    """Return the options of the submission, `chunksize` and `return_exceptions`."""
+    given = {name: words.pop(name, None) for name in ("chunksize", *_OF_SUBMISSION)}
+    own = yield_to_function(fn, words, filled, **given)
+    chunksize = own.pop("chunksize")
+    if pop_return_exceptions(fn, words):
+        return own, None, True  # a chunk fails as a whole, and each call needs an outcome of its own
+    return own, chunksize, False
+
+
+def _job(flow: Workflow, own: dict[str, Any], returns_exceptions: bool) -> Job:
+    if returns_exceptions:
+        flow.returns_exceptions = True
+    return Job(flow, **own)
+
+
+def _as_tuples(rows: Iterable[Any]) -> Iterator[tuple[Any, ...]]:
+    for row in rows:
+        if not isinstance(row, Iterable):
+            raise InvalidConfig(
+                f"starmap takes a tuple of arguments for each call, not {short_repr(row)}; for one argument, write "
+                "map(fn, items)",
+                field="iterable",
+            )
+        yield tuple(row)

@@ -1,0 +1,337 @@
+"""Decides which results of an earlier run `submit(flow, reuse=run)` can take over.
+
+A value is reused only if its task would certainly compute it again. In doubt, the task runs. If a freed value has to be
+computed again, nothing that was derived from it is reused.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from agentflow._util.live_handles import USES_HANDLE, has_handles
+from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.cluster.submitting.handle_checks import handle_in
+from agentflow.core.control.runs import RunState, StateCode
+from agentflow.core.scheduling import Call, TriggerRule, Workflow
+from agentflow.core.scheduling.handles import find_handles
+from agentflow.core.scheduling.task_options import ids_of
+from agentflow.errors import ObjectLost, Unpicklable
+from agentflow.execution.cache.fingerprints.calls import code_digest
+from agentflow.execution.cache.observing.facts import broken
+from agentflow.execution.cache.observing.observation import Findings, clock_doubt
+from agentflow.execution.cache.reused_items import item_keys
+from agentflow.execution.cache.run_facts import RunHints, findings_of, keep_findings
+from agentflow.execution.cache.unchanged import CodeMarks, unchanged, warn_of_doubts
+from agentflow.execution.cache.unstored import is_intended
+from agentflow.execution.cache.values import CachedValue, receipt_of
+from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep, kept_tasks
+from agentflow.execution.task_context.caller_settings import CallerSettings
+from agentflow.ids import AttemptId, TaskId
+
+__all__ = ["Reusable", "reusable", "some_of", "tables_of"]
+
+_log = logging.getLogger("agentflow")
+
+ITEMS_BYTES: Final = 64 << 20
+"""The items of a dynamic map are compared if together they are no larger."""
+
+_UNOBSERVED: Final = "it may use files, and the earlier run has no record of them"
+
+
+class RunTables(NamedTuple):
+    """What the masters' tables say about a run.
+
+    Attributes
+    ----------
+    sizes : dict
+        The size of each attempt's value.
+    inner : dict
+        For each task that returned a workflow, the attempts of that call and of the workflow's tasks, at any depth.
+    with_effects : set
+        Those of these tasks in whose workflows a task has `cache=False`.
+    """
+
+    sizes: Mapping[AttemptId, int] = {}
+    inner: Mapping[TaskId, list[AttemptId]] = {}
+    with_effects: Collection[TaskId] = ()
+
+
+class Reusable(NamedTuple):
+    """The attempts whose values a submission takes over: by task, and for each dynamic map by the key of the item.
+
+    `freed` lists those of `tasks` whose values are gone. No task needs them, so they count as freed in the new run too.
+    """
+
+    tasks: Mapping[TaskId, AttemptId] = {}
+    items: Mapping[TaskId, dict[bytes, AttemptId]] = {}
+    freed: Sequence[TaskId] = ()
+
+
+def reusable(
+    flow: Workflow,
+    marks: CodeMarks,
+    hints: RunHints,
+    run: RunProgress,
+    made: Mapping[TaskId, AttemptId],
+    tables: RunTables,
+    hits: Mapping[TaskId, CachedValue] | None,
+    keep: Keep,
+    settings: CallerSettings,
+) -> Reusable:
+    """Return those of an earlier run's stored values, `made`, that the tasks of `flow` would compute again.
+
+    `hits` are the results of `flow` in the cache, if the cluster has one.
+    """
+    objects, payload = run.backend.calls.objects, ("payload", run.key)
+    if not made or payload not in objects:
+        return Reusable()
+    table: CallTable = objects.get(payload)
+
+    def call_of(task: TaskId) -> Call | None:
+        return table.call_of(task) if task in table.position else None  # the workflow may have grown since
+
+    doubts: dict[TaskId, str] = {}
+    maps: dict[TaskId, TaskId] = {}
+    same = unchanged(run.flow, flow, was=run.marks, now=marks, call_of=call_of, doubts=doubts, maps=maps)
+    results = _Results(run, made, tables, is_observed=("facts", run.key) in objects)
+
+    # No fingerprint covers the globals that an initializer sets in another process.
+    is_given_handle = settings.initializer and has_handles() and handle_in(settings.initializer.call)
+
+    def holds(task: TaskId, earlier: TaskId) -> bool:
+        """Return whether an earlier result, perhaps that of an item, is still what a task would compute."""
+        call = flow.calls[task]
+        doubt = (
+            USES_HANDLE if is_given_handle else clock_doubt(call.fn, call.args, call.kwargs, hints.of(task))
+        )
+        if not doubt:
+            findings = results.findings(
+                earlier, may_use_files=any(each.may_use_files for each in hints.of(task))
+            )
+            if not findings.doubt:
+                return not broken(findings.facts)
+            doubt = findings.doubt
+        if not is_intended(doubt):
+            doubts[task] = doubt
+        return False
+
+    # A cache finds the items of dynamic maps by itself.
+    items = {
+        task: results.of_items(maps[task], functools.partial(holds, task)) for task in maps if hits is None
+    }
+
+    def is_valid(task: TaskId) -> bool:
+        if same[task] in tables.with_effects:
+            return False
+        if task in flow.expansions:
+            return task in items and maps[task] == same[task] and items[task][1]
+        if hits is not None:
+            if same[task] in tables.inner:  # the cache has the tasks of the workflow
+                return False
+            receipt = receipt_of(objects, made[same[task]]) if same[task] in made else None
+            token = b"" if receipt is None else receipt.token
+            if token or task in hits:  # the cache has checked the entry, and knows its age
+                return task in hits and hits[task].receipt.token == token
+        return holds(task, same[task])
+
+    current = dict.fromkeys(_up_to_date(run, flow, same, is_valid))
+    earlier = {task: run.position[same[task]] for task in current}
+    # A dynamic map is left to the workers, so that the run has a task for each item.
+    completed = [
+        task
+        for task, at in earlier.items()
+        if run.states[at] == StateCode.COMPLETED and task not in flow.expansions
+    ]
+    gone = {task for task in completed if same[task] not in made and task not in (hits or ())}
+    repeated = _repeated(flow, set(completed), gone, keep) if gone else set()
+    current = {task: None for task in current if task not in repeated}
+    found = Reusable(
+        {task: run.attempts[earlier[task]] for task in completed if task in current},
+        {
+            task: attempts
+            for task, (attempts, _) in items.items()
+            if attempts and flow.tasks[task].cache and all(each in current for each in _inputs_of(flow, task))
+        },
+        [task for task in current if task in gone],
+    )
+    if any(found) and (kind := _other_settings(table.settings, settings)):
+        warn_of_doubts(
+            dict.fromkeys([*found.tasks, *found.items], f"the earlier run had other settings ({kind})")
+        )
+        return Reusable()
+    warn_of_doubts({task: reason for task, reason in doubts.items() if same.get(task, task) in made})
+    if again := [task for task in completed if task in repeated]:
+        _log.warning(
+            "%s has freed results that are needed. They are computed again, with everything derived from them: %s. "
+            "cluster.submit(..., keep=True) keeps all results",
+            run.id,
+            some_of(again),
+        )
+    return found
+
+
+def some_of(tasks: Sequence[TaskId]) -> str:
+    """Name the first few of these tasks, and count the others."""
+    names = ", ".join(map(repr, tasks[:3]))
+    return f"{names} and {len(tasks) - 3:,} more" if len(tasks) > 3 else names
+
+
+def _repeated(flow: Workflow, completed: set[TaskId], gone: set[TaskId], keep: Keep) -> set[TaskId]:
+    """Return the tasks whose values are `gone` and needed, with everything that is derived from them."""
+    ids, dependencies, _ = flow.parts()
+    inputs = dict(zip(ids, dependencies, strict=True))
+    readers: dict[TaskId, list[TaskId]] = {task: [] for task in ids}
+    for task, before in inputs.items():
+        for each in before:
+            readers[each].append(task)
+    kept = gone if keep is True else set(kept_tasks(keep))
+    stack = [
+        task for task in gone if task in kept or not readers[task] or not completed.issuperset(readers[task])
+    ]
+    repeated: set[TaskId] = set()
+    while stack:
+        task = stack.pop()
+        if task not in repeated:
+            repeated.add(task)
+            stack += [*readers[task], *gone.intersection(inputs[task])]
+    return repeated
+
+
+def _inputs_of(flow: Workflow, task: TaskId) -> list[TaskId]:
+    """Return a task's dependencies, except the source of a dynamic map that takes only its items, in any order."""
+    call, source = flow.calls[task], flow.expansions.get(task)
+    is_seeded = flow.tasks[task].task_seed is not None
+    if source is None or is_seeded or source.id in ids_of(find_handles((call.args[1:], call.kwargs))):
+        return list(flow.tasks[task].dependencies)
+    return [each for each in flow.tasks[task].dependencies if each != source.id]
+
+
+class _Results:
+    """The stored values of an earlier run, whose attempts are `made`. The submitting thread owns it."""
+
+    def __init__(
+        self, run: RunProgress, made: Mapping[TaskId, AttemptId], tables: RunTables, *, is_observed: bool
+    ) -> None:
+        self._run, self._made, self._tables, self._is_observed = run, made, tables, is_observed
+        self._objects = run.backend.calls.objects
+
+    def findings(self, task: TaskId, *, may_use_files: bool) -> Findings:
+        """Return what was observed of the call that made a task's result."""
+        attempt, unknown = (
+            self._run.attempts[self._run.position[task]],
+            Findings(doubt=_UNOBSERVED * may_use_files),
+        )
+        if attempt < 0:  # it was skipped
+            return Findings()
+        try:
+            inner = [findings_of(self._objects, each) for each in self._tables.inner.get(task, ())]
+            if parts := list(filter(None, inner)):
+                # A run that takes the result over has only this attempt.
+                facts = tuple(dict.fromkeys(fact for each in parts for fact in each.facts))
+                keep_findings(self._objects, attempt, Findings(facts, max(each.doubt for each in parts)))
+            found = findings_of(self._objects, attempt)
+        except ObjectLost:
+            return Findings(doubt=_UNOBSERVED)
+        if found is not None:
+            return found
+        receipt = receipt_of(self._objects, attempt)
+        # The findings of a freed value may be gone with it, and those of a cached one are in its entry.
+        is_complete = self._is_observed and task in self._made and not (receipt and receipt.is_hit)
+        return Findings() if is_complete else unknown
+
+    def of_items(self, task: TaskId, holds: Callable[[TaskId], bool]) -> tuple[dict[bytes, AttemptId], bool]:
+        """Return the valid results of a dynamic map by the keys of their items, and whether that is all of them."""
+        listed = self._made.get(task + ITEMS_SUFFIX, -1)
+        items = self._items(listed)
+        # Under another trigger rule, the calls may have lacked some of their inputs.
+        if not isinstance(items, list) or self._run.flow.tasks[task].when is not TriggerRule.ALL_SUCCESS:
+            return {}, False
+        found = {}
+        for at, key in enumerate(item_keys(items)):
+            attempt = self._made.get(name := f"{task}[{at}]", -1)
+            # A result that is older than the list may be that of another item.
+            if key and attempt > listed and name not in self._tables.with_effects and holds(name):
+                found[key] = attempt
+        return found, len(found) == len(items)
+
+    def _items(self, attempt: AttemptId) -> Any:
+        """Return the items of a dynamic map for reading only; None if they are too large or gone."""
+        if attempt < 0 or self._tables.sizes.get(attempt, 0) > ITEMS_BYTES:
+            return None
+        try:
+            return self._objects.kept(("value", attempt)).value
+        except (
+            ObjectLost,
+            Unpicklable,
+        ):  # they are recomputed when needed, or only workers can unpickle them
+            return None
+
+
+def _other_settings(was: CallerSettings, now: CallerSettings) -> str:
+    """Return the first kind of library settings that may differ between two submissions, or "" if none does."""
+    if len({each.initializer and each.initializer.token for each in (was, now)}) > 1:
+        return "initializer"
+    for kind in sorted({*was.values, *now.values}):
+        before, after = (code_digest(each.values.get(kind)) for each in (was, now))
+        if not before or before != after:
+            return kind
+    return ""
+
+
+def tables_of(run: RunState | None) -> RunTables:
+    """Return what `reusable` needs from the masters' tables. This runs on the loop."""
+    if run is None:
+        return RunTables()
+    history = list(run.history)
+    inner = {run.ids[task]: [graft.attempt] for task, graft in run.grafts.items()}
+    made_by, with_effects = {row.task: row.attempt for row in history}, set()
+    caller_of = _callers(run)
+    for task, caller in caller_of.items():
+        attempts = [made_by.get(task, -1), run.grafts[task].attempt if task in run.grafts else -1]
+        outer: int | None = caller
+        while outer is not None:
+            inner[run.ids[outer]] += [each for each in attempts if each >= 0]
+            if task in run.uncached:
+                with_effects.add(run.ids[outer])
+            outer = caller_of.get(outer)
+    return RunTables({row.attempt: row.bytes for row in history}, inner, with_effects)
+
+
+def _callers(run: RunState) -> dict[int, int]:
+    """Return for each task of a returned workflow the task that returned it."""
+    returned_by = {graft.attempt: task for task, graft in run.grafts.items()}
+    callers = {
+        task: returned_by[attempt]
+        for first, end, attempt in run.within
+        if attempt in returned_by
+        for task in range(first, end)
+    }
+    return callers | {item: callers[place[0]] for item, place in run.item_of.items() if place[0] in callers}
+
+
+def _up_to_date(
+    run: RunProgress, flow: Workflow, same: Mapping[TaskId, TaskId], is_valid: Callable[[TaskId], bool]
+) -> Iterator[TaskId]:
+    """Yield those unchanged tasks whose dependencies would also have the same outcomes this time.
+
+    A task with its own trigger rule, such as `when="all_done"`, may have run without the values of some
+    dependencies, which a retry or this submission then produced. `same` is the result of `unchanged`.
+    """
+    up_to_date: set[TaskId] = set()
+    position, state, attempts = run.position, run.states, run.attempts
+    for task, earlier in same.items():
+        at, needs = position[earlier], flow.tasks[task]
+        before = needs.dependencies
+        if state[at] not in (StateCode.COMPLETED, StateCode.SKIPPED) or not up_to_date.issuperset(before):
+            continue
+        if not needs.cache or at in run.errors:  # it has effects, or skipped itself and may not this time
+            continue
+        is_tolerant = needs.when is not TriggerRule.ALL_SUCCESS and state[at] == StateCode.COMPLETED
+        if is_tolerant and any(attempts[position[same[each]]] > attempts[at] for each in before):
+            continue
+        if is_valid(task):
+            up_to_date.add(task)
+            yield task

@@ -1,0 +1,106 @@
+"""A slow map that finds none of its earlier results says why."""
+
+import pandas as pd
+import pytest
+from cached import Notebook, cached_tasks
+
+from agentflow.cluster.submitting import start_over
+from agentflow.execution.cache.packs import Record
+
+SOURCE = """
+    PROMPT = "a"
+    def ask(text, model=0): return f"{PROMPT} {text} {model}"
+    def classify(row): return ask(row["text"])
+    def read(n):
+        with open(FOLDER + "/prompt.txt") as file: return file.read()
+"""
+
+
+@pytest.fixture
+def book(tmp_path):
+    return Notebook(tmp_path, in_ipython=False)
+
+
+@pytest.fixture
+def cluster(book, monkeypatch):
+    monkeypatch.setattr(start_over, "SLOW_CALL_SECS", 0)
+    monkeypatch.setattr(start_over, "SLOW_MAP_SECS", 0)
+    with book.cluster() as made:
+        yield made
+
+
+def said(caplog):
+    return [each for each in caplog.messages if "starts over" in each]
+
+
+def reviews(first=0):
+    return pd.DataFrame({"id": range(20), "text": [f"review {first + n}" for n in range(20)]})
+
+
+@pytest.mark.parametrize("chunksize", [None, 2])
+def test_new_columns_are_named_with_the_line_that_finds_the_results(book, cluster, caplog, chunksize):
+    df, classify = reviews(), book.restart(SOURCE)["classify"]
+    df["label"] = df["copy"] = cluster.apply(classify, df, axis=1, chunksize=chunksize).result()
+    cluster.apply(classify, df, axis=1, chunksize=chunksize).wait()
+    (message,) = said(caplog)
+    advised = eval(message.rpartition(" pass ")[2])
+    assert list(advised) == ["id", "text"]
+    assert len(cached_tasks(cluster.apply(classify, advised, axis=1, chunksize=chunksize))) >= 10
+
+
+def test_a_new_index_is_named(book, cluster, caplog):
+    for df in (reviews(), reviews()[1:].reset_index(drop=True)):
+        cluster.apply(book.restart(SOURCE)["classify"], df, axis=1).wait()
+    assert ["the index of the rows changed" in each for each in said(caplog)] == [True]
+
+
+def test_an_edit_gets_the_reason_of_outdated_also_after_a_map_over_other_items(book, cluster, caplog):
+    for items in (range(10), range(10, 20)):
+        cluster.map(book.restart(SOURCE)["ask"], items).wait()
+    ask = book.restart(SOURCE, PROMPT="PROMPT = 'b'")["ask"]
+    for _ in range(2):
+        cluster.map(ask, range(10)).wait()
+    assert ["but `PROMPT` changed." in each for each in said(caplog)] == [True]
+
+
+def test_a_changed_file_is_named(book, cluster, caplog):
+    for text in ("a", "bc"):
+        (book.folder / "prompt.txt").write_text(text)
+        cluster.map(book.restart(SOURCE)["read"], range(10)).wait()
+    assert ["prompt.txt changed" in each for each in said(caplog)] == [True]
+
+
+def test_a_sweep_and_a_stream_get_one_message_each(book, cluster, caplog):
+    ask = book.restart(SOURCE)["ask"]
+    for model in range(4):
+        cluster.map(ask, range(10), model=model).wait()
+    for model in range(2):
+        list(cluster.imap(ask, range(100, 180), model=model, buffersize=32))
+    assert ["the argument `model` changed" in each for each in said(caplog)] == [True, True]
+
+
+def test_new_items_and_other_lambdas_get_no_message(book, cluster, caplog):
+    names = book.restart(SOURCE)
+    ask, classify = names["ask"], names["classify"]
+    odd_rows_new = reviews(50).where(reviews().id % 2 == 1, reviews())
+    for df in (reviews(), reviews(100), reviews(200).assign(more=1)):
+        cluster.apply(classify, df, axis=1).wait()
+        cluster.map(ask, df.text).wait()
+    for df in (reviews(), odd_rows_new):
+        cluster.apply(lambda row: row.text, df, axis=1, chunksize=2).wait()
+    for n in (1, 2):
+        cluster.apply(ask, reviews().assign(model=n)).wait()
+        cluster.apply(classify, pd.DataFrame({"text": list("abcde") * 2}, range(10 * n, 10 * n + 10))).wait()
+    cluster.map(lambda n: n + 1, range(10)).wait()
+    cluster.map(lambda n: n * 2, range(10)).wait()
+    assert not said(caplog)
+
+
+def test_quick_calls_get_no_message_and_few_entries_are_read(book, cluster, caplog, monkeypatch):
+    monkeypatch.setattr(start_over, "SLOW_MAP_SECS", 3600)
+    ask, read = book.restart(SOURCE)["ask"], []
+    cluster.map(ask, range(300)).wait()
+    monkeypatch.setattr(Record, "decode", lambda self, real=Record.decode: read.append(1) or real(self))
+    cluster.map(ask, range(300), model=1).wait()
+    assert not said(caplog)
+    assert len(read) < 10 * start_over.TRAIL_ITEMS
