@@ -15,7 +15,7 @@ from typer.testing import CliRunner
 import agentflow as af
 from agentflow.cli.commands import app
 from agentflow.cluster.keyvalue import KeyValueClient
-from agentflow.core.context import Context
+from agentflow.core.custom_nodes.context import Context
 from agentflow.observe.tables.frames import ClusterFrames
 
 ROOT = Path(__file__).resolve().parents[1]

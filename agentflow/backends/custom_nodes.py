@@ -15,12 +15,12 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
 from agentflow.check.shared_state import SharedState
-from agentflow.core.callbacks import CallbackMachine, callbacks
-from agentflow.core.context import Context
-from agentflow.core.fixed_draws import FixedDraws
+from agentflow.core.custom_nodes.callbacks import CallbackMachine, callbacks
+from agentflow.core.custom_nodes.context import Context
+from agentflow.core.custom_nodes.fixed_draws import FixedDraws
+from agentflow.core.custom_nodes.system_model import ASYNCHRONOUS, TWIN
+from agentflow.core.custom_nodes.topology import Topology, named_nodes, weights_of
 from agentflow.core.machine import Machine
-from agentflow.core.system_model import ASYNCHRONOUS, TWIN
-from agentflow.core.topology import Topology, named_nodes, weights_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.runtime.callback_guard import CallbackGuard

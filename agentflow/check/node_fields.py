@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from agentflow._util.data_repr import data_repr, is_plain_object, public_fields
 from agentflow._util.text import shorten
-from agentflow.core.context import Context
-from agentflow.core.value_copies import alike
+from agentflow.core.custom_nodes.context import Context
+from agentflow.core.values.value_copies import alike
 
 __all__ = ["changed_fields", "fields_of"]
 

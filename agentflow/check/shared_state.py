@@ -18,7 +18,7 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from typing import Any, Final, NamedTuple, Self
 
 from agentflow.check.verdict import Verdict, violated
-from agentflow.core.context import ATOMS
+from agentflow.core.custom_nodes.context import ATOMS
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_library_module
 from agentflow.introspection.global_names import assigned_globals, global_names

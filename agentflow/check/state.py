@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.suggestions import SuggestsNames, suggestion_table
-from agentflow.core.topology import naming_hint, vertex_name
+from agentflow.core.custom_nodes.topology import naming_hint, vertex_name
 from agentflow.ids import NodeId
 
 __all__ = ["Asked", "InFlight", "State", "is_about_down_node"]

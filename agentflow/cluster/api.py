@@ -34,10 +34,10 @@ from agentflow.cluster.submitting.pending_run import PendingRun
 from agentflow.cluster.submitting.submit import yield_to_function
 from agentflow.cluster.suggestions import OF_CLUSTER
 from agentflow.core.agents.messages import AgentMessage
-from agentflow.core.callbacks import CallbackMachine
-from agentflow.core.context import plain_copy
 from agentflow.core.control.commands import KeySet
 from agentflow.core.control.plane import Plane
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.context import plain_copy
 from agentflow.core.nodes.master import Master
 from agentflow.core.raft import Stored
 from agentflow.core.record import Record
@@ -857,7 +857,7 @@ class ClusterAPI(Watchable, SuggestsNames):
     # --- Custom nodes ---------------------------------------------------------------------------------------
 
     def add_node(self, node_id: str, make: Callable[[], Any]) -> None:
-        """Add a custom node: an instance of your own class with callbacks (see `agentflow.core.callbacks`).
+        """Add a custom node: an instance of your own class with callbacks (see `agentflow.core.custom_nodes.callbacks`).
 
         The existing custom nodes find it in their `ctx.peers` from then on.
 

@@ -36,10 +36,10 @@ from agentflow.backends.telemetry import LocalTelemetry, Telemetry
 from agentflow.backends.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.core.control.commands import TaskOptions
 from agentflow.core.control.placement import demand_of, new_worker_state
+from agentflow.core.custom_nodes.topology import checked_topology
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.core.topology import checked_topology
 from agentflow.errors import InvalidConfig, TimedOut
 from agentflow.execution.admission import AdmissionGate
 from agentflow.execution.submission.compile import CallTable

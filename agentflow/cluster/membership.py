@@ -18,8 +18,8 @@ from agentflow.cluster.commands import Commands
 from agentflow.core.control.commands import DrainWorker, MarkUnhealthy, RemoveWorker, ResumeWorker
 from agentflow.core.control.placement import new_worker_state
 from agentflow.core.control.plane import Plane
+from agentflow.core.custom_nodes.topology import naming_hint
 from agentflow.core.nodes.messages import sendable
-from agentflow.core.topology import naming_hint
 from agentflow.errors import AgentflowError, InvalidConfig, NoSuchNode, Refused, TimedOut
 from agentflow.ids import CLIENT, NodeId, TaskId
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from agentflow.check.properties import complaint_of
 from agentflow.check.shared_state import SHARING
-from agentflow.core.system_model import CRASH_NOTICE
+from agentflow.core.custom_nodes.system_model import CRASH_NOTICE
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.model_checker.audit import Audit
 from agentflow.model_checker.counterexample import Diverged

@@ -12,7 +12,7 @@ from typing import Final
 
 from agentflow.check.properties import Property
 from agentflow.check.verdict import Verdict
-from agentflow.core.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.model_checker.counterexample import new_simulation, simulated
 from agentflow.model_checker.invariants import first_violation
 from agentflow.model_checker.random_walks import random_walk

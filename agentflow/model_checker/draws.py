@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.data_repr import data_repr
-from agentflow.core.fixed_draws import ChosenDraws
+from agentflow.core.custom_nodes.fixed_draws import ChosenDraws
 from agentflow.model_checker.problem import Observer, user_location
 
 __all__ = ["BranchingRandom", "SampleKey", "SymbolicDraw"]

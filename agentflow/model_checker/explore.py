@@ -15,8 +15,8 @@ from agentflow.backends.custom_nodes import checked_nodes
 from agentflow.check.decisions import checked_decisions, decision_properties
 from agentflow.check.properties import Property, property_of
 from agentflow.check.state import State
-from agentflow.core.system_model import checked_system, listed_names
-from agentflow.core.topology import checked_topology, naming_hint
+from agentflow.core.custom_nodes.system_model import checked_system, listed_names
+from agentflow.core.custom_nodes.topology import checked_topology, naming_hint
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.introspection.late_annotations import signature_of

@@ -16,7 +16,7 @@ import types
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
-from agentflow.core.stable import Remembered
+from agentflow.core.custom_nodes.stable import Remembered
 from agentflow.introspection.slots import slots_of
 
 __all__ = ["Freezer", "Frozen", "Original", "Tag", "ThawedSet"]

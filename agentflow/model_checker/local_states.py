@@ -13,8 +13,8 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from agentflow.check.state import InFlight
+from agentflow.core.custom_nodes.remote_nodes import RemoteNode
 from agentflow.core.machine import Local, Received
-from agentflow.core.remote_nodes import RemoteNode
 from agentflow.ids import NodeId
 from agentflow.model_checker.frozen import Frozen, Tag
 from agentflow.model_checker.node_runner import NodeRunner, NodeState, Outcome, RunsElsewhere
@@ -66,7 +66,7 @@ class Findings(NamedTuple):
 
 
 class RemoteStates(Protocol):
-    """A `LocalStates` in the process that has the code of some nodes; see `agentflow.core.remote_nodes`."""
+    """A `LocalStates` in the process that has the code of some nodes; see `agentflow.core.custom_nodes.remote_nodes`."""
 
     def add(self, node: int, remote: RemoteNode) -> None:
         """Take over the node with this index."""

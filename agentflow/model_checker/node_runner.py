@@ -14,13 +14,13 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.core.callback_guard import Guard
-from agentflow.core.callbacks import Build, CallbackMachine, callbacks
-from agentflow.core.context import Context, state_of
+from agentflow.core.custom_nodes.callback_guard import Guard
+from agentflow.core.custom_nodes.callbacks import Build, CallbackMachine, callbacks
+from agentflow.core.custom_nodes.context import Context, state_of
+from agentflow.core.custom_nodes.remote_nodes import RemoteNode
+from agentflow.core.custom_nodes.stable import Stable
+from agentflow.core.custom_nodes.topology import weights_of
 from agentflow.core.machine import Answer, Local, Note, Persist, Persisted, Received, Send, Woken
-from agentflow.core.remote_nodes import RemoteNode
-from agentflow.core.stable import Stable
-from agentflow.core.topology import weights_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.model_checker.draws import BranchingRandom, SampleKey, SymbolicDraw

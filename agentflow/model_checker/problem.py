@@ -18,8 +18,8 @@ import msgspec
 
 from agentflow._util.system.garbage import gc_paused
 from agentflow.check.properties import Property
-from agentflow.core.system_model import ASYNCHRONOUS, SystemModel
-from agentflow.core.topology import Topology
+from agentflow.core.custom_nodes.system_model import ASYNCHRONOUS, SystemModel
+from agentflow.core.custom_nodes.topology import Topology
 from agentflow.ids import NodeId
 from agentflow.model_checker.off import Off
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from agentflow.check.latch import Latch
 from agentflow.check.properties import Property
-from agentflow.core.system_model import RoundEnd
+from agentflow.core.custom_nodes.system_model import RoundEnd
 from agentflow.errors import InvalidConfig
 from agentflow.model_checker.invariants import Invariants
 from agentflow.model_checker.local_states import STOP, Action, Move

@@ -8,8 +8,8 @@ from agentflow.check import Verdict
 from agentflow.check.glossary import MEANINGS
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.checking import ViolationView
+from agentflow.core.custom_nodes.topology import Topology
 from agentflow.core.record import Record
-from agentflow.core.topology import Topology
 from agentflow.errors import AgentflowError
 from agentflow.notebook.graph_runs import traced_run
 from agentflow.notebook.html import block, clean, escape, folded, table

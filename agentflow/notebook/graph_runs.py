@@ -16,9 +16,8 @@ from agentflow.backends.custom_nodes import CustomNodes
 from agentflow.check import Verdict
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.checking import with_violations
-from agentflow.core.callbacks import CallbackMachine
-from agentflow.core.record import Record
-from agentflow.core.topology import (
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.topology import (
     Point,
     Positioned,
     Topology,
@@ -27,6 +26,7 @@ from agentflow.core.topology import (
     vertex_name,
     weights_of,
 )
+from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.notebook.node_reader import NodeReader, Selector

@@ -8,9 +8,9 @@ from typing import Any, TypeAlias
 
 from agentflow._util.numeric import to_builtin
 from agentflow.check.node_fields import fields_of
+from agentflow.core.custom_nodes.system_model import SystemModel
+from agentflow.core.custom_nodes.topology import vertex_name
 from agentflow.core.scheduling.check_settings import nearest
-from agentflow.core.system_model import SystemModel
-from agentflow.core.topology import vertex_name
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.observe.status.field_selector import MISSING, FieldSelector

@@ -19,9 +19,9 @@ import weakref
 from collections import Counter
 from typing import Any, Final
 
-from agentflow.core.references import other_references
-from agentflow.core.small_data import object_cells
-from agentflow.core.value_copies import library_of
+from agentflow.core.values.references import other_references
+from agentflow.core.values.small_data import object_cells
+from agentflow.core.values.value_copies import library_of
 from agentflow.objects.copying import (
     IMMUTABLE,
     LARGE_ARRAY_BYTES,

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from agentflow._util.system.garbage import gc_paused
-from agentflow.core.plain_data import are_immutable
+from agentflow.core.values.plain_data import are_immutable
 
 SHALLOW_COPIERS: Final[dict[type, Callable[[Any], Any]]] = {
     dict: dict.copy,

@@ -32,7 +32,7 @@ from typing import Any, Final, TypeAlias
 
 from agentflow._util.system.forks import free_in_children
 from agentflow._util.text import a_kind
-from agentflow.core.plain_data import PlainScan, are_immutable
+from agentflow.core.values.plain_data import PlainScan, are_immutable
 from agentflow.errors import Unpicklable
 from agentflow.introspection.global_generators import module_of_generator
 from agentflow.objects.bulk_copies import Layout

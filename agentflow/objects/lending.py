@@ -19,8 +19,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from agentflow._util.system.garbage import gc_paused
-from agentflow.core.plain_data import are_immutable, is_private_tree, is_same_tree
-from agentflow.core.references import other_references
+from agentflow.core.values.plain_data import are_immutable, is_private_tree, is_same_tree
+from agentflow.core.values.references import other_references
 from agentflow.objects import weights  # noqa: F401  # it registers its copiers
 from agentflow.objects.arrays import are_unshared, view_to_lend
 from agentflow.objects.bulk_copies import Layout

@@ -24,7 +24,7 @@ from itertools import compress, repeat
 from typing import Any, Final, TypeVar
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.core.value_copies import is_constant
+from agentflow.core.values.value_copies import is_constant
 from agentflow.errors import StorageFailed
 from agentflow.objects.allocators import trim
 from agentflow.objects.base import UNREAD, Key, ObjectStore, StoreStats, lost

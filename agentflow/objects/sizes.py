@@ -18,8 +18,8 @@ from collections import deque
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from agentflow.core.small_data import arrays_of
-from agentflow.core.value_copies import library_of
+from agentflow.core.values.small_data import arrays_of
+from agentflow.core.values.value_copies import library_of
 from agentflow.objects.copying import IMMUTABLE
 
 UNKNOWN_BYTES: Final = 1 << 20

@@ -1,4 +1,4 @@
-"""Recognizes the results that a batch may collect and store together: small data of any type; see `core.small_data`.
+"""Recognizes the results that a batch may collect and store together: small data of any type; see `core.values.small_data`.
 
 Storing such a result alone takes longer than a short call does. It runs none of the user's hooks when it is copied or
 pickled, shares nothing mutable with its copies, and is never spilled.
@@ -16,8 +16,8 @@ from enum import Enum
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.system.garbage import gc_paused
-from agentflow.core.small_data import SCALAR, TABLE, is_foreign, shape_of, types_by_level
-from agentflow.core.value_copies import ATOMS, library_of
+from agentflow.core.values.small_data import SCALAR, TABLE, is_foreign, shape_of, types_by_level
+from agentflow.core.values.value_copies import ATOMS, library_of
 from agentflow.objects.copying import HOOKS, IMMUTABLE, CopyContext, Storage
 from agentflow.objects.sizes import size_bytes
 

@@ -25,7 +25,7 @@ from types import FrameType
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.core.callback_guard import CallbackStopped, Guard, Interrupt
+from agentflow.core.custom_nodes.callback_guard import CallbackStopped, Guard, Interrupt
 from agentflow.errors.tracebacks import Place, traceback_of
 from agentflow.runtime.class_warnings import ClassWarning, never_called, wait_warning, waits_of
 from agentflow.runtime.slow_call import LIMIT_BYTES, LIMIT_S, Loop, SlowCall

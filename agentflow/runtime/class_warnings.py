@@ -13,7 +13,7 @@ from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.suggestions import suggestion_table
-from agentflow.core.callbacks import SIGNATURES, signature
+from agentflow.core.custom_nodes.callbacks import SIGNATURES, signature
 from agentflow.errors.user_code import is_library, is_ours
 from agentflow.introspection.bytecode import nested_code
 from agentflow.runtime.node_code import Reachable, methods_of, variables_of, waits_in

@@ -11,7 +11,8 @@ from collections.abc import Callable
 from heapq import heappop
 from typing import Any, Protocol
 
-from agentflow.core.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.system_model import CRASH_NOTICE
 from agentflow.core.machine import (
     Event,
     Finished,
@@ -24,7 +25,6 @@ from agentflow.core.machine import (
     Woken,
 )
 from agentflow.core.record import Record
-from agentflow.core.system_model import CRASH_NOTICE
 from agentflow.ids import NodeId
 from agentflow.runtime.hosted_node import HostedNode, TimerHeap, down, no_such_node
 from agentflow.runtime.perform import Performer, PerformerHost, name_of

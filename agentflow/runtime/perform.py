@@ -16,8 +16,8 @@ from typing import Any, ClassVar, Protocol
 
 import msgspec
 
-from agentflow.core.callback_errors import report_error
-from agentflow.core.context import ATOMS
+from agentflow.core.custom_nodes.callback_errors import report_error
+from agentflow.core.custom_nodes.context import ATOMS
 from agentflow.core.machine import (
     Abandon,
     Answer,

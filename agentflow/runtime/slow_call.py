@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from agentflow._util.numeric import seconds
 from agentflow._util.text import short_repr
-from agentflow.core.context import Context
+from agentflow.core.custom_nodes.context import Context
 from agentflow.errors.tracebacks import Place, places_of
 from agentflow.errors.user_code import is_library, is_ours
 from agentflow.runtime.node_code import waits_in

@@ -1,4 +1,4 @@
-"""Disks for the `stable` values of custom nodes; see `agentflow.core.stable`.
+"""Disks for the `stable` values of custom nodes; see `agentflow.core.custom_nodes.stable`.
 
 After a restart a node reads the result of its durable writes, in order, and nothing of a write that was
 not durable.
@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, Protocol
 
-from agentflow.core.stable import written
-from agentflow.core.value_copies import alike
+from agentflow.core.custom_nodes.stable import written
+from agentflow.core.values.value_copies import alike
 from agentflow.errors import InvalidConfig
 from agentflow.serialization.pickling import dumps, unpack
 

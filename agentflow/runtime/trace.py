@@ -21,7 +21,7 @@ import msgspec
 
 from agentflow._util.data_repr import public_fields
 from agentflow._util.numeric import whole
-from agentflow.core.context import ATOMS
+from agentflow.core.custom_nodes.context import ATOMS
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.runtime.trace_sizes import payload_bytes

@@ -22,7 +22,7 @@ from typing import Any, Final, Protocol
 
 from agentflow._util.system.forks import in_children
 from agentflow._util.system.garbage import gc_paused
-from agentflow.core.callback_guard import Interrupt
+from agentflow.core.custom_nodes.callback_guard import Interrupt
 
 __all__ = ["WATCHDOG", "Interruption", "Watched", "innermost_frame", "stack_of", "variables_in"]
 

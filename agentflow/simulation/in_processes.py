@@ -16,7 +16,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wai
 from types import ModuleType
 from typing import Any, TypeVar
 
-from agentflow.core.remote_nodes import BoundToProcess
+from agentflow.core.custom_nodes.remote_nodes import BoundToProcess
 from agentflow.executors.spawning import sigint_blocked
 from agentflow.serialization.pickling import dumps, unpack
 

@@ -20,13 +20,13 @@ from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.local_backend import LocalBackend
 from agentflow.core.control.commands import DrainWorker, KeyCas, KeyGet, KeySet, MarkUnhealthy, ResumeWorker
 from agentflow.core.control.runs import PriorityChange, RunState
+from agentflow.core.custom_nodes.topology import Topology
 from agentflow.core.nodes.client import Command
 from agentflow.core.raft import RaftConfig
 from agentflow.core.raft.events import LEADER, RoleChanged
 from agentflow.core.raft.inputs import Transfer
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig, TaskNode, Workflow
-from agentflow.core.topology import Topology
 from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import NodeId
 from agentflow.transport.network import network_from

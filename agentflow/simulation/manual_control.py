@@ -19,8 +19,8 @@ from agentflow.cluster.handles import Request
 from agentflow.cluster.keyvalue import checked_key, plain_value
 from agentflow.cluster.membership import Membership
 from agentflow.core.agents.messages import MessageType as AgentType
-from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.core.raft.messages import RaftMessageType as RaftType
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller

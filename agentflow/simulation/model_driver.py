@@ -1,4 +1,4 @@
-"""The driver of a simulation with rounds, Byzantine nodes or final crashes; see `agentflow.core.system_model`.
+"""The driver of a simulation with rounds, Byzantine nodes or final crashes; see `agentflow.core.custom_nodes.system_model`.
 
 Round `n` lasts from `n - 1` to `n` seconds. The seed plays the adversary: it chooses who hears which twin, and which messages
 of a node that crashes within a round, or for good, still arrive. Held messages are left to the user, so a counterexample can be replayed.
@@ -9,9 +9,9 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from agentflow.core.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.system_model import TWIN, RoundEnd, SystemModel
 from agentflow.core.record import Record
-from agentflow.core.system_model import TWIN, RoundEnd, SystemModel
 from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
 from agentflow.runtime.hosted_node import HostedNode

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from agentflow._util.rows import Rows
 from agentflow._util.views import Viewable
-from agentflow.core.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.core.raft import RaftStatus
 from agentflow.errors import NoSuchNode
 from agentflow.ids import NodeId

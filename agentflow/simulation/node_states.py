@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.backends.backend import BackendView
 from agentflow.check.node_fields import fields_of
-from agentflow.core.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
 from agentflow.observe.status.field_selector import MISSING, FieldSelector

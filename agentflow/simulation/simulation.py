@@ -28,12 +28,12 @@ from agentflow.cluster.checking import STEPS, ViolationView
 from agentflow.cluster.handles import Request
 from agentflow.cluster.keyvalue import KeyValueClient
 from agentflow.cluster.suggestions import ARGUMENTS_OF_SIMULATION, OF_SIMULATION
-from agentflow.core.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.system_model import checked_system, listed_names
+from agentflow.core.custom_nodes.topology import checked_topology
 from agentflow.core.raft import RaftConfig
 from agentflow.core.record import Record
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.core.system_model import checked_system, listed_names
-from agentflow.core.topology import checked_topology
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId, RunId
 from agentflow.runtime.nemesis import Fault, Nemesis, landed

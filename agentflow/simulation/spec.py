@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from agentflow.backends.worker_spec import WorkerSpec
+from agentflow.core.custom_nodes.system_model import ASYNCHRONOUS, SystemModel
+from agentflow.core.custom_nodes.topology import Topology
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
-from agentflow.core.system_model import ASYNCHRONOUS, SystemModel
-from agentflow.core.topology import Topology
 from agentflow.ids import NodeId
 from agentflow.runtime.callback_guard import CallbackGuard, simulation_guard
 from agentflow.transport.network import Network

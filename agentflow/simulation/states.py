@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from agentflow.check import InFlight, Property, State, Verdict
 from agentflow.check.node_events import NodeEvents, describe_message, describe_moment, needs_recovery
 from agentflow.check.property_monitor import FinalState, PropertyMonitor
-from agentflow.core.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId

@@ -22,9 +22,9 @@ from agentflow._util.validate import flag, integer
 from agentflow.check import Property, State, Verdict
 from agentflow.check.decisions import checked_decisions
 from agentflow.check.properties import checked_properties
+from agentflow.core.custom_nodes.system_model import CRASH_NOTICE
 from agentflow.core.raft.events import LEADER
 from agentflow.core.record import without_messages
-from agentflow.core.system_model import CRASH_NOTICE
 from agentflow.errors import InvalidConfig, InvariantViolated
 from agentflow.errors.tracebacks import level_of_caller, text_of
 from agentflow.observe.tables.elections import candidacies

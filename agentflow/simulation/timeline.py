@@ -15,7 +15,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from agentflow._util.numeric import number
 from agentflow.check import Operation, Outcome, Property, State, Verdict
-from agentflow.core.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, InvariantViolated, Refused
 from agentflow.execution.worker.call_runner import CallRunner

@@ -16,14 +16,14 @@ import msgspec
 
 from agentflow.agents.agent import AgentCommunication
 from agentflow.agents.call import Call
-from agentflow.core.callbacks import CallbackMachine
 from agentflow.core.control.commands import Completion
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.system_model import ASYNCHRONOUS
 from agentflow.core.machine import Machine
 from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.messages import Order
 from agentflow.core.raft import RaftMachine
 from agentflow.core.raft.events import Role
-from agentflow.core.system_model import ASYNCHRONOUS
 from agentflow.errors import Refused
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.ids import CLIENT, AttemptId, NodeId

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.core.references import other_references
+from agentflow.core.values.references import other_references
 
 __all__ = ["proxy_for"]
 

@@ -23,7 +23,7 @@ import time
 from typing import Any
 
 import agentflow as af
-from agentflow.core.context import Context
+from agentflow.core.custom_nodes.context import Context
 from agentflow.labs import algorithms
 from agentflow.model_checker.problem import Problem
 from agentflow.model_checker.random_walks import random_walk

@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from agentflow.core.callbacks import callbacks
+from agentflow.core.custom_nodes.callbacks import callbacks
 from agentflow.core.machine import Effect, Event, Received, Send
 from agentflow.runtime.host import Host
 from agentflow.runtime.realtime import RealtimeDriver

@@ -11,7 +11,7 @@ import random
 
 import agentflow as af
 from agentflow.check.linearizable import linearizable
-from agentflow.core.context import state_of
+from agentflow.core.custom_nodes.context import state_of
 from agentflow.core.machine import Answer
 
 

@@ -16,8 +16,8 @@ import pytest
 
 from agentflow._util.system.garbage import gc_paused
 from agentflow.core.scheduling.argument_search import ArgumentSearch
-from agentflow.core.snapshots import Snapshots
-from agentflow.core.value_copies import CopyMemo
+from agentflow.core.values.snapshots import Snapshots
+from agentflow.core.values.value_copies import CopyMemo
 from agentflow.model_checker.frozen import Freezer
 from agentflow.objects.copying import BULK_BYTES, CopyContext
 from agentflow.objects.lending import REUSED_FROM_ITEMS, Loan, Result, ValueGroup, combine, keep

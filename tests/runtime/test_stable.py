@@ -1,6 +1,6 @@
 import pytest
 
-from agentflow.core.stable import restored
+from agentflow.core.custom_nodes.stable import restored
 from agentflow.errors import InvalidConfig
 from agentflow.runtime.stable import StableDisk, StableMemory
 from agentflow.storage import MemoryDisk, SqliteDisk

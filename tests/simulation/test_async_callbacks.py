@@ -9,8 +9,8 @@ import random
 import pytest
 
 import agentflow as af
-from agentflow.core import callback_tasks
-from agentflow.core.callbacks import CallbackMachine
+from agentflow.core.custom_nodes import callback_tasks
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.core.machine import Local, Persist, Persisted, Received, Send
 from agentflow.labs.exercises.grader_side import Limits, StudentProcess
 from agentflow.runtime.runaway import Endless

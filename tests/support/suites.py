@@ -86,7 +86,7 @@ EXTENDED = {
     "core/raft/test_chaos.py",
     "core/scheduling/test_graph.py",
     "core/scheduling/test_queue.py",
-    "core/scheduling/test_workflow_dict.py",
+    "core/scheduling/formats/test_workflow_dict.py",
     "e2e",
     "execution/cache/test_fingerprint.py",
     "execution/cache/test_folder.py",

@@ -1,6 +1,6 @@
 """A task's wait for a part of a run, after which a call with `max_running=` must get its place back.
 
-The call may have handed its place over to a call of that run, which can outlast the wait; see `core.control.handover`.
+The call may have handed its place over to a call of that run, which can outlast the wait; see `core.control.limits.handover`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import Final
 
 from agentflow.backends.backend import Backend
-from agentflow.core.control.handover import may_resume
+from agentflow.core.control.limits.handover import may_resume
 from agentflow.execution.worker.slot_lending import capped_attempt_here, lending
 from agentflow.ids import RunId
 

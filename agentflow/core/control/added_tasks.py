@@ -16,7 +16,7 @@ import msgspec
 
 from agentflow.core.control.commands import Grown, TaskKind
 from agentflow.core.control.graph import ranks
-from agentflow.core.control.programs import of_program
+from agentflow.core.control.limits.programs import of_program
 from agentflow.core.control.retention import drop_needs, keep_value, note_need
 from agentflow.core.control.runs import (
     SETTLED,

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Any, TypeAlias
 
-from agentflow.core.control import handover, lending, poison, priorities, sharing, task_life
+from agentflow.core.control import poison, priorities, task_life
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.batching import BatchPlan, cost_of
 from agentflow.core.control.commands import (
@@ -51,6 +51,7 @@ from agentflow.core.control.commands import (
     WorkerLost,
 )
 from agentflow.core.control.identity import BeginEra, ClusterIdentity, DiskSeen
+from agentflow.core.control.limits import handover, lending, sharing
 from agentflow.core.control.placement import (
     Demand,
     Lane,

@@ -30,7 +30,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
     TaskWarning,
 )
-from agentflow.core.control.programs import of_program
+from agentflow.core.control.limits.programs import of_program
 from agentflow.core.control.ranges import Interleaved
 from agentflow.core.control.rules import Rules
 from agentflow.core.origin import Origin

@@ -11,14 +11,14 @@ from typing import Any
 import msgspec
 
 from agentflow.core.control.attempts import Live
-from agentflow.core.control.caps import Caps
 from agentflow.core.control.commands import decode
-from agentflow.core.control.gate import HeldUp
-from agentflow.core.control.handover import count_handovers
 from agentflow.core.control.identity import ClusterIdentity
+from agentflow.core.control.limits.caps import Caps
+from agentflow.core.control.limits.gate import HeldUp
+from agentflow.core.control.limits.handover import count_handovers
+from agentflow.core.control.limits.rates import Meter, Rates
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.rates import Meter, Rates
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.control.sessions import Session
 from agentflow.core.control.tables import Probe, Tables

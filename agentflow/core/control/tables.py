@@ -18,7 +18,6 @@ import msgspec
 
 from agentflow.core.control.attempts import Live, LiveAttempts
 from agentflow.core.control.batching import note_costs
-from agentflow.core.control.caps import Caps
 from agentflow.core.control.commands import (
     CALLS,
     AttemptState,
@@ -27,12 +26,13 @@ from agentflow.core.control.commands import (
     Settlement,
     TaskOptions,
 )
-from agentflow.core.control.gate import Gate
 from agentflow.core.control.identity import ClusterIdentity
+from agentflow.core.control.limits.caps import Caps
+from agentflow.core.control.limits.gate import Gate
+from agentflow.core.control.limits.rates import Rates
 from agentflow.core.control.placement import MAX_NESTING, POOLED, Lane, ReadyQueue, Waiting, WorkerState
 from agentflow.core.control.prefetch import pace_after
 from agentflow.core.control.ranges import MIN_RANGE
-from agentflow.core.control.rates import Rates
 from agentflow.core.control.retention import note_end, note_value, uncounted_room
 from agentflow.core.control.runs import AttemptRange, AttemptRow, RunState, StateCode
 from agentflow.core.control.sessions import Sessions

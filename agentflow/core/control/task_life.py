@@ -24,15 +24,15 @@ from agentflow.core.control.commands import (
     Settlement,
     TaskKind,
 )
-from agentflow.core.control.lending import reclaim_slots
+from agentflow.core.control.limits.lending import reclaim_slots
+from agentflow.core.control.limits.rates import STALE_SECS
+from agentflow.core.control.limits.sharing import share_with_fewer
 from agentflow.core.control.lineage import needed_among
 from agentflow.core.control.poison import enqueue_or_isolate
 from agentflow.core.control.prefetch import pace_after
-from agentflow.core.control.rates import STALE_SECS
 from agentflow.core.control.retention import keep_value, note_end, note_unstored, note_value
 from agentflow.core.control.retry import FAILED_STATES, count_losses, recount, reopen, still_lost
 from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode, Tally, backdate
-from agentflow.core.control.sharing import share_with_fewer
 from agentflow.core.control.tables import COMPLETED, Stop, Tables
 from agentflow.core.control.triggers import Decision, decide
 from agentflow.ids import AttemptId

@@ -26,7 +26,7 @@ from agentflow.core.control.commands import (
     Waits,
     WorkerLost,
 )
-from agentflow.core.control.lending import has_new_waits
+from agentflow.core.control.limits.lending import has_new_waits
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.poison import STILL_CONNECTED

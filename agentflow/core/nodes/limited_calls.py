@@ -5,7 +5,7 @@ be one too many. The clocks of the leader and the worker are not comparable, so 
 worker's latest heartbeat, which bounds the age of the assignment. A stale one is ignored. If it still stands, the
 leader sends it again in reply to the next heartbeat.
 
-See `core.control.rates` for the plane's part.
+See `core.control.limits.rates` for the plane's part.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from collections.abc import Container
 from heapq import heappop, heappush
 from typing import Final
 
-from agentflow.core.control.rates import STALE_SECS
+from agentflow.core.control.limits.rates import STALE_SECS
 from agentflow.ids import AttemptId
 
 __all__ = ["LimitedCalls"]

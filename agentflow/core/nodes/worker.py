@@ -134,7 +134,7 @@ class Worker:
         """The time of this turn, if it must end with a heartbeat."""
         self._limited = LimitedCalls()
         self._capped: set[AttemptId] = set()
-        """The attempts with a cap whose calls may be running; see `core.control.caps`."""
+        """The attempts with a cap whose calls may be running; see `core.control.limits.caps`."""
         self._calls_at_once = calls_at_once
         self._unreported: list[Ended] = []
         self._batch_of: dict[AttemptId, AttemptId] = {}

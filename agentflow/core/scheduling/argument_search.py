@@ -18,10 +18,10 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, TypeAlias
 
-from agentflow.core.plain_data import CONTAINERS, PlainScan
-from agentflow.core.references import SHORT
-from agentflow.core.small_data import object_cells
-from agentflow.core.value_copies import is_constant, library_of
+from agentflow.core.values.plain_data import CONTAINERS, PlainScan
+from agentflow.core.values.references import SHORT
+from agentflow.core.values.small_data import object_cells
+from agentflow.core.values.value_copies import is_constant, library_of
 from agentflow.errors.user_code import is_library_module
 from agentflow.introspection.bytecode import instructions, nested_code
 

@@ -32,7 +32,6 @@ import msgspec
 
 from agentflow._util.result_type import Result_co
 from agentflow._util.suggestions import SuggestsNames
-from agentflow.core.plain_data import CONTAINERS, PlainScan
 from agentflow.core.scheduling.argument_search import (
     ATOMS,
     LONG,
@@ -44,6 +43,7 @@ from agentflow.core.scheduling.argument_search import (
 from agentflow.core.scheduling.check_settings import brief
 from agentflow.core.scheduling.suggestions import OF_HANDLE
 from agentflow.core.scheduling.tasks import TaskNode
+from agentflow.core.values.plain_data import CONTAINERS, PlainScan
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_library_module

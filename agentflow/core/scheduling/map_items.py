@@ -16,11 +16,11 @@ from itertools import islice
 from typing import Any, Final
 
 from agentflow._util.text import short_repr
-from agentflow.core.references import SHORT, is_private
 from agentflow.core.scheduling.handles import MapHandle, TaskHandle
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.core.snapshots import SmallSnapshot, Snapshots, has_same_items, is_flat
-from agentflow.core.value_copies import ATOMS
+from agentflow.core.values.references import SHORT, is_private
+from agentflow.core.values.snapshots import SmallSnapshot, Snapshots, has_same_items, is_flat
+from agentflow.core.values.value_copies import ATOMS
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 

@@ -29,12 +29,13 @@ from agentflow._util.suggestions import SuggestsNames
 from agentflow._util.system.garbage import gc_paused
 from agentflow._util.views import Viewable
 from agentflow.core.origin import Origin
-from agentflow.core.scheduling import networkx_graphviz, wfformat, workflow_dict
 from agentflow.core.scheduling.argument_search import ATOMS, ArgumentSearch
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.call_limits import check_async
 from agentflow.core.scheduling.check_graph import link
 from agentflow.core.scheduling.check_settings import brief, check_id, check_name
+from agentflow.core.scheduling.formats import networkx_graphviz, wfformat, workflow_dict
+from agentflow.core.scheduling.formats.read_tasks import specs_of
 from agentflow.core.scheduling.handles import (
     HANDLE_TYPES,
     Call,
@@ -49,7 +50,6 @@ from agentflow.core.scheduling.handles import (
     replace_outputs,
 )
 from agentflow.core.scheduling.map_items import items_of, warn_if_meant_to_zip
-from agentflow.core.scheduling.read_tasks import specs_of
 from agentflow.core.scheduling.signatures import FunctionInfo, inspect_function
 from agentflow.core.scheduling.suggestions import OF_WORKFLOW
 from agentflow.core.scheduling.task_options import (
@@ -70,7 +70,7 @@ from agentflow.core.scheduling.tasks import (
     TaskNode,
     TriggerRule,
 )
-from agentflow.core.small_data import is_foreign, types_by_level
+from agentflow.core.values.small_data import is_foreign, types_by_level
 from agentflow.errors import DuplicateTask, InvalidConfig, NoSuchTask
 from agentflow.ids import TaskId
 

@@ -28,7 +28,7 @@ from agentflow.core.scheduling import Call, substitute
 from agentflow.core.scheduling.argument_search import ArgumentSearch
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.handles import arguments_of
-from agentflow.core.value_copies import library_of
+from agentflow.core.values.value_copies import library_of
 from agentflow.errors import Refused, Unpicklable
 from agentflow.execution.submission.compile import CallTable
 from agentflow.objects.copying import Copier, CopyContext, pinned, register_resolver, register_shared

@@ -14,7 +14,7 @@ import types
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
-from agentflow.core.value_copies import is_constant
+from agentflow.core.values.value_copies import is_constant
 from agentflow.objects.parcels import Parcel
 from agentflow.serialization.packing import pack
 from agentflow.serialization.pickling import is_found_by_name

@@ -22,7 +22,7 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.handles import arguments_of
 from agentflow.core.scheduling.signatures import PassesKeywords
 from agentflow.core.scheduling.task_options import name_of
-from agentflow.core.small_data import types_by_level
+from agentflow.core.values.small_data import types_by_level
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
 from agentflow.introspection.late_annotations import signature_of

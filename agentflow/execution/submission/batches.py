@@ -15,11 +15,11 @@ from time import monotonic
 from typing import Any, Final, TypeAlias
 
 from agentflow._util.numeric import whole
-from agentflow.core.references import is_private
 from agentflow.core.scheduling import Call, MapHandle, Workflow
 from agentflow.core.scheduling.map_items import is_stored, items_of, read_all, with_group_read
 from agentflow.core.scheduling.task_options import GivenOptions, name_of
-from agentflow.core.value_copies import is_constant
+from agentflow.core.values.references import is_private
+from agentflow.core.values.value_copies import is_constant
 from agentflow.errors import InvalidConfig, NotYet, TaskSkipped
 from agentflow.execution.global_state.calls import current
 from agentflow.execution.submission.arguments import Wrapper, shared_part

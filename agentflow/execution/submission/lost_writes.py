@@ -16,10 +16,10 @@ from collections.abc import Sequence
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
-from agentflow.core.plain_data import PlainScan
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.core.value_copies import library_of
+from agentflow.core.values.plain_data import PlainScan
+from agentflow.core.values.value_copies import library_of
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.worker.lazy_arguments import is_named_in_text

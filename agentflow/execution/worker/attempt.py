@@ -68,7 +68,7 @@ class BatchContext(msgspec.Struct, frozen=True):
     mark : callable or None
         Tells the worker's `Stopwatch` when each call begins and ends.
     announce : callable or None
-        Tells the worker when a rate-limited call begins; see `core.control.rates`.
+        Tells the worker when a rate-limited call begins; see `core.control.limits.rates`.
     report_loss : callable or None
         Tells the worker of arguments that were slow to copy, and of waits for the turn at global state.
     spans : mapping

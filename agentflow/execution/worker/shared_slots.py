@@ -1,6 +1,6 @@
 """Runs the attempts that share a slot (`concurrency=`) on one event loop, as a single call of the worker's runner.
 
-The control plane decides which attempts share which slot; see `core.control.sharing`.
+The control plane decides which attempts share which slot; see `core.control.limits.sharing`.
 
 Invariant: `done` is called exactly once for each call that is started, unless the runner is closed. If a loop's process
 dies, no task fails for it unless it ran there alone.

@@ -22,7 +22,7 @@ from agentflow._util import validate
 from agentflow._util.text import plural
 from agentflow._util.views import Viewable
 from agentflow.check.properties import Property, validity
-from agentflow.core.system_model import TWIN
+from agentflow.core.custom_nodes.system_model import TWIN
 from agentflow.errors import InvalidConfig
 from agentflow.introspection.late_annotations import signature_of
 

@@ -18,8 +18,8 @@ from typing import Any, Final, NoReturn
 
 import msgspec
 
-from agentflow.core.context import Context
-from agentflow.core.remote_nodes import BoundToProcess
+from agentflow.core.custom_nodes.context import Context
+from agentflow.core.custom_nodes.remote_nodes import BoundToProcess
 from agentflow.labs.exercises.class_outline import ENUMS, Outline, has_callbacks
 from agentflow.labs.exercises.connection import Connection, Ungradable
 from agentflow.labs.exercises.node_link import Links, NodeLink

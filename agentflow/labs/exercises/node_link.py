@@ -14,11 +14,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from agentflow.check.shared_state import SharedState
-from agentflow.core.callbacks import CallbackMachine
-from agentflow.core.context import ATOMS, Context
-from agentflow.core.fixed_draws import FixedDraws
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.context import ATOMS, Context
+from agentflow.core.custom_nodes.fixed_draws import FixedDraws
 from agentflow.core.machine import Answer, Effect, Event, Note, Persist, Persisted, Send
-from agentflow.core.references import other_references
+from agentflow.core.values.references import other_references
 from agentflow.labs.exercises.connection import Connection, Stopped, Ungradable
 from agentflow.labs.exercises.pickling import dumps, flat, loads, refill
 from agentflow.labs.exercises.remote_search import RemoteSearch

@@ -24,9 +24,9 @@ from typing import Any, Final, NoReturn, get_args
 
 import msgspec
 
-from agentflow.core.context import Context
+from agentflow.core.custom_nodes.context import Context
+from agentflow.core.custom_nodes.stable import Remembered
 from agentflow.core.machine import Event
-from agentflow.core.stable import Remembered
 from agentflow.errors.user_code import is_library_module
 from agentflow.introspection.slots import slot_values
 

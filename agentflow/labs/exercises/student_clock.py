@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
-from agentflow.core.context import Context, state_of
+from agentflow.core.custom_nodes.context import Context, state_of
 
 __all__ = ["with_unwatched_clock"]
 

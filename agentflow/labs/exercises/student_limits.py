@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any, Final
 
-from agentflow.core.callback_guard import Guard
+from agentflow.core.custom_nodes.callback_guard import Guard
 from agentflow.runtime.class_warnings import NO_INPUT, no_waiting
 
 __all__ = ["LimitGuard", "Output", "Stopped", "limit_memory", "limited", "set_limits"]

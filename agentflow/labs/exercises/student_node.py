@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from agentflow.check.shared_state import SharedState
-from agentflow.core.callback_errors import attach_report
-from agentflow.core.callbacks import CallbackMachine, creation_advice
-from agentflow.core.context import ATOMS, Context, state_of
-from agentflow.core.fixed_draws import FixedDraws
+from agentflow.core.custom_nodes.callback_errors import attach_report
+from agentflow.core.custom_nodes.callbacks import CallbackMachine, creation_advice
+from agentflow.core.custom_nodes.context import ATOMS, Context, state_of
+from agentflow.core.custom_nodes.fixed_draws import FixedDraws
 from agentflow.errors.user_code import is_library_module
 from agentflow.labs.exercises.class_outline import has_callbacks
 from agentflow.labs.exercises.pickling import EVENTS, Exports, attributes_of, can_refill, flat, refill

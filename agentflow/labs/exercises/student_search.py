@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from agentflow.check.shared_state import SharedState
-from agentflow.core.system_model import SystemModel
-from agentflow.core.topology import Topology
+from agentflow.core.custom_nodes.system_model import SystemModel
+from agentflow.core.custom_nodes.topology import Topology
 from agentflow.labs.exercises.pickling import attributes_of
 from agentflow.labs.exercises.student_node import Solution, StudentNode
 from agentflow.model_checker.draws import SampleKey, SymbolicDraw

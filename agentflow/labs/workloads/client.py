@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from agentflow._util.text import short_repr
-from agentflow.core.context import Context
+from agentflow.core.custom_nodes.context import Context
 from agentflow.labs.workloads.catalog import OPS_PER_KEY, WORKLOADS, Turn
 from agentflow.labs.workloads.final import FinalPolls
 from agentflow.labs.workloads.network import client_names, is_client

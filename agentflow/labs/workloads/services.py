@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable
 from typing import Any, Final
 
-from agentflow.core.context import Context
+from agentflow.core.custom_nodes.context import Context
 from agentflow.labs.workloads.protocol import (
     MALFORMED_REQUEST,
     NO_SUCH_KEY,

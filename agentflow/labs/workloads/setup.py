@@ -13,7 +13,7 @@ import msgspec
 from agentflow._util import validate
 from agentflow.backends.checks import checked_seed
 from agentflow.cluster.api import ClusterAPI
-from agentflow.core.topology import neighbours
+from agentflow.core.custom_nodes.topology import neighbours
 from agentflow.errors import InvalidConfig
 from agentflow.labs.workloads.catalog import WORKLOADS
 from agentflow.labs.workloads.client import Assignment, Client

@@ -17,7 +17,7 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from agentflow.cluster.api import backend_of
-from agentflow.core.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.notebook.custom_nodes import custom_nodes_html, custom_nodes_text
 from agentflow.notebook.graph_runs import MAX_NODES
 from agentflow.notebook.live.diagram import MARGIN, rows_of

@@ -9,8 +9,8 @@ from enum import Enum
 from typing import Final, NamedTuple, TypeAlias
 
 from agentflow._util.data_repr import data_repr
+from agentflow.core.custom_nodes.topology import Point
 from agentflow.core.record import Record
-from agentflow.core.topology import Point
 from agentflow.ids import NodeId
 from agentflow.observe.status.spacetime import Cut, Hop, spacetime
 

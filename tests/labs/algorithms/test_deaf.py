@@ -5,7 +5,7 @@ import math
 
 import pytest
 
-from agentflow.core.callbacks import ARGUMENTS
+from agentflow.core.custom_nodes.callbacks import ARGUMENTS
 from agentflow.labs import algorithms
 
 ALL = {name: each for name, each in vars(algorithms).items() if isinstance(each, algorithms.Algorithm)}

@@ -14,7 +14,7 @@ import pytest
 from polling import until
 
 import agentflow as af
-from agentflow.core.topology import SHAPES, neighbours, vertex_name
+from agentflow.core.custom_nodes.topology import SHAPES, neighbours, vertex_name
 from agentflow.labs import algorithms
 from agentflow.notebook.pictures import topology_film
 

@@ -5,7 +5,7 @@ import pickle
 import networkx
 import pytest
 
-from agentflow.core.topology import SHAPES, checked_topology, named_nodes, neighbours
+from agentflow.core.custom_nodes.topology import SHAPES, checked_topology, named_nodes, neighbours
 from agentflow.errors import InvalidConfig
 
 NAMES = [f"n{number}" for number in range(1, 8)]

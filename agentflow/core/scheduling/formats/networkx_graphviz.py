@@ -12,8 +12,7 @@ from agentflow._util.numeric import is_blank, number
 from agentflow.core.scheduling.check_graph import link
 from agentflow.core.scheduling.check_settings import brief
 from agentflow.core.scheduling.critical_path import critical_path
-from agentflow.core.scheduling.handles import WorkflowLike
-from agentflow.core.scheduling.read_tasks import (
+from agentflow.core.scheduling.formats.read_tasks import (
     CALL,
     Read,
     TaskEntry,
@@ -22,9 +21,16 @@ from agentflow.core.scheduling.read_tasks import (
     meant_field,
     name_in,
 )
+from agentflow.core.scheduling.formats.workflow_dict import (
+    Functions,
+    fill,
+    map_entry,
+    packed_arguments,
+    unpack,
+)
+from agentflow.core.scheduling.handles import WorkflowLike
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.tasks import YIELDING_OPTIONS, Option, TaskNode, TaskPriority
-from agentflow.core.scheduling.workflow_dict import Functions, fill, map_entry, packed_arguments, unpack
 from agentflow.errors import DuplicateTask, InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import TaskId
@@ -269,7 +275,7 @@ def to_graphviz(flow: WorkflowLike) -> graphviz.Digraph:
         n0 -> n1 [penwidth=2]
     }
     """
-    from agentflow.core.scheduling.digraph import Digraph
+    from agentflow.core.scheduling.formats.digraph import Digraph
 
     flow.validate()
     ids, nodes = list(flow.tasks), list(flow.tasks.values())

@@ -16,10 +16,10 @@ from typing import Any, Final, TypeAlias
 
 from agentflow._util import numeric, validate
 from agentflow._util.text import plural, short_repr
-from agentflow.core.callback_waits import Call, Gather, Sleep, Wait
+from agentflow.core.custom_nodes.callback_waits import Call, Gather, Sleep, Wait
+from agentflow.core.custom_nodes.stable import Remembered
 from agentflow.core.machine import Answer, Effect, Note, Send
-from agentflow.core.stable import Remembered
-from agentflow.core.value_copies import CopyMemo
+from agentflow.core.values.value_copies import CopyMemo
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 

@@ -39,10 +39,12 @@ from enum import Enum
 from typing import Any, Final, TypeAlias
 
 from agentflow._util.text import short_repr
-from agentflow.core.callback_errors import ErrorReport, report_error
-from agentflow.core.callback_guard import CallbackStopped, Guard
-from agentflow.core.callback_tasks import Invocation, Tasks
-from agentflow.core.context import ATOMS, Context, plain_copy, state_of
+from agentflow.core.custom_nodes.callback_errors import ErrorReport, report_error
+from agentflow.core.custom_nodes.callback_guard import CallbackStopped, Guard
+from agentflow.core.custom_nodes.callback_tasks import Invocation, Tasks
+from agentflow.core.custom_nodes.context import ATOMS, Context, plain_copy, state_of
+from agentflow.core.custom_nodes.remote_nodes import RemoteNode, remote_of
+from agentflow.core.custom_nodes.stable import Stable, remembering, restored
 from agentflow.core.machine import (
     Answer,
     Effect,
@@ -58,8 +60,6 @@ from agentflow.core.machine import (
     Woken,
 )
 from agentflow.core.record import word_of
-from agentflow.core.remote_nodes import RemoteNode, remote_of
-from agentflow.core.stable import Stable, remembering, restored
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
@@ -181,7 +181,7 @@ class CallbackMachine:
         seed : int, str or random.Random
             The seed of `ctx.random`, or the generator itself.
         stored : mapping or None
-            The persisted copy of `stable`; see `agentflow.core.stable`.
+            The persisted copy of `stable`; see `agentflow.core.custom_nodes.stable`.
         incarnation : int
             1 for the first start, and one more for each restart.
         now : float

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from agentflow._util.text import short_repr
-from agentflow.core.value_copies import CopyMemo, alike
+from agentflow.core.values.value_copies import CopyMemo, alike
 from agentflow.errors import InvalidConfig
 
 __all__ = [

@@ -24,12 +24,12 @@ import msgspec
 from msgspec.structs import replace
 
 from agentflow._util import validate
-from agentflow.core.callback_guard import Guard
-from agentflow.core.callbacks import SIGNATURES, Build, CallbackMachine, signature
-from agentflow.core.context import Context, plain_copy
+from agentflow.core.custom_nodes.callback_guard import Guard
+from agentflow.core.custom_nodes.callbacks import SIGNATURES, Build, CallbackMachine, signature
+from agentflow.core.custom_nodes.context import Context, plain_copy
+from agentflow.core.custom_nodes.stable import Stable
+from agentflow.core.custom_nodes.topology import Topology, neighbours
 from agentflow.core.machine import Answer, Effect, Event, Note, Received, Send
-from agentflow.core.stable import Stable
-from agentflow.core.topology import Topology, neighbours
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.introspection.late_annotations import signature_of

@@ -8,7 +8,7 @@ import zipfile
 
 import pytest
 
-from agentflow.core.scheduling.jsonfile import read_json
+from agentflow.core.scheduling.formats.jsonfile import read_json
 from agentflow.errors import InvalidConfig
 
 HELD = {"name": "Grüße", "tasks": [1, 2.5, None]}

@@ -19,8 +19,8 @@ from agentflow.core.scheduling import (
     TriggerRule,
     Workflow,
 )
+from agentflow.core.scheduling.formats.workflow_dict import pack, reference, resolve
 from agentflow.core.scheduling.handles import RunOutput
-from agentflow.core.scheduling.workflow_dict import pack, reference, resolve
 from agentflow.errors import AgentflowError, DuplicateTask, InvalidConfig, MissingDependency
 
 # A random argument of a map may be a list as long as its items.

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 import agentflow as af
-from agentflow.core.topology import checked_topology
+from agentflow.core.custom_nodes.topology import checked_topology
 
 ROADS = networkx.Graph([("a", "b", {"weight": 7}), ("a", "c", {"weight": np.float64(2.5)}), ("b", "c")])
 

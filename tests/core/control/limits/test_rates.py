@@ -16,7 +16,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
     WorkerLost,
 )
-from agentflow.core.control.rates import FIRST_REACH_SECS, STALE_SECS
+from agentflow.core.control.limits.rates import FIRST_REACH_SECS, STALE_SECS
 
 
 def submit(bench, names, count=2, function="f", period=10.0, **more):

@@ -17,6 +17,7 @@ import msgspec
 
 from agentflow._util.numeric import number
 from agentflow.core.scheduling.check_settings import brief, check_fields, hint, nearest, refuse
+from agentflow.core.scheduling.formats.read_tasks import CALL, TaskEntry, entries_of, field_of, name_in
 from agentflow.core.scheduling.handles import (
     Call,
     Handle,
@@ -27,7 +28,6 @@ from agentflow.core.scheduling.handles import (
     call_of,
     find_handles,
 )
-from agentflow.core.scheduling.read_tasks import CALL, TaskEntry, entries_of, field_of, name_in
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.errors import DuplicateTask, InvalidConfig, MissingDependency

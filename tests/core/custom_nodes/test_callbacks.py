@@ -4,8 +4,8 @@ import copy
 
 import pytest
 
-from agentflow.core.callbacks import CallbackMachine, callbacks
-from agentflow.core.context import plain_copy
+from agentflow.core.custom_nodes.callbacks import CallbackMachine, callbacks
+from agentflow.core.custom_nodes.context import plain_copy
 from agentflow.core.machine import (
     Answer,
     Local,

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import TypeAlias
 
-from agentflow.core.control import sharing
+from agentflow.core.control.limits import sharing
 from agentflow.core.control.placement import Demand, WorkerState, demand_of, least_loaded
 from agentflow.core.control.runs import RunState
 from agentflow.core.control.tables import READY, Tables

@@ -10,7 +10,7 @@ import sys
 import weakref
 from typing import Any, Final
 
-from agentflow.core.value_copies import ATOMS, is_constant
+from agentflow.core.values.value_copies import ATOMS, is_constant
 
 __all__ = ["SHORT", "is_private", "other_references"]
 

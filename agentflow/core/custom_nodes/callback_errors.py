@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeAlias
 
 from agentflow._util.suggestions import suggestion_table
-from agentflow.core.context import Context
+from agentflow.core.custom_nodes.context import Context
 from agentflow.errors.user_code import is_library, is_ours
 
 __all__ = ["ErrorReport", "attach_report", "report_error"]
@@ -25,7 +25,7 @@ Keys: `error` (type and message), `traceback`, `doing` (the event that was being
 `line` (the user's line that raised).
 """
 
-_LABS: Final = "labs".join(__file__.removesuffix("callback_errors.py").rsplit("core", 1))
+_LABS: Final = "labs".join(__file__[: __file__.rindex("custom_nodes")].rsplit("core", 1))
 """The directory of the library's algorithms and exercises, which are nodes like the user's."""
 
 _STUDENT_PROCESS: Final = f"{_LABS}exercises{_LABS[-1]}student_"

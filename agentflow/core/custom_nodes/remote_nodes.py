@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from agentflow.core.context import Context
+from agentflow.core.custom_nodes.context import Context
 
 __all__ = ["BoundToProcess", "RemoteNode", "remote_of"]
 

@@ -22,8 +22,8 @@ from collections.abc import Callable, Collection, Iterable
 from operator import is_
 from typing import Any, Final, TypeAlias
 
-from agentflow.core.references import SHORT, other_references
-from agentflow.core.value_copies import ATOMS, is_constant, library_of
+from agentflow.core.values.references import SHORT, other_references
+from agentflow.core.values.value_copies import ATOMS, is_constant, library_of
 
 __all__ = ["SmallSnapshot", "Snapshots", "has_same_items", "is_flat"]
 

@@ -18,7 +18,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
     WorkerLost,
 )
-from agentflow.core.control.gate import FORGET_SECS
+from agentflow.core.control.limits.gate import FORGET_SECS
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.rules import RULES
 from agentflow.core.control.runs import StateCode

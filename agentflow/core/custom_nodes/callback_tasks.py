@@ -18,9 +18,9 @@ from types import FrameType, TracebackType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.text import short_repr
-from agentflow.core.callback_guard import CallbackStopped, Guard
-from agentflow.core.callback_waits import Call, Gather, Sleep, Wait
-from agentflow.core.context import Context, Request, state_of
+from agentflow.core.custom_nodes.callback_guard import CallbackStopped, Guard
+from agentflow.core.custom_nodes.callback_waits import Call, Gather, Sleep, Wait
+from agentflow.core.custom_nodes.context import Context, Request, state_of
 from agentflow.core.machine import Send
 from agentflow.ids import NodeId
 

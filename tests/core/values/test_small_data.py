@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agentflow.core.scheduling import Workflow
-from agentflow.core.small_data import object_cells, types_by_level
+from agentflow.core.values.small_data import object_cells, types_by_level
 
 
 @dataclasses.dataclass

@@ -16,7 +16,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agentflow.core.stable import (
+from agentflow.core.custom_nodes.stable import (
     LONG,
     Deleted,
     Remembered,
@@ -27,7 +27,7 @@ from agentflow.core.stable import (
     restored,
     written,
 )
-from agentflow.core.value_copies import alike
+from agentflow.core.values.value_copies import alike
 from agentflow.errors import InvalidConfig
 
 

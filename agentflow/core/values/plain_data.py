@@ -17,7 +17,7 @@ from itertools import chain, compress
 from operator import is_, is_not
 from typing import Any, Final
 
-from agentflow.core.references import SHORT
+from agentflow.core.values.references import SHORT
 
 __all__ = ["CONTAINERS", "PlainScan", "are_immutable", "is_private_tree", "is_same_tree"]
 

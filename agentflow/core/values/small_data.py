@@ -20,8 +20,8 @@ from itertools import chain, compress, repeat, zip_longest
 from operator import attrgetter, is_
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.core.plain_data import MAX_LEVELS
-from agentflow.core.value_copies import ATOMS, is_constant, library_of
+from agentflow.core.values.plain_data import MAX_LEVELS
+from agentflow.core.values.value_copies import ATOMS, is_constant, library_of
 
 __all__ = [
     "SCALAR",

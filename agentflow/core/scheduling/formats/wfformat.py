@@ -21,8 +21,8 @@ from typing import IO, Any, Final, TypeAlias
 
 from agentflow._util import clock, validate
 from agentflow._util.clock import Sleep
+from agentflow.core.scheduling.formats.jsonfile import read_json
 from agentflow.core.scheduling.handles import Call, W
-from agentflow.core.scheduling.jsonfile import read_json
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.errors import InvalidConfig
 

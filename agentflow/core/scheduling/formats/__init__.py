@@ -1,0 +1,1 @@
+"""Reads and writes workflows: as lists, tables, dicts, JSON, WfFormat, NetworkX and Graphviz."""
