@@ -41,15 +41,13 @@ User-defined properties are declared in `properties.py` and evaluated by `proper
 """
 
 from agentflow.check.custom_nodes import judge_addresses, judge_links, judge_running
-from agentflow.check.history import Failed, History, Invoked, Operation, Returned, Uncertain
-from agentflow.check.judge import Judge, Panel
+from agentflow.check.histories.history import Failed, History, Invoked, Operation, Returned, Uncertain
+from agentflow.check.histories.models import ANY, KeyValue, Model, Register
 from agentflow.check.linearizable import check_linearizable, linearizable
-from agentflow.check.masters_tables import Held, judge_once, judge_tables
-from agentflow.check.messaging import MailFact, MessagingJudge, judge_messaging
-from agentflow.check.models import ANY, KeyValue, Model, Register
-from agentflow.check.properties import Property, agreement, always, eventually, never, sometimes, validity
-from agentflow.check.raft import judge_raft, raft_panel
-from agentflow.check.raft_safety import (
+from agentflow.check.masters.judge import Judge, Panel
+from agentflow.check.masters.masters_tables import Held, judge_once, judge_tables
+from agentflow.check.masters.raft import judge_raft, raft_panel
+from agentflow.check.masters.raft_safety import (
     AppliedOnce,
     CommitMonotone,
     CommitStored,
@@ -62,8 +60,10 @@ from agentflow.check.raft_safety import (
     PersistBeforeSpeaking,
     StateMachineSafety,
 )
-from agentflow.check.raft_service import AcknowledgedKept, LivesAfterHealing, ReadsFresh
-from agentflow.check.raft_view import RaftView
+from agentflow.check.masters.raft_service import AcknowledgedKept, LivesAfterHealing, ReadsFresh
+from agentflow.check.masters.raft_view import RaftView
+from agentflow.check.messaging import MailFact, MessagingJudge, judge_messaging
+from agentflow.check.properties import Property, agreement, always, eventually, never, sometimes, validity
 from agentflow.check.scheduling import SchedulingJudge, TaskFact, judge_scheduling
 from agentflow.check.shrink import ddmin
 from agentflow.check.state import Asked, InFlight, State

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from agentflow.check.judge import Judge
-from agentflow.check.raft import SAFETY
-from agentflow.check.raft_safety import AppliedOnce
-from agentflow.check.raft_service import LivesAfterHealing
+from agentflow.check.masters.judge import Judge
+from agentflow.check.masters.raft import SAFETY
+from agentflow.check.masters.raft_safety import AppliedOnce
+from agentflow.check.masters.raft_service import LivesAfterHealing
 
 __all__ = ["MEANINGS"]
 

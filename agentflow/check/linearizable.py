@@ -13,13 +13,13 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from agentflow.check.explain import explained, search_for
-from agentflow.check.history import History, Operation, brief, by_key
-from agentflow.check.history_meaning import Interpretation
-from agentflow.check.models import KeyValue, Model, Register
-from agentflow.check.node_history import history_of_asked
+from agentflow.check.histories.explain import explained, search_for
+from agentflow.check.histories.history import History, Operation, brief, by_key
+from agentflow.check.histories.history_meaning import Interpretation
+from agentflow.check.histories.models import KeyValue, Model, Register
+from agentflow.check.histories.node_history import history_of_asked
+from agentflow.check.histories.search import OrderSearch
 from agentflow.check.properties import Property
-from agentflow.check.search import OrderSearch
 from agentflow.check.state import State
 from agentflow.check.verdict import Outcome, Verdict, kept, violated
 from agentflow.errors import InvalidConfig
@@ -47,7 +47,7 @@ def check_linearizable(
         The clients' operations. Different keys are independent objects. If the history is not `whole`,
         the verdict is unknown, because any value could come from a missing operation.
     model : Model, its class, or str
-        The specification of one object: `"register"`, `"kv"`, or a custom model (see `agentflow.check.models`).
+        The specification of one object: `"register"`, `"kv"`, or a custom model (see `agentflow.check.histories.models`).
     steps : int
         The maximum number of search steps, over all keys. A million take about ten seconds.
     memory_mb : float

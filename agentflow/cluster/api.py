@@ -20,7 +20,7 @@ from agentflow.backends.checks import check_readable, checked_timeout
 from agentflow.backends.custom_nodes import check_factory
 from agentflow.backends.telemetry import Telemetry
 from agentflow.check import History
-from agentflow.check.node_history import history_of_trace
+from agentflow.check.histories.node_history import history_of_trace
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.handles import MasterHandle, Nodes, Request, WorkerHandle, await_reply, send_request
 from agentflow.cluster.keyvalue import KeyValueClient

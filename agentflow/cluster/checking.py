@@ -28,7 +28,7 @@ from agentflow.check import (
     raft_panel,
 )
 from agentflow.check.decisions import decision_properties, judge_decisions
-from agentflow.check.masters_tables import Held, judge_tables, judge_tasks
+from agentflow.check.masters.masters_tables import Held, judge_tables, judge_tasks
 from agentflow.check.messaging import MailFact
 from agentflow.check.shared_state import warn_of_sharing
 from agentflow.check.verdict import Outcome, Reproduction

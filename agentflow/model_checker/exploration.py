@@ -19,7 +19,6 @@ from agentflow.check.properties import Property, complaint_of
 from agentflow.check.state import State
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.errors import InvalidConfig, InvariantViolated, Refused
-from agentflow.model_checker.confirmation import confirm
 from agentflow.model_checker.counterexample import Step, in_step_numbers, simulated, steps_of
 from agentflow.model_checker.effects import effects_of
 from agentflow.model_checker.invariants import GOAL
@@ -27,12 +26,13 @@ from agentflow.model_checker.local_states import Move
 from agentflow.model_checker.path import Path, follow, portable
 from agentflow.model_checker.problem import Model, Problem
 from agentflow.model_checker.scope import scope_lines
+from agentflow.model_checker.soundness.confirmation import confirm
 from agentflow.model_checker.space import Event, Space
-from agentflow.simulation.quiet import quietly
-from agentflow.simulation.reproduce import written_property
-from agentflow.simulation.script import source_of
+from agentflow.simulation.replaying.quiet import quietly
+from agentflow.simulation.replaying.reproduce import written_property
+from agentflow.simulation.replaying.script import source_of
+from agentflow.simulation.replaying.written_test import written_test
 from agentflow.simulation.simulation import Simulation
-from agentflow.simulation.written_test import written_test
 
 __all__ = ["Exploration", "ExploreCall"]
 

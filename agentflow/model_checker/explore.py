@@ -24,8 +24,8 @@ from agentflow.model_checker.exploration import Exploration, ExploreCall
 from agentflow.model_checker.explorer import Explorer, Options
 from agentflow.model_checker.off import Off, checked_off
 from agentflow.model_checker.problem import Model, Problem
+from agentflow.model_checker.searches.symmetry import MAX_SYMMETRIC
 from agentflow.model_checker.space import Space
-from agentflow.model_checker.symmetry import MAX_SYMMETRIC
 
 __all__ = ["explore"]
 

@@ -22,24 +22,24 @@ from agentflow._util.views import Viewable, find
 from agentflow.check.properties import Property
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId
-from agentflow.model_checker.audit import Audit
-from agentflow.model_checker.confirmation import divergence_error
 from agentflow.model_checker.counterexample import Diverged, shortened
-from agentflow.model_checker.cross_check import RUNS, cross_check
 from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.invariants import GOAL
-from agentflow.model_checker.liveness import Failure
-from agentflow.model_checker.liveness_search import LivenessSearch
-from agentflow.model_checker.output_search import OutputSearch
 from agentflow.model_checker.path import Path
 from agentflow.model_checker.problem import Model, Refine
-from agentflow.model_checker.random_walks import MAX_CACHED_STATES, learn_spans, random_walk
-from agentflow.model_checker.round_runs import replayed_rounds, round_steps
-from agentflow.model_checker.round_search import RoundSearch
-from agentflow.model_checker.search import Limits, SearchResult, search
-from agentflow.model_checker.set_search import can_search_sets, search_sets
+from agentflow.model_checker.searches.liveness import Failure
+from agentflow.model_checker.searches.liveness_search import LivenessSearch
+from agentflow.model_checker.searches.output_search import OutputSearch
+from agentflow.model_checker.searches.random_walks import MAX_CACHED_STATES, learn_spans, random_walk
+from agentflow.model_checker.searches.round_runs import replayed_rounds, round_steps
+from agentflow.model_checker.searches.round_search import RoundSearch
+from agentflow.model_checker.searches.search import Limits, SearchResult, search
+from agentflow.model_checker.searches.set_search import can_search_sets, search_sets
+from agentflow.model_checker.searches.symmetry import Symmetry
+from agentflow.model_checker.soundness.audit import Audit
+from agentflow.model_checker.soundness.confirmation import divergence_error
+from agentflow.model_checker.soundness.cross_check import RUNS, cross_check
 from agentflow.model_checker.space import Space
-from agentflow.model_checker.symmetry import Symmetry
 from agentflow.observe.waiting.terminal_line import WIPE, terminal
 from agentflow.runtime.search_clock import SearchClock
 from agentflow.runtime.slow_call import memory_bytes

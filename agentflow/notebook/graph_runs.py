@@ -33,7 +33,7 @@ from agentflow.notebook.node_reader import NodeReader, Selector
 from agentflow.observe.status.graph_run import Frame, Graph, GraphRun, Link, Look, Step, steps_of, value_label
 from agentflow.observe.status.message_labels import short
 from agentflow.observe.status.spacetime import known_nodes
-from agentflow.simulation.determinism import compare
+from agentflow.simulation.replaying.determinism import compare
 from agentflow.simulation.simulation import Simulation
 
 MAX_NODES: Final = 200

@@ -63,7 +63,7 @@ from agentflow.observe.status import ClusterStatus, RunStatus, published, publis
 from agentflow.observe.status.details import held, member, registered, waiting_in_queue
 from agentflow.observe.status.failures import failure_lines
 from agentflow.observe.tables.frames import ClusterFrames, RunFrames
-from agentflow.simulation.determinism import Difference, describe_record
+from agentflow.simulation.replaying.determinism import Difference, describe_record
 from agentflow.simulation.simulation import Simulation
 
 LINES: Final = 24

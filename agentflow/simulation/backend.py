@@ -34,8 +34,8 @@ from agentflow.observe.explaining import arrivals
 from agentflow.runtime.wait import Waitable
 from agentflow.simulation.lock_handles import SimulatedLocks
 from agentflow.simulation.ports import running
-from agentflow.simulation.recording import Recorder, write_command, write_commands, write_retry
-from agentflow.simulation.script import call_of
+from agentflow.simulation.replaying.recording import Recorder, write_command, write_commands, write_retry
+from agentflow.simulation.replaying.script import call_of
 from agentflow.simulation.spec import VIRTUAL_EPOCH
 from agentflow.simulation.world import World
 

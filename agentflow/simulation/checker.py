@@ -23,14 +23,14 @@ from agentflow.check import (
     raft_panel,
 )
 from agentflow.check.decisions import judge_decisions
-from agentflow.check.masters_tables import Held, judge_tables
+from agentflow.check.masters.masters_tables import Held, judge_tables
 from agentflow.check.verdict import violated
 from agentflow.cluster.checking import STEPS, located
 from agentflow.core.control.snapshot import save
 from agentflow.core.record import Record, without_messages
 from agentflow.ids import NodeId
-from agentflow.simulation.data_load import DataLoad
-from agentflow.simulation.lock_load import LockLoad
+from agentflow.simulation.loads.data_load import DataLoad
+from agentflow.simulation.loads.lock_load import LockLoad
 from agentflow.simulation.world import World
 
 FAULT_ACTIONS = frozenset(

@@ -15,7 +15,7 @@ from agentflow.cluster.membership import Membership
 from agentflow.errors import InvalidConfig
 from agentflow.runtime.nemesis import LEADER, Fault, Nemesis
 from agentflow.simulation.backend import VirtualBackend
-from agentflow.simulation.script import source_of
+from agentflow.simulation.replaying.script import source_of
 from agentflow.storage.faulty import DiskFault
 
 __all__ = ["FaultPlan", "write_nemesis"]

@@ -21,7 +21,7 @@ from agentflow.locks.checks import checked_holders, checked_key, checked_metadat
 from agentflow.locks.info import LockInfo, loss_of
 from agentflow.simulation.locks import POLL_SECS, VirtualLease
 from agentflow.simulation.ports import running
-from agentflow.simulation.script import call_of
+from agentflow.simulation.replaying.script import call_of
 from agentflow.simulation.world import World
 
 if TYPE_CHECKING:

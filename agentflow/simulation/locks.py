@@ -20,8 +20,8 @@ from agentflow.executors.base import CallOutcome
 from agentflow.ids import CLIENT, AttemptId, NodeId
 from agentflow.locks.info import LockInfo, forced, info_of, loss_of
 from agentflow.runtime.ports import ReportEnds
-from agentflow.simulation.journal import Journal, noted
 from agentflow.simulation.ports import WorldPort
+from agentflow.simulation.replaying.journal import Journal, noted
 from agentflow.simulation.spec import VIRTUAL_EPOCH
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from agentflow.observe.status.field_selector import MISSING, FieldSelector
 from agentflow.observe.status.message_labels import brief, short
 from agentflow.observe.status.spacetime import Change
 from agentflow.runtime.trace import Trace
-from agentflow.simulation.determinism import compare
+from agentflow.simulation.replaying.determinism import compare
 from agentflow.simulation.simulation import Simulation
 
 __all__ = ["RECORDS", "Held", "NodesGone", "Recorded", "changes", "held_by"]

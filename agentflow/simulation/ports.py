@@ -16,7 +16,7 @@ from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.ids import NodeId, RunId
 from agentflow.runtime.host import Host
 from agentflow.runtime.virtual import VirtualDriver
-from agentflow.simulation.journal import Journal
+from agentflow.simulation.replaying.journal import Journal
 from agentflow.simulation.spec import Spec
 from agentflow.transport.network import Network
 

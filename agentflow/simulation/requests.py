@@ -11,13 +11,13 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from agentflow.backends.masters import ignore_reply
-from agentflow.check.history import Failed, Invoked, Returned, Uncertain
+from agentflow.check.histories.history import Failed, Invoked, Returned, Uncertain
 from agentflow.core.control.commands import ClientCommand, SubmitRun, key_call
 from agentflow.core.nodes.client import Command, Watch
 from agentflow.errors import Refused
 from agentflow.ids import NodeId, RunId
-from agentflow.simulation.journal import Journal, noted
 from agentflow.simulation.ports import WorldPort
+from agentflow.simulation.replaying.journal import Journal, noted
 
 Callback: TypeAlias = Callable[[Any, bool], None]
 """Called with a reply, and whether it is the last one."""

@@ -40,21 +40,21 @@ from agentflow.runtime.nemesis import Fault, Nemesis, landed
 from agentflow.runtime.trace import Trace
 from agentflow.simulation.backend import MAX_WAIT_SECS, RecordedCommands, VirtualBackend, VirtualRunManager
 from agentflow.simulation.checker import WorldChecker
-from agentflow.simulation.determinism import prove
 from agentflow.simulation.fault_plan import FaultPlan, write_nemesis
-from agentflow.simulation.journal import Act, Journal
 from agentflow.simulation.manual_control import ManualControl, key_command, message_number
-from agentflow.simulation.moment import Moment, snapshot
-from agentflow.simulation.other_classes import ClassChoice, warn_of_left_out
-from agentflow.simulation.recipe import Recipe, payloads_of
-from agentflow.simulation.recording import Recorder, write_agent_call, write_submit
-from agentflow.simulation.replay import Mark
-from agentflow.simulation.reproduce import DEFAULT_CHECK, CheckCall, line_of, reproduction
-from agentflow.simulation.script import Position, call_of
+from agentflow.simulation.replaying.determinism import prove
+from agentflow.simulation.replaying.journal import Act, Journal
+from agentflow.simulation.replaying.moment import Moment, snapshot
+from agentflow.simulation.replaying.other_classes import ClassChoice, warn_of_left_out
+from agentflow.simulation.replaying.recipe import Recipe, payloads_of
+from agentflow.simulation.replaying.recording import Recorder, write_agent_call, write_submit
+from agentflow.simulation.replaying.replay import Mark
+from agentflow.simulation.replaying.reproduce import DEFAULT_CHECK, CheckCall, line_of, reproduction
+from agentflow.simulation.replaying.script import Position, call_of
+from agentflow.simulation.replaying.timeline import Timeline
 from agentflow.simulation.spec import DEFAULT_CONFIG, DEFAULT_HEALTH, LATENCY_MS, Spec, may_restart
 from agentflow.simulation.states import PropertyWatcher, StateTracker
 from agentflow.simulation.story import Step
-from agentflow.simulation.timeline import Timeline
 from agentflow.simulation.world import Workload, World
 from agentflow.storage.faulty import DiskFault
 from agentflow.transport.network import Network
@@ -345,7 +345,7 @@ class Simulation(ClusterAPI):
         <Verdict ok: simulation>
         """
         # Imported here because it needs `LocalBackend`, which cannot be loaded in a browser.
-        from agentflow.simulation.live_history import history_of
+        from agentflow.simulation.replaying.live_history import history_of
 
         story = history_of(cluster)
 
@@ -919,7 +919,7 @@ class Simulation(ClusterAPI):
 
         Examples
         --------
-        >>> from agentflow.simulation.workloads import KeyValueLoad
+        >>> from agentflow.simulation.loads.workloads import KeyValueLoad
         >>> sim = Simulation(masters=3, seed=7)
         >>> sim.load(KeyValueLoad(clients=2, until=8))
         >>> len(sim.run_for(10).history()) > 0

@@ -19,7 +19,7 @@ from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.simulation.quiet import aloud
+from agentflow.simulation.replaying.quiet import aloud
 from agentflow.simulation.world import World
 
 MESSAGES_SHOWN: Final = 5

@@ -33,10 +33,10 @@ from agentflow.runtime.nemesis import Fault, Nemesis, with_final_crashes
 from agentflow.runtime.trace import Trace
 from agentflow.runtime.virtual import BatchOutcome
 from agentflow.simulation.agents import VirtualBus
-from agentflow.simulation.journal import Journal, noted
 from agentflow.simulation.locks import VirtualLocks
 from agentflow.simulation.model_driver import ModelDriver
 from agentflow.simulation.ports import Owner
+from agentflow.simulation.replaying.journal import Journal, noted
 from agentflow.simulation.requests import ClientRequests
 from agentflow.simulation.simulated_host import (
     SimulatedDeployment,

@@ -26,8 +26,8 @@ import agentflow as af
 from agentflow.core.custom_nodes.context import Context
 from agentflow.labs import algorithms
 from agentflow.model_checker.problem import Problem
-from agentflow.model_checker.random_walks import random_walk
-from agentflow.model_checker.search import Limits, search
+from agentflow.model_checker.searches.random_walks import random_walk
+from agentflow.model_checker.searches.search import Limits, search
 from agentflow.model_checker.space import Space
 
 

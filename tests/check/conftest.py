@@ -5,7 +5,7 @@ import random
 import pytest
 
 from agentflow.check import Operation
-from agentflow.check.history import FOREVER
+from agentflow.check.histories.history import FOREVER
 from agentflow.core.raft.events import (
     CommitAdvanced,
     ConfigChanged,

@@ -7,9 +7,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from agentflow.check import ANY, History, KeyValue, Operation, Outcome, Register, check_linearizable
-from agentflow.check.explain import search_for
-from agentflow.check.history import FOREVER
-from agentflow.check.search import ModelProblem, OrderSearch, arrange
+from agentflow.check.histories.explain import search_for
+from agentflow.check.histories.history import FOREVER
+from agentflow.check.histories.search import ModelProblem, OrderSearch, arrange
 from agentflow.errors import InvalidConfig
 
 # --- the obvious model --------------------------------------------------------------------------------

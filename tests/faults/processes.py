@@ -76,7 +76,7 @@ from process_judge import Evidence, Recovery, Sample
 from process_nodes import HomeNodes, KernelNodes
 from process_standalone import StandaloneNodes
 
-from agentflow.check.masters_tables import task_facts
+from agentflow.check.masters.masters_tables import task_facts
 
 KINDS = {"kernel": KernelNodes, "processes": HomeNodes, "machines": StandaloneNodes}
 """By the word for where its nodes live."""

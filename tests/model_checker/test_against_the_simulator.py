@@ -6,9 +6,9 @@ import pytest
 from searched_states import searched_states
 
 import agentflow as af
-from agentflow.model_checker.cross_check import random_simulation
 from agentflow.model_checker.problem import Problem
-from agentflow.model_checker.search import Limits, search
+from agentflow.model_checker.searches.search import Limits, search
+from agentflow.model_checker.soundness.cross_check import random_simulation
 from agentflow.model_checker.space import Space
 
 MEMORIES = {

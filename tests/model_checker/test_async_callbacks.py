@@ -6,8 +6,8 @@ import pytest
 from searched_states import searched_states
 
 import agentflow as af
-from agentflow.model_checker.cross_check import random_simulation
 from agentflow.model_checker.problem import Problem
+from agentflow.model_checker.soundness.cross_check import random_simulation
 from agentflow.model_checker.space import Space
 
 

@@ -4,8 +4,8 @@ import pytest
 
 import agentflow as af
 from agentflow.model_checker.problem import Model, Problem
-from agentflow.model_checker.search import Limits
-from agentflow.model_checker.set_search import search_sets
+from agentflow.model_checker.searches.search import Limits
+from agentflow.model_checker.searches.set_search import search_sets
 from agentflow.model_checker.space import Space
 
 

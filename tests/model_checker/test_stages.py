@@ -10,8 +10,8 @@ import pytest
 
 import agentflow as af
 from agentflow.model_checker.path import Path
-from agentflow.model_checker.random_walks import random_walk
-from agentflow.model_checker.search import Limits, search
+from agentflow.model_checker.searches.random_walks import random_walk
+from agentflow.model_checker.searches.search import Limits, search
 from agentflow.model_checker.space import Event, Space
 
 # --- primary-backup with a view server ------------------------------------------------------------------

@@ -10,8 +10,8 @@ import pytest
 
 import agentflow as af
 from agentflow.labs import algorithms
-from agentflow.model_checker.output_search import OutputSearch
-from agentflow.model_checker.search import Limits, search
+from agentflow.model_checker.searches.output_search import OutputSearch
+from agentflow.model_checker.searches.search import Limits, search
 from agentflow.model_checker.space import Space
 
 flood_set, oral_messages, bracha = algorithms.flood_set, algorithms.oral_messages, algorithms.bracha

@@ -495,34 +495,36 @@ mutant(
     "judge_counts_durable_copies",
     "counts copies that are not on disk",
     (
-        "agentflow.check.raft_safety",
+        "agentflow.check.masters.raft_safety",
         "disk.stores(index, term)",
         "disk.log.term(index) == term",
     ),
-    killers=["tests/check/test_raft_safety.py::test_a_commit_that_is_not_yet_durable_on_a_majority_is_found"],
+    killers=[
+        "tests/check/masters/test_raft_safety.py::test_a_commit_that_is_not_yet_durable_on_a_majority_is_found"
+    ],
 )
 mutant(
     SUBTLE,
     "judge_wants_a_majority",
     "is content with half of the voters",
     (
-        "agentflow.check.raft_safety",
+        "agentflow.check.masters.raft_safety",
         "            if 2 * len(having) <= len(voters):\n",
         "            if 2 * len(having) < len(voters):\n",
     ),
-    killers=["tests/check/test_raft_safety.py::test_half_of_an_even_number_is_no_majority"],
+    killers=["tests/check/masters/test_raft_safety.py::test_half_of_an_even_number_is_no_majority"],
 )
 mutant(
     SUBTLE,
     "judge_compares_contents",
     "compares terms of entries and not what they hold",
     (
-        "agentflow.check.raft_safety",
+        "agentflow.check.masters.raft_safety",
         "        if known is not entry and (known.data != entry.data or known.kind != entry.kind):\n",
         "        if False:\n",
     ),
     killers=[
-        "tests/check/test_raft_safety.py::test_different_entries_of_one_index_and_term_break_log_matching"
+        "tests/check/masters/test_raft_safety.py::test_different_entries_of_one_index_and_term_break_log_matching"
     ],
 )
 mutant(
@@ -530,18 +532,20 @@ mutant(
     "judge_remembers_votes_after_a_crash",
     "forgets durable votes at a crash",
     (
-        "agentflow.check.raft_safety",
+        "agentflow.check.masters.raft_safety",
         '            if fact == "start":\n                self._tentative.pop(node.id, None)\n',
         '            if fact == "start":\n                self._tentative.pop(node.id, None)\n                self._durable.clear()\n                return\n',
     ),
-    killers=["tests/check/test_raft_safety.py::test_a_durable_vote_cast_again_after_a_crash_is_found"],
+    killers=[
+        "tests/check/masters/test_raft_safety.py::test_a_durable_vote_cast_again_after_a_crash_is_found"
+    ],
 )
 mutant(
     SUBTLE,
     "judge_takes_pending_as_possible",
     "takes operations without an answer for never done",
     (
-        "agentflow.check.search",
+        "agentflow.check.histories.search",
         "    told = [each for each in operations if not (each.is_pending and each.function in reads)]\n",
         "    told = [each for each in operations if not each.is_pending]\n",
     ),
@@ -554,7 +558,7 @@ mutant(
     "judge_respects_real_time",
     "lets a read see what was written after it returned",
     (
-        "agentflow.check.search",
+        "agentflow.check.histories.search",
         "                at = after[at]\n            if at == self._end:",
         "                at = after[at]\n                while what[at] < 0 and at != self._end:\n                    at = after[at]\n            if at == self._end:",
     ),

@@ -19,7 +19,7 @@ from agentflow.check import (
     judge_raft,
     judge_scheduling,
 )
-from agentflow.check.masters_tables import task_facts
+from agentflow.check.masters.masters_tables import task_facts
 from agentflow.check.verdict import Outcome
 from agentflow.core.raft.log import RaftLog
 from agentflow.labs.fuzzing import fuzzed

@@ -7,7 +7,7 @@ import weakref
 
 import pytest
 
-from agentflow.simulation.quiet import quietly
+from agentflow.simulation.replaying.quiet import quietly
 from agentflow.task_output import captured_output
 
 

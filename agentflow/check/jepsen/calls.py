@@ -15,7 +15,7 @@ import msgspec
 
 from agentflow._util import numeric
 from agentflow._util.text import short_repr
-from agentflow.check.history_fields import words_of
+from agentflow.check.histories.history_fields import words_of
 from agentflow.errors import InvalidConfig
 
 DEPTH_MAX: Final = 50

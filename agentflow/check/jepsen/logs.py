@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from agentflow._util.text import plural
-from agentflow.check.history import brief
+from agentflow.check.histories.history import brief
 from agentflow.check.jepsen.anomalies import Anomaly, Findings
 from agentflow.check.jepsen.calls import Call, frozen, is_list
 

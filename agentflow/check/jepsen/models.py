@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from agentflow.check.history import brief
+from agentflow.check.histories.history import brief
 from agentflow.check.jepsen.anomalies import Findings, HistoryVerdict
 from agentflow.check.jepsen.calls import Call, calls_of, frozen, successful
 from agentflow.check.jepsen.counters import check_counter

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from agentflow.check.history import Operation
+from agentflow.check.histories.history import Operation
 from agentflow.check.jepsen.calls import Call, frozen, is_list
 
 READ_FORM: Final = "a read returns [key, value], with the key that it asked for"

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from agentflow.check.history import Operation, brief
+from agentflow.check.histories.history import Operation, brief
+from agentflow.check.histories.models import Model, Register
 from agentflow.check.jepsen.anomalies import Anomaly, Findings
 from agentflow.check.jepsen.calls import Call, frozen, is_list
 from agentflow.check.jepsen.pairs import READ_FORM, are_pairs, value_read
 from agentflow.check.linearizable import check_operations
-from agentflow.check.models import Model, Register
 
 
 def check_register(calls: Sequence[Call], consistency: str, initial: Any = None) -> Findings:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Hashable, Iterator, Sequence
 
-from agentflow.check.history import brief
+from agentflow.check.histories.history import brief
 from agentflow.check.jepsen.anomalies import Anomaly, Findings
 from agentflow.check.jepsen.calls import Call, frozen, frozen_items, is_list, successful
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from agentflow._util import numeric
 from agentflow._util.text import short_repr
-from agentflow.check.history_fields import words_of
+from agentflow.check.histories.history_fields import words_of
 from agentflow.check.jepsen.calls import field_of
 from agentflow.user_files.grids import Grid
 from agentflow.user_files.header import Layout

@@ -6,7 +6,7 @@ from collections.abc import Hashable, Sequence
 from typing import Any, Final
 
 from agentflow._util.text import plural
-from agentflow.check.history import brief
+from agentflow.check.histories.history import brief
 from agentflow.check.jepsen.anomalies import Anomaly, Dependency, Findings
 from agentflow.check.jepsen.calls import Call, frozen, frozen_items, is_list
 from agentflow.check.jepsen.cycles import (

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import accumulate, pairwise
 from typing import Any
 
-from agentflow.check.history import brief
+from agentflow.check.histories.history import brief
 from agentflow.check.jepsen.anomalies import Anomaly
 from agentflow.check.jepsen.calls import Call
 from agentflow.check.jepsen.cycles import ONWARD, RW, WR, WW, Graph

@@ -28,7 +28,7 @@ Keys: `error` (type and message), `traceback`, `doing` (the event that was being
 _LABS: Final = "labs".join(__file__[: __file__.rindex("custom_nodes")].rsplit("core", 1))
 """The directory of the library's algorithms and exercises, which are nodes like the user's."""
 
-_STUDENT_PROCESS: Final = f"{_LABS}exercises{_LABS[-1]}student_"
+_STUDENT_PROCESS: Final = f"{_LABS}exercises{_LABS[-1]}isolation{_LABS[-1]}student_"
 """The modules in there that run a student's nodes."""
 
 

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
 from agentflow.introspection.late_annotations import signature_of
-from agentflow.labs.exercises.class_outline import has_callbacks
-from agentflow.labs.exercises.grader_side import SEEDS, Limits
+from agentflow.labs.exercises.isolation.class_outline import has_callbacks
+from agentflow.labs.exercises.isolation.grader_side import SEEDS, Limits
 from agentflow.labs.exercises.nbgrader import source_notebook
 from agentflow.labs.exercises.runner import Grader, Outcome, Test
 from agentflow.labs.exercises.schedules import Counterexample

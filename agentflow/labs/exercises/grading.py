@@ -23,13 +23,13 @@ from agentflow.errors.user_code import is_user_source
 from agentflow.labs.exercises import reference
 from agentflow.labs.exercises.course import get
 from agentflow.labs.exercises.exercise import Exercise, Part, seeds_in
-from agentflow.labs.exercises.grader_side import Stopped, StudentProcess
+from agentflow.labs.exercises.isolation.grader_side import Stopped, StudentProcess
+from agentflow.labs.exercises.isolation.student_files import copy_files, files_in, unpack
+from agentflow.labs.exercises.isolation.student_side import bytecode_of
+from agentflow.labs.exercises.isolation.teacher_code import package_of
 from agentflow.labs.exercises.runner import Grader, Outcome
 from agentflow.labs.exercises.skeletons import imported_by
-from agentflow.labs.exercises.student_files import copy_files, files_in, unpack
-from agentflow.labs.exercises.student_side import bytecode_of
 from agentflow.labs.exercises.submissions import Submission, cells_of, needed_files, submissions
-from agentflow.labs.exercises.teacher_code import package_of
 from agentflow.observe.tables.cell_text import is_formula
 
 if TYPE_CHECKING:

@@ -15,8 +15,8 @@ from typing import Any, Final
 from agentflow.check.properties import Property
 from agentflow.core.record import Record
 from agentflow.errors import Refused
-from agentflow.labs.exercises.mirrors import apply
-from agentflow.labs.exercises.student_clock import with_unwatched_clock
+from agentflow.labs.exercises.isolation.mirrors import apply
+from agentflow.labs.exercises.isolation.student_clock import with_unwatched_clock
 from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.explore import explore
 from agentflow.simulation.simulation import Simulation, world_of

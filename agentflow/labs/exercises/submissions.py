@@ -17,7 +17,7 @@ import msgspec
 
 from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
-from agentflow.labs.exercises.student_files import files_in, is_clutter
+from agentflow.labs.exercises.isolation.student_files import files_in, is_clutter
 from agentflow.user_files.text import decode, syntax_advice
 
 __all__ = ["Submission", "cells_of", "ignored_names", "needed_files", "submissions"]

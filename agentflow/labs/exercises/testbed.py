@@ -16,9 +16,9 @@ import msgspec
 
 from agentflow._util.text import short_repr
 from agentflow.check import Operation, State, check_linearizable, linearizable
-from agentflow.check.models import ANY
+from agentflow.check.histories.models import ANY
 from agentflow.core.record import Record
-from agentflow.labs.exercises.grader_side import Limits
+from agentflow.labs.exercises.isolation.grader_side import Limits
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
 from agentflow.labs.exercises.schedules import Counterexample
 from agentflow.simulation.simulation import Simulation

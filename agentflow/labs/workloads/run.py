@@ -20,7 +20,7 @@ from agentflow.labs.workloads.result import WorkloadResult
 from agentflow.labs.workloads.setup import Setup, prepare
 from agentflow.runtime.nemesis import Fault, Nemesis
 from agentflow.runtime.runaway import Endless
-from agentflow.simulation.script import source_of
+from agentflow.simulation.replaying.script import source_of
 from agentflow.simulation.simulation import Simulation, recorder_of, world_of
 
 STEP_S: Final = 0.1

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from agentflow.check.raft_view import RaftView
+from agentflow.check.masters.raft_view import RaftView
 from agentflow.core.raft.events import CommitAdvanced, Role, RoleChanged, VoteCounted, Voted, VoteIgnored
 from agentflow.core.record import Record
 from agentflow.ids import Index, NodeId, Term

@@ -6,7 +6,7 @@ from collections import Counter
 import msgspec
 import pytest
 
-from agentflow.check.masters_tables import judge_tasks
+from agentflow.check.masters.masters_tables import judge_tasks
 from agentflow.core.control.added_tasks import origin_of
 from agentflow.core.control.commands import (
     CALLS,

@@ -211,8 +211,8 @@ def test_each_notebook_has_rows_and_of_other_files_the_best_counts(tmp_path, mon
 
 
 def test_a_student_with_nothing_to_grade_has_rows_with_the_reason(tmp_path, monkeypatch):
-    monkeypatch.setattr("agentflow.labs.exercises.student_files.BYTES_MAX", 1_000_000)
-    monkeypatch.setattr("agentflow.labs.exercises.student_files.FILES_MAX", 20)
+    monkeypatch.setattr("agentflow.labs.exercises.isolation.student_files.BYTES_MAX", 1_000_000)
+    monkeypatch.setattr("agentflow.labs.exercises.isolation.student_files.FILES_MAX", 20)
     outside = tmp_path / "outside.py"
     encrypted = bytearray(archive({"a.py": "x"}))
     encrypted[encrypted.index(b"PK\x01\x02") + 8] |= 1

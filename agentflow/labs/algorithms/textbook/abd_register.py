@@ -5,7 +5,7 @@ stores a copy at a majority: the new value for a write, and the value just read 
 write-back). A copy is `(timestamp, value)`, and a timestamp is `(number, writer)`.
 """
 
-from agentflow.check.history import Operation
+from agentflow.check.histories.history import Operation
 from agentflow.check.linearizable import check_linearizable
 from agentflow.check.properties import always, eventually
 from agentflow.labs.algorithms.algorithm import MAJORITY, Algorithm, Source
