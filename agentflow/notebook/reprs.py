@@ -43,8 +43,6 @@ from agentflow.notebook.live import session
 from agentflow.notebook.live.agents import agents_still
 from agentflow.notebook.live.locks import LocksSection
 from agentflow.notebook.pictures import details, panel, report
-from agentflow.notebook.pictures import flow as flows
-from agentflow.notebook.pictures import run as runs
 from agentflow.notebook.pictures.masters import role_label
 from agentflow.notebook.pictures.plots import (
     ClusterPlots,
@@ -55,6 +53,8 @@ from agentflow.notebook.pictures.plots import (
     node_picture,
     workflow_picture,
 )
+from agentflow.notebook.pictures.runs import flow as flows
+from agentflow.notebook.pictures.runs import run as runs
 from agentflow.notebook.pictures.theme import MARKS, STATES, WORDS
 from agentflow.notebook.styling import styled
 from agentflow.notebook.terminal import cluster_rich, role_of, run_rich

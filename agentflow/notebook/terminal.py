@@ -13,8 +13,8 @@ from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.runs.run import Run, progress_of
 from agentflow.notebook.html import clean
 from agentflow.notebook.pictures import panel
-from agentflow.notebook.pictures import run as runs
 from agentflow.notebook.pictures.masters import role_label
+from agentflow.notebook.pictures.runs import run as runs
 from agentflow.notebook.pictures.theme import BAR_ORDER, MARKS, STATES, WORDS
 from agentflow.observe.status import ClusterStatus, MasterStatus, RunStatus, published, published_run
 from agentflow.observe.status.failures import failure_lines

@@ -14,7 +14,7 @@ from agentflow.notebook.as_of import as_of_backend
 from agentflow.notebook.html import escape
 from agentflow.notebook.live import session
 from agentflow.notebook.live.feed import is_visible
-from agentflow.notebook.pictures.progress import bar_html
+from agentflow.notebook.pictures.runs.progress import bar_html
 from agentflow.notebook.pictures.theme import BAR_ORDER, themed
 from agentflow.observe.waiting import WaitStatus, progress_text
 from agentflow.observe.waiting.wait_status import spent

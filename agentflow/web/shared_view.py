@@ -15,7 +15,7 @@ from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.notebook.custom_nodes import has_only_custom_nodes
 from agentflow.notebook.live.feed import feed_of
 from agentflow.notebook.live.kinds import KINDS
-from agentflow.notebook.live.run import RunScene
+from agentflow.notebook.live.runs.run import RunScene
 from agentflow.notebook.live.scene import Scene, short
 
 __all__ = ["Browser", "SharedView", "ViewRegistry"]

@@ -20,7 +20,7 @@ from pathlib import Path
 import agentflow as af
 from agentflow.notebook.graph_layout import warm
 from agentflow.notebook.live.feed import feed_of
-from agentflow.notebook.live.run import RunScene
+from agentflow.notebook.live.runs.run import RunScene
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 

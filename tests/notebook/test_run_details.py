@@ -12,10 +12,10 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.cluster.runs.run import progress_of
 from agentflow.introspection.cells import with_cell_names
-from agentflow.notebook.live.run import RunScene
+from agentflow.notebook.live.runs.run import RunScene
+from agentflow.notebook.live.runs.task_table import COLUMNS, ROWS
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
-from agentflow.notebook.live.task_table import COLUMNS, ROWS
 from agentflow.notebook.pictures.theme import FUNCTIONS
 from agentflow.observe.status import run_status
 from agentflow.observe.status.arguments import call_text, value_text

@@ -16,7 +16,7 @@ from agentflow.check.glossary import MEANINGS
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.live.replay import replay
-from agentflow.notebook.live.run_rows import change_runs, group_row, list_members, reason_rows
+from agentflow.notebook.live.runs.run_rows import change_runs, group_row, list_members, reason_rows
 from agentflow.notebook.live.scene import Action, ClusterReading, Scene, number, short, without, word, words
 from agentflow.notebook.pictures.queue_depth import recent, thinned
 from agentflow.observe.status import MasterStatus, RunSummary, WorkerStatus, cut_off

@@ -10,10 +10,10 @@ from agentflow.errors import InvalidConfig
 from agentflow.introspection.cells import is_marimo
 from agentflow.notebook.live import outputs, session
 from agentflow.notebook.live.line import LineScene
-from agentflow.notebook.live.nodes import NodesScene
 from agentflow.notebook.live.panel import PanelScene
-from agentflow.notebook.live.player import PlayerScene
-from agentflow.notebook.live.run import RunScene
+from agentflow.notebook.live.players.nodes import NodesScene
+from agentflow.notebook.live.players.player import PlayerScene
+from agentflow.notebook.live.runs.run import RunScene
 from agentflow.notebook.live.scene import Scene
 from agentflow.notebook.live.tables import TABLES
 from agentflow.simulation.simulation import world_of

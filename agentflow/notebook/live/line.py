@@ -18,7 +18,7 @@ from agentflow.notebook.html import escape
 from agentflow.notebook.live.frontend import text_of
 from agentflow.notebook.live.panel import PanelScene
 from agentflow.notebook.live.scene import Action, ClusterReading, short
-from agentflow.notebook.pictures.progress import bar_html
+from agentflow.notebook.pictures.runs.progress import bar_html
 from agentflow.notebook.pictures.theme import term_class, themed
 from agentflow.observe.status import ClusterStatus, published
 from agentflow.observe.status.work import RunGroup, latest_groups

@@ -24,7 +24,7 @@ from agentflow.notebook.graph_layout import is_warm
 from agentflow.notebook.live import outputs, session
 from agentflow.notebook.live.feed import Feed, feed_of
 from agentflow.notebook.live.frontend import module, style
-from agentflow.notebook.live.opened_run import RunOpener
+from agentflow.notebook.live.runs.opened_run import RunOpener
 from agentflow.notebook.live.scene import Scene
 from agentflow.notebook.live.session import Bundle, is_interactive, shell
 

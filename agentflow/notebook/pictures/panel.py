@@ -7,7 +7,7 @@ from typing import Final
 
 from agentflow._util.text import plural
 from agentflow.notebook.pictures import masters, queue_depth, svg, timeline
-from agentflow.notebook.pictures.progress import bar
+from agentflow.notebook.pictures.runs.progress import bar
 from agentflow.notebook.pictures.theme import term_class
 from agentflow.observe.status import ClusterStatus, MasterStatus, RunSummary, WorkerStatus
 from agentflow.observe.status.statuses import shared_memory_bytes

@@ -28,17 +28,18 @@ from agentflow.notebook.as_of import as_of
 from agentflow.notebook.graph_runs import moment_of, run_of, title_of
 from agentflow.notebook.html import PHONE
 from agentflow.notebook.node_reader import Selector
-from agentflow.notebook.pictures import details, logs, matplotlib_axis
+from agentflow.notebook.pictures import details, logs
 from agentflow.notebook.pictures import film as films
-from agentflow.notebook.pictures import flow as flows
 from agentflow.notebook.pictures import leases as lease_lanes
 from agentflow.notebook.pictures import panel as panels
-from agentflow.notebook.pictures import run as runs
-from agentflow.notebook.pictures import spacetime as diagrams
-from agentflow.notebook.pictures import topology as graphs
+from agentflow.notebook.pictures.messages import spacetime as diagrams
+from agentflow.notebook.pictures.messages import topology as graphs
+from agentflow.notebook.pictures.messages.topology_film import graph_film
+from agentflow.notebook.pictures.on_matplotlib import matplotlib_axis
 from agentflow.notebook.pictures.picture import Film, Picture, sized
+from agentflow.notebook.pictures.runs import flow as flows
+from agentflow.notebook.pictures.runs import run as runs
 from agentflow.notebook.pictures.svg import with_note
-from agentflow.notebook.pictures.topology_film import graph_film
 from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
 from agentflow.observe.status.details import LeaseStatus, leases, mailboxes, waiting_in_cluster
 from agentflow.observe.status.field_selector import MISSING, FieldSelector

@@ -17,9 +17,9 @@ from agentflow.errors import InvalidConfig
 from agentflow.notebook.as_of import as_of
 from agentflow.notebook.html import escape, image, remark, table
 from agentflow.notebook.pictures import panel
-from agentflow.notebook.pictures import run as runs
 from agentflow.notebook.pictures.picture import page
 from agentflow.notebook.pictures.plots import diagram
+from agentflow.notebook.pictures.runs import run as runs
 from agentflow.notebook.pictures.svg import seconds
 from agentflow.notebook.pictures.theme import WORDS
 from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run

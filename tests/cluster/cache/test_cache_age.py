@@ -14,7 +14,7 @@ import agentflow as af
 from agentflow.cluster.runs.run import progress_of
 from agentflow.execution.cache import keys, serving
 from agentflow.execution.task_context.caller_settings import CallerSettings
-from agentflow.notebook.pictures.run import run_svg
+from agentflow.notebook.pictures.runs.run import run_svg
 from agentflow.observe.status import run_status
 
 

@@ -11,7 +11,7 @@ from polling import until, until_collected
 import agentflow as af
 from agentflow.notebook.live import feed as feeds
 from agentflow.notebook.live.cluster import ClusterScene
-from agentflow.notebook.live.run import RunScene
+from agentflow.notebook.live.runs.run import RunScene
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.live.widget import widget_of

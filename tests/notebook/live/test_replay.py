@@ -7,7 +7,7 @@ import re
 import pytest
 
 import agentflow as af
-from agentflow.notebook.live.player import PlayerScene
+from agentflow.notebook.live.players.player import PlayerScene
 from agentflow.notebook.live.replay import GONE, NO_WINNER, replay
 from agentflow.observe.status.election_log import ElectionLog
 

@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agentflow.notebook.pictures import panel, queue_depth, run, svg, theme
+from agentflow.notebook.pictures import panel, queue_depth, svg, theme
+from agentflow.notebook.pictures.runs import run
 from agentflow.observe.status import ClusterStatus, MasterStatus, QueuePoint, Reign, WorkerStatus
 from agentflow.observe.status.milestones import Milestone
 

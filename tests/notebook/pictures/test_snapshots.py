@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from agentflow.notebook import graph_layout
-from agentflow.notebook.pictures import panel, run
+from agentflow.notebook.pictures import panel
+from agentflow.notebook.pictures.runs import run
 
 FOLDER = Path(__file__).parent / "testdata"
 

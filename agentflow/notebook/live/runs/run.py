@@ -1,0 +1,464 @@
+"""The live view of a run: its graph, the attempts on each worker, its failures, and the details of tasks.
+
+Each attempt is sent once, and a view that opens later requests the earlier ones. The final snapshot of a
+finished run is self-contained. The graph is laid out again only when tasks are added.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import groupby
+from typing import Any, ClassVar, Final
+
+import msgspec
+
+from agentflow._util.text import shorten
+from agentflow.backends.started import Started
+from agentflow.cluster.runs.run import cluster_of, progress_of
+from agentflow.core.control.commands import AttemptState
+from agentflow.core.control.runs import AttemptRow, StateCode
+from agentflow.errors import InvalidConfig, NoSuchTask
+from agentflow.notebook.live.runs import task_card
+from agentflow.notebook.live.runs.run_analysis import SHARE, RunAnalysis
+from agentflow.notebook.live.runs.task_graph import RunGraph
+from agentflow.notebook.live.runs.task_table import task_table
+from agentflow.notebook.live.runs.task_values import CardValues
+from agentflow.notebook.live.scene import Action, ClusterReading, Pace, Scene, short, without
+from agentflow.notebook.pictures import svg
+from agentflow.notebook.pictures.runs.functions import OTHER, abridged_names
+from agentflow.notebook.pictures.theme import FUNCTION_INK
+from agentflow.observe.status import AttemptStatus, RunStatus
+from agentflow.observe.status.milestones import Milestone, during
+from agentflow.observe.status.provenance import provenance, read_cache_hits
+from agentflow.observe.status.run_time.timeline import pauses_of, run_clock
+from agentflow.observe.status.runs import finished_attempt, running_attempts
+
+ROWS: Final = 1500
+"""The maximum number of attempts in one snapshot; the rest follow in the next."""
+
+ROWS_AT_END: Final = 20_000
+"""The maximum number of attempts in the final snapshot."""
+
+BUSY_STEPS: Final = 200
+"""The resolution of the intervals that stand for attempts that have not been sent, in steps per run."""
+
+RUNNING: Final = 256
+MARKS: Final = 40
+RELAYOUT_SECS: Final = 2.0
+"""The minimum interval between layouts of a growing graph."""
+
+PROGRESS_SECS: Final = 0.25
+"""The minimum interval between readings of the progress that running tasks report."""
+
+LINE_CHARS: Final = 300
+"""The maximum length of the line of Python that the footer shows."""
+
+
+class RunReading(msgspec.Struct):
+    """The state of a run, read in one iteration of the loop."""
+
+    now: float
+    states: bytes
+    rows: list[AttemptRow]
+    running: list[AttemptStatus]
+    submitted: float
+    finished: float | None
+    done: bool
+    known: bool = True
+    cached: bytes = b""
+
+
+class RunScene(Scene):
+    """The scene of a run."""
+
+    module: ClassVar[str] = "run.js"
+    label: ClassVar[str] = "run"
+    variable: ClassVar[str] = "run"
+
+    def __init__(self, subject: Any) -> None:
+        super().__init__(subject)
+        self._analysis = RunAnalysis()
+        self._rows: list[list[Any]] = []
+        self._busy: list[tuple[int, float, float]] = []
+        self._workers: dict[str, int] = {}
+        self._layout_size: int | None = None
+        self._layout_pace = Pace(self.share, RELAYOUT_SECS)
+        self._progress_pace = Pace(SHARE, PROGRESS_SECS)
+        self._graph = RunGraph((), ())
+        self._begun = False
+        self._resend = False
+        self._seen: RunReading | None = None
+        self._reopened_tasks = 0
+        self._values = CardValues()
+        self._context = contextvars.copy_context()
+        """Makes the warnings of a retry appear under the cell that opened the view. A click belongs to no cell."""
+
+    @property
+    def cluster(self) -> Any:
+        """The cluster it runs on."""
+        run = self.subject
+        return None if run is None else cluster_of(run)
+
+    @property
+    def ended(self) -> bool:
+        """Whether every task has finished."""
+        run = self.subject
+        return run is None or run.done
+
+    @property
+    def version(self) -> int:
+        """Twice the number of updates that the run has received, plus one if more are expected."""
+        run = self.subject
+        return -1 if run is None else 2 * progress_of(run).version + (not run.done)
+
+    # --- names and graph ----------------------------------------------------------------------------------
+
+    def resend_fixed(self) -> None:
+        """Send the task names and the graph again."""
+        self._resend = True
+
+    def fixed(self, reading: ClusterReading) -> dict[str, Any] | None:
+        """Return the task names and the graph. The names go first, because laying out a large graph is slow."""
+        run = self.subject
+        if not self._begun and not run.done:
+            self._begun = True
+            with Pace(self.share).spending(reading):
+                return self._names(run)
+        if self._layout_size != len(progress_of(run).ids) and (run.done or self._layout_pace.is_due):
+            with self._layout_pace.spending(reading):
+                self._layout_size = len(progress_of(run).ids)
+                self._analysis.needs = needs = self._read_needs(run)
+                self._analysis.name_functions(progress_of(run))
+                self._graph = RunGraph(run.tasks[: len(needs)], needs, self._analysis.functions)
+                return self._names(run)
+        if self._resend:
+            self._resend = False
+            return self._names(run)
+        return None
+
+    def _names(self, run: Any) -> dict[str, Any]:
+        analysis = self._analysis
+        analysis.name_functions(progress_of(run))
+        return {
+            "id": run.id,
+            "name": short(run.flow.name),
+            "ids": folded([short(task) for task in run.tasks]),
+            "abridged": abridged_names(run.tasks),
+            "functions": list(map(short, analysis.numbers)),
+            "other": OTHER,
+            "function_of": lengths(map(analysis.numbers.__getitem__, analysis.functions)),
+            "ink": FUNCTION_INK,
+            "graph": None if self._layout_size is None else self._graph.drawn,
+        }
+
+    def _read_needs(self, run: Any) -> list[tuple[int, ...]]:
+        def look() -> list[tuple[int, ...]] | None:
+            tables = cluster_of(run).plane().runs.get(run.id)
+            return None if tables is None else [tuple(each) for each in tables.dependencies]
+
+        found: list[tuple[int, ...]] | None = cluster_of(run).read(look)
+        if found is not None:
+            return found[: len(run.tasks)] + [()] * max(0, len(run.tasks) - len(found))
+        ids, needs, _ = run.flow.parts()
+        position = {task: i for i, task in enumerate(run.tasks)}
+        by_id = dict(zip(ids, needs, strict=False))
+        return [
+            tuple(position[need] for need in by_id.get(task, ()) if need in position) for task in run.tasks
+        ]
+
+    # --- snapshots --------------------------------------------------------------------------------------------
+
+    def _look(self, run: Any, reading: ClusterReading) -> RunReading:
+        cluster = cluster_of(run)
+        seen_so_far = len(self._analysis.finished)
+        telemetry = progress_of(run).backend.telemetry()
+        if self._progress_pace.is_due:
+            with self._progress_pace.spending(reading):
+                telemetry.refresh_output()
+
+        def look() -> RunReading | None:
+            plane = cluster.plane()
+            tables = plane.runs.get(run.id)
+            if tables is None:
+                return None
+            if len(tables.reopened) != self._reopened_tasks:
+                self._reopened_tasks, self._analysis.pauses = len(tables.reopened), pauses_of(tables)
+            rows, may_have_cached = tables.history[seen_so_far:], self._seen is None or 1 in self._seen.cached
+            finished = tables.finished_at if tables.finished_at >= 0 else None
+            started = Started(plane, telemetry.unstarted())
+            return RunReading(
+                cluster.now,
+                started.states(tables),
+                rows,
+                running_attempts(started, tables, telemetry),
+                tables.submitted_at,
+                finished,
+                tables.done,
+                cached=tables.cached() if may_have_cached or any(row.is_cached for row in rows) else b"",
+            )
+
+        found: RunReading | None = cluster.read(look)
+        if found is None:
+            # The masters have released the run. The times that this view saw earlier remain valid.
+            seen = self._seen
+            begun, end = (0.0, None) if seen is None else (seen.submitted, seen.finished or seen.now)
+            return RunReading(
+                cluster.now, bytes(progress_of(run).states), [], [], begun, end, run.done, known=False
+            )
+        self._seen = found
+        if run.done and not found.done:
+            found.states = bytes(progress_of(run).states)
+        return found
+
+    def snapshot(self, reading: ClusterReading) -> dict[str, Any]:
+        """Return the current state of the run."""
+        run, analysis = self.subject, self._analysis
+        is_done = run.done
+        seen = self._look(run, reading)
+        begun = seen.submitted
+        known = len(analysis.finished)
+        analysis.finished += [finished_attempt(row, reading.tail.milestones) for row in seen.rows]
+        analysis.running = seen.running
+        sent = len(self._rows)
+        unsent = analysis.finished[sent : ROWS_AT_END if seen.done else sent + ROWS]
+        self._rows += [self._row(each, begun) for each in unsent]
+        self._note_busy(analysis.finished[max(known, len(self._rows)) :], begun)
+        first = 0 if is_done else sent
+        running = [self._running_row(each, begun) for each in seen.running[:RUNNING]]
+        counts = [seen.states.count(state) for state in StateCode]
+        if 1 in seen.cached:
+            read_cache_hits(progress_of(run))
+        status = RunStatus(
+            run.id,
+            run.flow.name,
+            seen.now,
+            states=seen.states,
+            cached=seen.cached,
+            submitted=begun,
+            finished=seen.finished,
+            done=is_done,
+            pauses=self._analysis.pauses,
+        )
+        remark = provenance(progress_of(run))
+        summary = analysis.summary(progress_of(run), reading, status)
+        return {
+            "now": round(status.elapsed, 5),
+            "states": lengths(seen.states),
+            **({"cached": lengths(seen.cached)} if 1 in seen.cached else {}),
+            **({"provenance": remark} if remark else {}),
+            "counts": counts,
+            "from": first,
+            "rows": self._rows[first:],
+            "busy": self._busy,
+            "attempts": len(analysis.finished),
+            "running": running,
+            "partial": round(sum(each.progress or 0.0 for each in seen.running), 4),
+            "marks": self._marks(reading, begun, seen),
+            "workers": list(self._workers),
+            **summary,
+            "causes": summary["causes"] if self.shows_values else _without_calls(summary["causes"]),
+            "failed": counts[StateCode.FAILED],
+            "done": is_done,
+            "known": seen.known,
+            "closed": reading.cluster.closed,
+            "timed": self._seen is not None,
+            "leader": reading.cluster.leader is not None,
+        }
+
+    def essentials(self, data: Mapping[str, Any]) -> Any:
+        """Leave out the durations, which grow while a task runs."""
+        return without(
+            data, "now", "critical", "critical_s", "legend", "times", "total_s", "marks", "verdict", "idle"
+        )
+
+    def _note_busy(self, unsent: Sequence[AttemptStatus], begun: float) -> None:
+        """Merge new attempts that do not fit into this snapshot into (worker row, start, end), in milliseconds.
+
+        Without these intervals, the workers of a fast run would look idle until their attempts have been sent.
+        """
+        if len(self._rows) == len(self._analysis.finished):
+            self._busy = []
+        if not unsent:
+            return
+        rows = (self._row(each, begun) for each in unsent)
+        found = sorted(
+            [*self._busy, *((worker, start, start + length) for _, worker, start, length, *_ in rows)]
+        )
+        gap = max(end for *_, end in found) / BUSY_STEPS
+        self._busy = merged = [found[0]]
+        for worker, start, end in found:
+            last_worker, since, until = merged[-1]
+            if worker == last_worker and start <= until + gap:
+                merged[-1] = (worker, since, max(until, end))
+            else:
+                merged.append((worker, start, end))
+
+    def _row(self, each: AttemptStatus, begun: float) -> list[Any]:
+        """Encode a finished attempt as [task, worker row, start, length, state, number], in milliseconds."""
+        # Round the end points, not the length, so that consecutive attempts in a slot cannot overlap.
+        first, last = (max(0.0, self._axis_ms(at, begun)) for at in (each.started, each.finished or 0.0))
+        length = round(max(0.0, last - first), 2)
+        return [
+            each.task,
+            self._worker(each.worker),
+            first,
+            length,
+            int(AttemptState[each.state]),
+            each.number,
+        ]
+
+    def _running_row(self, each: AttemptStatus, begun: float) -> list[Any]:
+        """Encode a running attempt as [task, worker row, start, number, progress]."""
+        start = self._axis_ms(each.started, begun)
+        return [
+            each.task,
+            self._worker(each.worker),
+            start,
+            each.number,
+            each.progress and round(each.progress, 4),
+        ]
+
+    def _marks(self, reading: ClusterReading, begun: float, seen: RunReading) -> list[list[Any]]:
+        """Encode the cluster's milestones during the run as [time, kind, label, worker row, end]."""
+        if self._seen is None:
+            return []
+        end = seen.now if seen.finished is None else seen.finished
+        return [
+            [
+                round(self._axis_ms(each.time, begun)),
+                each.kind,
+                _milestone_label(each, end),
+                self._workers.get(short(each.node), -1),
+                None if each.ended is None else round(self._axis_ms(each.ended, begun)),
+            ]
+            for each in during(reading.tail.milestones, begun, end)[-MARKS:]
+        ]
+
+    def _axis_ms(self, at: float, begun: float) -> float:
+        """Return the place of a time on the timeline, which leaves out the pauses before retries."""
+        return round((run_clock(at, self._analysis.pauses) - begun) * 1000, 2)
+
+    def _worker(self, name: str) -> int:
+        return self._workers.setdefault(short(name), len(self._workers))
+
+    def history(self) -> list[dict[str, Any]]:
+        """Return every attempt sent so far, in chunks."""
+        return [{"from": at, "rows": self._rows[at : at + ROWS]} for at in range(0, len(self._rows), ROWS)]
+
+    # --- commands -------------------------------------------------------------------------------------------------
+
+    def action(self, name: str, given: Mapping[str, Any]) -> Action:
+        """Explain a task, read its output, list the tasks, or cancel or retry the run."""
+        run = self.subject
+        variable = self.variable_name
+        if name == "cancel":
+            return Action(f"{variable}.cancel()", run.cancel)
+        if name == "retry":
+            tasks = _with_skipped(run, _position(run, given)) if "task" in given else None
+            line = f"{variable}.retry({'' if tasks is None else f'tasks={tasks!r}'})"
+            return Action(
+                shorten(line, LINE_CHARS, keep_end=True),
+                lambda: self._context.copy().run(run.retry, tasks=tasks),
+            )
+        if name == "related":
+            selected = _position(run, given)
+            return Action(f"{variable}.graph()", lambda: self._graph.related(selected), changes=False)
+        if name == "tasks":
+            return Action(f"{variable}.frames.tasks()", lambda: self._task_table(run, given), changes=False)
+        if name == "output":
+            task = _position(run, given)
+            return Action(f"{variable}.frames.attempts()", lambda: task_card.output(run, task), changes=False)
+        if name == "values":
+            task = _position(run, given)
+            line = f"{variable}.result({run.tasks[task]!r})"
+            return Action(
+                line,
+                lambda: self._values.read(progress_of(run), task, is_allowed=self.shows_values),
+                changes=False,
+            )
+        if name != "explain":
+            raise InvalidConfig(f"the view of a run has no action {name!r}", field="do")
+        at, needs = _position(run, given), self._analysis.needs
+        return Action(
+            f"{variable}.explain({run.tasks[at]!r})",
+            lambda: task_card.explanation(run, at, needs[at] if at < len(needs) else ()),
+            changes=False,
+        )
+
+    def _task_table(self, run: Any, given: Mapping[str, Any]) -> dict[str, Any]:
+        seen, progress = self._seen, progress_of(run)
+        states = bytes(progress.states) if seen is None or run.done else seen.states
+        span = (0.0, 0.0) if seen is None else (seen.submitted, seen.now)
+        box = self._graph.box_of(_position(run, given)) if "task" in given else None
+        return task_table(progress.ids, states, self._analysis, span, given, box)
+
+
+def _position(run: Any, given: Mapping[str, Any]) -> int:
+    """Return the task that an action names."""
+    at = given.get("task")
+    if not isinstance(at, int) or isinstance(at, bool) or not 0 <= at < len(progress_of(run).ids):
+        raise NoSuchTask(f"{run.id} has no task number {at!r}", task=str(at))
+    return at
+
+
+def _without_calls(causes: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Remove the arguments from the examples of failures."""
+    return [{**each, "examples": [[task, "", text] for task, _, text in each["examples"]]} for each in causes]
+
+
+def _with_skipped(run: Any, at: int) -> list[str]:
+    """Return the ids of a failed task and of the tasks that were skipped because of it."""
+    progress = progress_of(run)
+    skipped = sorted(task for task, root in list(progress.roots.items()) if root == at)
+    return [progress.ids[task] for task in (at, *skipped)]
+
+
+def _milestone_label(each: Milestone, end: float) -> str:
+    if each.kind != "leaderless":
+        return each.sentence
+    return f"no leader for {svg.seconds((end if each.ended is None else each.ended) - each.time)}"
+
+
+ATTEMPT_STATES: Final = tuple(state.name for state in AttemptState)
+"""The attempt states by code. `task.js` has the same list."""
+
+# --- compact encodings --------------------------------------------------------------------------------------
+
+
+def lengths(values: Iterable[int]) -> list[int]:
+    """Run-length encode numbers as a flat list of (value, length) pairs.
+
+    Examples
+    --------
+    >>> lengths(bytes([3, 3, 3, 2]))
+    [3, 3, 2, 1]
+    """
+    return [each for value, same in groupby(values) for each in (value, len(list(same)))]
+
+
+_ITEM: Final = re.compile(r"^(.*)\[(0|[1-9]\d{0,8})\]$", re.DOTALL)
+
+
+def folded(names: Sequence[str]) -> list[str | list[Any]]:
+    """Encode consecutive items of a map as one entry: [name, first index, count].
+
+    Examples
+    --------
+    >>> folded(["load", "clean[0]", "clean[1]", "clean[2]", "report"])
+    ['load', ['clean', 0, 3], 'report']
+    """
+    found: list[str | list[Any]] = []
+    for name in names:
+        item = _ITEM.match(name)
+        if item is None:
+            found.append(name)
+            continue
+        stem, number = item[1], int(item[2])
+        last = found[-1] if found else None
+        if isinstance(last, list) and last[0] == stem and last[1] + last[2] == number:
+            last[2] += 1
+        else:
+            found.append([stem, number, 1])
+    return found
