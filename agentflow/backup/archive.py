@@ -27,7 +27,7 @@ from agentflow.core.control.snapshot import load, save
 from agentflow.core.nodes.messages import growth_of
 from agentflow.errors import InvalidConfig
 from agentflow.objects import Key
-from agentflow.remote.home import HomeSettings
+from agentflow.remote.homes.home import HomeSettings
 
 __all__ = [
     "Backup",

@@ -19,7 +19,7 @@ from agentflow.backup.tables import Survivors, read_disks
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId
 from agentflow.observe.explaining.findings import some
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 
 __all__ = ["disks_at", "recover", "survivors_of"]
 

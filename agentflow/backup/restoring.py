@@ -25,7 +25,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.execution.submission.shared_values import remote_values
 from agentflow.ids import NodeId
 from agentflow.objects import Key
-from agentflow.remote.home import FORMAT, SETTINGS, Home, new_cluster_id
+from agentflow.remote.homes.home import FORMAT, SETTINGS, Home, new_cluster_id
 from agentflow.remote.values import MARKER, home_values, ignore_values_in_git
 from agentflow.transport.certificates import check_name
 

@@ -32,8 +32,8 @@ from agentflow.ids import RunId
 from agentflow.objects.folder_writes import check_folder
 from agentflow.objects.url_files import missing_folder
 from agentflow.observe.explaining.findings import some
-from agentflow.remote.home import Home
-from agentflow.remote.home_site import USER
+from agentflow.remote.homes.home import Home
+from agentflow.remote.homes.home_site import USER
 from agentflow.remote.values import MARKER, OBJECTS, home_values
 from agentflow.transport.tcp import Address, Credentials, Role
 from agentflow.transport.tcp.first_contact import credentials_for, find_masters

@@ -18,8 +18,8 @@ from agentflow.cli.stop import open_home
 from agentflow.core.control.plane import Plane
 from agentflow.errors import InvalidConfig
 from agentflow.observe.explaining.findings import some
-from agentflow.remote.home import Home
-from agentflow.remote.run_variables import VARIABLES
+from agentflow.remote.homes.home import Home
+from agentflow.remote.homes.run_variables import VARIABLES
 from agentflow.transport.tcp.addresses import read_addresses
 
 __all__ = ["run_backup", "run_recover", "run_restore"]

@@ -20,7 +20,7 @@ from agentflow.cluster.api import backend_of
 from agentflow.cluster.cluster import Cluster, observe_home, reach
 from agentflow.core.control.runs import StateCode
 from agentflow.observe.status import ClusterStatus, cluster_status
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 
 __all__ = ["run_metrics", "run_runs", "run_status", "run_watch"]
 

@@ -22,8 +22,8 @@ from agentflow.ids import NodeId
 from agentflow.objects.memory_limit import bytes_in
 from agentflow.observe.status import cluster_status
 from agentflow.remote.backend import RemoteBackend
-from agentflow.remote.home import FORMAT, Home
-from agentflow.remote.home_clients import open_clients
+from agentflow.remote.homes.home import FORMAT, Home
+from agentflow.remote.homes.home_clients import open_clients
 from agentflow.runtime.wait import wait_until
 from agentflow.storage.sqlite import SqliteDisk
 

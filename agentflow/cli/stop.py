@@ -13,8 +13,8 @@ from typing import Final
 from agentflow.cli.output import TextConsole
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.remote.home import Home
-from agentflow.remote.node_lock import Signal
+from agentflow.remote.homes.home import Home
+from agentflow.remote.homes.node_lock import Signal
 
 __all__ = ["not_running_message", "open_home", "run_stop", "running_nodes"]
 

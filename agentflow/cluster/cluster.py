@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from agentflow.cluster.integrations.as_executor import ClusterExecutor
     from agentflow.cluster.schedule import Schedule
     from agentflow.remote.backend import RemoteBackend
-    from agentflow.remote.home import Home
+    from agentflow.remote.homes.home import Home
 
 __all__ = ["Cluster", "LeftRunning", "close_all", "connect", "observe_home", "open_clusters", "reach"]
 
@@ -801,7 +801,7 @@ def reach(masters: str, tls: str | os.PathLike[str]) -> Cluster:
 
 def observe_home(folder: str | os.PathLike[str], *, starts_masters: bool = False) -> Cluster:
     """Open a home as it is, without starting the nodes that are down; or start only its masters."""
-    from agentflow.remote.home_site import ObservedFolder
+    from agentflow.remote.homes.home_site import ObservedFolder
 
     return Cluster(home=ObservedFolder(folder, starts_masters))
 
@@ -809,7 +809,7 @@ def observe_home(folder: str | os.PathLike[str], *, starts_masters: bool = False
 def _open_remote(location: Any, linger_secs: float | None, settings: dict[str, Any]) -> RemoteBackend:
     """Connect to the nodes at a location: the folder of a home, or the `Contact` that `connect` passes as `home=`."""
     from agentflow.remote.connected_site import Contact, open_connection
-    from agentflow.remote.home_site import open_home
+    from agentflow.remote.homes.home_site import open_home
 
     if isinstance(location, Contact):
         return open_connection(

@@ -113,7 +113,7 @@ def _reuse_or_replace(
     ):
         if _are_equal(_arguments.get(identity), arguments):
             if hasattr(existing, "home"):
-                from agentflow.remote.home_settings import check_fixed, given_arguments
+                from agentflow.remote.homes.home_settings import check_fixed, given_arguments
 
                 # A number equals the default that the first call used, but the home may have another.
                 check_fixed(existing.home, existing.home.settings(), given_arguments(arguments))

@@ -122,7 +122,7 @@ def open_cluster(address: ClusterAddress) -> Any:
 
         return connect(address.masters, tls=address.tls)
     from agentflow.cluster.cluster import Cluster
-    from agentflow.remote.home import Home
+    from agentflow.remote.homes.home import Home
 
     Home(address.home).settings()  # raises if there is no home, which must not be created here
     return Cluster(home=address.home)

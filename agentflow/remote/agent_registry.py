@@ -26,7 +26,7 @@ from agentflow._util.system.portable_files import (
 )
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.remote.home import CLIENT_FILE, Home
+from agentflow.remote.homes.home import CLIENT_FILE, Home
 from agentflow.transport.tcp import Address
 
 __all__ = ["AgentRegistry", "NoRegistry"]

@@ -26,7 +26,7 @@ from agentflow.objects import ObjectStore
 from agentflow.observe.explaining import Machines
 from agentflow.remote.agent_bus import ProcessBus
 from agentflow.remote.followed_history import FollowedHistory
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors, ask
 from agentflow.remote.nodes import ProcessDeployment, ProcessHost, RemoteNodes

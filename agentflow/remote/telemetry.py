@@ -12,7 +12,7 @@ from agentflow.execution.telemetry.losses import Losses
 from agentflow.execution.telemetry.stacks import ANSWER_SECS, NO_ANSWER, Stack
 from agentflow.execution.telemetry.usage import Usage
 from agentflow.ids import AttemptId, NodeId, RunId
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 from agentflow.remote.mirrors import Mirrors
 from agentflow.remote.operations import StackReport, StackRequest
 from agentflow.task_output.live_output import LiveOutput, OutputBoard

@@ -29,7 +29,7 @@ from agentflow.objects.scratch import Scratch
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.objects.shared_memory import version_of
 from agentflow.objects.url_files import missing_folder
-from agentflow.remote.home import SETTINGS, VALUE_FILES, Home, HomeSettings
+from agentflow.remote.homes.home import SETTINGS, VALUE_FILES, Home, HomeSettings
 
 __all__ = [
     "ADDRESS",

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 
 from agentflow._util.system.janitor import carry_mark
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 
 # Windows cannot fork, and on macOS system libraries may crash in a forked process.
 if sys.platform == "linux":

@@ -14,9 +14,9 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig, NoSuchNode
 from agentflow.ids import NodeId
-from agentflow.remote import node_lock
-from agentflow.remote.home import Home, HomeSettings, NodeFile
-from agentflow.remote.home_settings import spec_of
+from agentflow.remote.homes import node_lock
+from agentflow.remote.homes.home import Home, HomeSettings, NodeFile
+from agentflow.remote.homes.home_settings import spec_of
 from agentflow.remote.values import home_locks, home_values
 from agentflow.runtime import busy_polling
 from agentflow.server.lifecycle import log_to_stderr, run_until_ended

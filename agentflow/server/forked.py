@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from agentflow.ids import NodeId
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 from agentflow.server.at_home import run_node
 from agentflow.server.restarts import Backoff, await_restart, cause_of, claim
 

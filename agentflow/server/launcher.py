@@ -26,7 +26,7 @@ from agentflow.ids import AttemptId, NodeId
 from agentflow.monitoring.traces import begin_traces
 from agentflow.objects.files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 from agentflow.remote.values import home_values
 from agentflow.runtime.ports import ReportEnds
 from agentflow.server.guest_process import GuestProcess

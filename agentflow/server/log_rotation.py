@@ -13,7 +13,7 @@ from typing import Final
 
 from agentflow._util.system.portable_files import open_descriptor
 from agentflow.ids import NodeId
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 
 __all__ = ["rotate_log"]
 

@@ -29,8 +29,8 @@ from agentflow.execution.worker.launcher import Activity
 from agentflow.executors.variables import working_folder
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects.shared_files import SharedFiles
-from agentflow.remote.home import Home
-from agentflow.remote.run_variables import read_variables
+from agentflow.remote.homes.home import Home
+from agentflow.remote.homes.run_variables import read_variables
 from agentflow.runtime.ports import ReportEnds
 from agentflow.serialization.versions import python_here
 from agentflow.server.guest_process import GuestProcess

@@ -11,8 +11,8 @@ from typing import Final
 
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId
-from agentflow.remote import node_lock
-from agentflow.remote.home import Home
+from agentflow.remote.homes import node_lock
+from agentflow.remote.homes.home import Home
 
 __all__ = ["Backoff", "await_restart", "cause_of", "claim", "is_wanted"]
 

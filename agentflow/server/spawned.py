@@ -18,7 +18,7 @@ from typing import Final, NoReturn
 from agentflow._util.system.janitor import start_detached
 from agentflow._util.system.portable_files import open_descriptor
 from agentflow.ids import NodeId
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 from agentflow.server.restarts import Backoff, await_restart, cause_of, claim
 
 __all__ = ["start_nodes"]

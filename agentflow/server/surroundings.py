@@ -18,7 +18,7 @@ from collections.abc import Mapping
 
 from agentflow._util.system.packages import Packages, installed_packages, packages_in_use
 from agentflow.executors.variables import apply_changes, changes_between
-from agentflow.remote.run_variables import lasting_digest, own_variables
+from agentflow.remote.homes.run_variables import lasting_digest, own_variables
 
 __all__ = ["Occupancy", "Surroundings", "move_into"]
 

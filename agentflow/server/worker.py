@@ -24,7 +24,7 @@ from agentflow.ids import AttemptId, NodeId
 from agentflow.locks.tally import LockTally
 from agentflow.objects.files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 from agentflow.remote.operations import NodeReport, StackReport, StatusRequest, WorkerReport
 from agentflow.server.launcher import worker_launcher
 from agentflow.server.node import NodeProcess, NodeSettings

@@ -6,7 +6,7 @@ import pytest
 from polling import until
 
 import agentflow as af
-from agentflow.remote import home_site
+from agentflow.remote.homes import home_site
 from agentflow.remote.relayed_bus import RelayedBus
 
 

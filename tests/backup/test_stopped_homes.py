@@ -22,7 +22,7 @@ from agentflow.core.nodes.standing import Standing
 from agentflow.core.raft import Entry, HardState, Write
 from agentflow.errors import InvalidConfig, NoQuorum, Refused
 from agentflow.objects.shared_files import SharedFiles
-from agentflow.remote.home import FORMAT, Home, HomeSettings
+from agentflow.remote.homes.home import FORMAT, Home, HomeSettings
 from agentflow.remote.values import home_values, open_place
 from agentflow.storage.sqlite import SqliteDisk
 

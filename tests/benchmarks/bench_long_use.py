@@ -23,7 +23,7 @@ from pathlib import Path
 import psutil
 
 import agentflow as af
-from agentflow.remote.node_lock import holder
+from agentflow.remote.homes.node_lock import holder
 
 PLACES = ("threads", "processes", "home")
 

@@ -16,8 +16,8 @@ import agentflow as af
 from agentflow.cli.operate import run_metrics, run_runs, run_status
 from agentflow.cli.stop import run_stop
 from agentflow.errors import InvalidConfig
-from agentflow.remote import home_site, node_lock
-from agentflow.remote.home import Home, NodeFile
+from agentflow.remote.homes import home_site, node_lock
+from agentflow.remote.homes.home import Home, NodeFile
 
 
 def test_commands_show_and_end_a_cluster_at_a_home_and_never_start_it(tmp_path, capsys):

@@ -17,7 +17,7 @@ from process_load import Load
 from process_machine import LENGTH, VARIABLE, Machine
 
 import agentflow as af
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 from agentflow.transport.certificates import issue
 
 LATE_S = 0.015

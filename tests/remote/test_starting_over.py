@@ -9,7 +9,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow.remote.home import FORMAT, Home, HomeSettings
+from agentflow.remote.homes.home import FORMAT, Home, HomeSettings
 from agentflow.remote.values import home_values
 
 

@@ -15,8 +15,8 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.cli.stop import run_stop
-from agentflow.remote.home import Home
-from agentflow.remote.node_lock import holder
+from agentflow.remote.homes.home import Home
+from agentflow.remote.homes.node_lock import holder
 from agentflow.server.restarts import PAUSE_SECS_MAX, Backoff, await_restart, is_wanted
 
 

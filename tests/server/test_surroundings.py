@@ -24,7 +24,7 @@ from agentflow._util.system.packages import Release
 from agentflow.backup.restoring import restore_home
 from agentflow.backup.taking import back_up_home
 from agentflow.execution.processes.run_code import code_in, unpack_code
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 from agentflow.server.surroundings import Occupancy, Surroundings
 
 PROGRAM = """

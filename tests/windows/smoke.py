@@ -19,7 +19,7 @@ import psutil
 
 import agentflow as af
 from agentflow.cli.commands import app
-from agentflow.remote import node_lock
+from agentflow.remote.homes import node_lock
 
 SOON = 180.0
 LARGE = 2_100_000

@@ -17,7 +17,7 @@ from agentflow.core.control.runs import RunState
 from agentflow.ids import CLIENT, RunId
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.backend import RemoteBackend
-from agentflow.remote.home_clients import AttachedRuns, open_clients
+from agentflow.remote.homes.home_clients import AttachedRuns, open_clients
 
 __all__ = ["Pruner"]
 

@@ -45,7 +45,7 @@ from agentflow.objects.base import Key, ObjectStore
 from agentflow.objects.sizes import size_bytes
 
 if TYPE_CHECKING:
-    from agentflow.remote.home_clients import AttachedRuns
+    from agentflow.remote.homes.home_clients import AttachedRuns
 
 __all__ = [
     "KEPT_BYTES",

@@ -34,7 +34,7 @@ from agentflow.introspection.cells import program_path
 from agentflow.objects import ObjectStore
 from agentflow.observe.tables.rows import Source
 from agentflow.remote.backend import RemoteBackend
-from agentflow.remote.home_clients import AttachedRuns
+from agentflow.remote.homes.home_clients import AttachedRuns
 from agentflow.runtime.wait import wait_until
 
 __all__ = ["SharedRunManager", "read_run"]

@@ -44,7 +44,7 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
     folder : str
         Its working folder; empty if that was deleted.
     variables : str
-        The name under which its environment variables are stored; see `remote.run_variables`.
+        The name under which its environment variables are stored; see `remote.homes.run_variables`.
     executable, prefix : str
         Its interpreter and environment, as in `sys`.
     packages : dict

@@ -14,7 +14,7 @@ from polling import SOON, until
 
 from agentflow.execution.cache import folder
 from agentflow.execution.cache.observing import folder_watch, inotify
-from agentflow.remote import home
+from agentflow.remote.homes import home
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports which files are opened")
 

@@ -9,7 +9,7 @@ import psutil
 import pytest
 
 import agentflow as af
-from agentflow.remote import node_lock
+from agentflow.remote.homes import node_lock
 
 pytestmark = pytest.mark.skipif(
     sys.platform != "linux", reason="limits of other processes are set with prlimit"

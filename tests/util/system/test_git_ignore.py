@@ -17,7 +17,7 @@ from agentflow.backup.restoring import restore_home, restore_machines
 from agentflow.backup.taking import back_up_home
 from agentflow.objects.files import FileStore
 from agentflow.objects.scratch import Scratch
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 from agentflow.transport.certificate_folder import CertificateFolder
 
 pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")

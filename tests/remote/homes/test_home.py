@@ -10,9 +10,9 @@ import pytest
 
 import agentflow as af
 from agentflow.objects import folder_writes
-from agentflow.remote import home as homes
-from agentflow.remote.home import Home, NodeFile
-from agentflow.remote.home_repair import certify
+from agentflow.remote.homes import home as homes
+from agentflow.remote.homes.home import Home, NodeFile
+from agentflow.remote.homes.home_repair import certify
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp import Credentials
 

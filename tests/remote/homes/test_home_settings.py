@@ -10,8 +10,8 @@ import pytest
 
 import agentflow as af
 from agentflow.backends.worker_spec import MAX_TASKS, WORKERS
-from agentflow.remote.home import Home
-from agentflow.remote.home_settings import changed_settings, new_settings
+from agentflow.remote.homes.home import Home
+from agentflow.remote.homes.home_settings import changed_settings, new_settings
 
 USUAL = {
     "masters": 3,

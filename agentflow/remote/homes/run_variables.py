@@ -24,8 +24,8 @@ from agentflow.errors import Refused
 from agentflow.execution.processes.run_code import code_in, unpack_code
 from agentflow.executors.variables import variables_here
 from agentflow.objects.folder_writes import write_failed, write_file
-from agentflow.remote.home import CLIENT_FILE, Home
-from agentflow.remote.home_clients import open_clients
+from agentflow.remote.homes.home import CLIENT_FILE, Home
+from agentflow.remote.homes.home_clients import open_clients
 
 __all__ = [
     "VARIABLES",

@@ -7,9 +7,9 @@ import sys
 import pytest
 
 import agentflow as af
-from agentflow.remote.home import Home
-from agentflow.remote.home_repair import certify, repair_settings
-from agentflow.remote.home_settings import new_settings
+from agentflow.remote.homes.home import Home
+from agentflow.remote.homes.home_repair import certify, repair_settings
+from agentflow.remote.homes.home_settings import new_settings
 from agentflow.transport.certificate_folder import CertificateFolder, holder_of
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp import Credentials

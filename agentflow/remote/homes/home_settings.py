@@ -23,7 +23,7 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
 from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.remote.defaults import HEALTH, raft_config
-from agentflow.remote.home import FORMAT, HomeSettings, WorkerSettings, new_cluster_id
+from agentflow.remote.homes.home import FORMAT, HomeSettings, WorkerSettings, new_cluster_id
 
 __all__ = ["changed_settings", "check_fixed", "given_arguments", "new_settings", "settings_of", "spec_of"]
 

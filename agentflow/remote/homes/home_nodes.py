@@ -29,12 +29,12 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
 from agentflow.executors.variables import variables_here
 from agentflow.ids import NodeId
-from agentflow.remote.home import Home, HomeSettings
-from agentflow.remote.home_repair import certify
-from agentflow.remote.home_settings import settings_of, spec_of
+from agentflow.remote.homes.home import Home, HomeSettings
+from agentflow.remote.homes.home_repair import certify
+from agentflow.remote.homes.home_settings import settings_of, spec_of
+from agentflow.remote.homes.node_lock import Signal
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors
-from agentflow.remote.node_lock import Signal
 from agentflow.remote.nodes import ProcessDeployment, ProcessHost, RemoteNodes
 from agentflow.remote.resources import is_out_of_files
 from agentflow.runtime.ports import Disk

@@ -28,13 +28,13 @@ from agentflow.observe.explaining.findings import some
 from agentflow.remote.agent_bus import ProcessBus
 from agentflow.remote.agent_registry import AgentRegistry
 from agentflow.remote.backend import RemoteBackend, Site, check_executor
-from agentflow.remote.home import Home, HomeSettings
-from agentflow.remote.home_clients import registered
-from agentflow.remote.home_nodes import HomeDeployment, HomeNodes
-from agentflow.remote.home_repair import certify, repair_settings
-from agentflow.remote.home_settings import changed_settings, given_arguments, new_settings
+from agentflow.remote.homes.home import Home, HomeSettings
+from agentflow.remote.homes.home_clients import registered
+from agentflow.remote.homes.home_nodes import HomeDeployment, HomeNodes
+from agentflow.remote.homes.home_repair import certify, repair_settings
+from agentflow.remote.homes.home_settings import changed_settings, given_arguments, new_settings
+from agentflow.remote.homes.run_variables import VariableWriter, delete_unused_variables
 from agentflow.remote.resources import write_error
-from agentflow.remote.run_variables import VariableWriter, delete_unused_variables
 from agentflow.remote.values import home_locks, home_values
 from agentflow.transport.certificates import Role
 from agentflow.transport.network import Network

@@ -19,7 +19,7 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId, in_order
-from agentflow.remote.home import FORMAT, SETTINGS, SETTINGS_COPY, Home, HomeSettings
+from agentflow.remote.homes.home import FORMAT, SETTINGS, SETTINGS_COPY, Home, HomeSettings
 from agentflow.transport.certificate_folder import authority_of, holder_of, oldest_certificate
 from agentflow.transport.certificates import AUTHORITY, Identity, Role, issue, make_authority
 

@@ -10,7 +10,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow.remote import home_site
+from agentflow.remote.homes import home_site
 
 
 @pytest.fixture(scope="module")

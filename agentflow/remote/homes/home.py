@@ -23,7 +23,7 @@ from agentflow._util.system.git_ignore import GITIGNORE, HEX_DIGIT, ignore_in_gi
 from agentflow._util.system.portable_files import locked, make_folder, retry_in_use
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId, in_order
-from agentflow.remote import node_lock
+from agentflow.remote.homes import node_lock
 
 __all__ = ["CLIENT_FILE", "VALUE_FILES", "Home", "HomeSettings", "NodeFile", "WorkerSettings"]
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from agentflow._util.system.portable_files import lock, open_descriptor, retry_in_use, try_lock
 from agentflow.ids import RunId
 from agentflow.objects.folder_writes import write_file
-from agentflow.remote.home import Home
+from agentflow.remote.homes.home import Home
 
 __all__ = ["AttachedRuns", "open_clients", "registered"]
 
