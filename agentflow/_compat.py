@@ -38,6 +38,7 @@ MOVED_AFTER_0_5: Final[dict[str, str]] = {
     "agentflow.core.system_model": "agentflow.core.custom_nodes.system_model",
     "agentflow.execution.arguments": "agentflow.execution.submission.arguments",
     "agentflow.execution.batches": "agentflow.execution.submission.batches",
+    "agentflow.execution.cache.observing.clock": "agentflow.introspection.clock",
     "agentflow.execution.call_runner": "agentflow.execution.worker.call_runner",
     "agentflow.execution.caller_settings": "agentflow.execution.task_context.caller_settings",
     "agentflow.execution.compile": "agentflow.execution.submission.compile",

@@ -19,12 +19,12 @@ import msgspec
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.callers import memo_name
-from agentflow.execution.cache.observing.clock import ClockUse, clock_in, parses_dates
 from agentflow.execution.cache.observing.file_log import file_names, leaves
 from agentflow.execution.cache.observing.hidden_reads import file_system_doubt
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.patches import bypasses_hook
 from agentflow.execution.cache.observing.randomness import only_pauses
+from agentflow.introspection.clock import ClockUse, clock_in, parses_dates
 from agentflow.introspection.code_reading import reading_of
 
 __all__ = ["Hints", "hints_of", "hints_of_names", "is_opaque", "names_in", "places_in"]

@@ -18,7 +18,6 @@ from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.cache.fingerprints.cache_key import function_in, ignored_by_task, positional_names
 from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.observing.catalogs import Catalogs
-from agentflow.execution.cache.observing.clock import word_for_now
 from agentflow.execution.cache.observing.facts import Aspect, Fact, settled
 from agentflow.execution.cache.observing.file_log import (
     FileLog,
@@ -36,6 +35,7 @@ from agentflow.execution.cache.observing.memos import Memo, MemoUse
 from agentflow.execution.cache.observing.patches import Hook, Hooks, bypasses_hook, listener
 from agentflow.execution.cache.observing.randomness import NUMPY, Draws, observe_numpy
 from agentflow.execution.cache.observing.torch_draws import TORCH_HOOKS
+from agentflow.introspection.clock import word_for_now
 
 __all__ = ["PATCHES", "BatchObserver", "Findings", "Observation", "Observed", "clock_doubt"]
 
