@@ -1,7 +1,9 @@
 """The shape of the house: what may import what, what stays light, and what is promised by name."""
 
 import ast
+import dis
 import importlib
+import re
 import subprocess
 import sys
 import tomllib
@@ -106,6 +108,13 @@ def test_the_pure_layers_read_no_clock_and_open_nothing():
                 if called.startswith("random.") and called != "random.Random":
                     found.append(f"{path} draws from the process's own randomness: {called}")
     assert not found
+
+
+def test_only_introspection_knows_opcodes():
+    names = "|".join(name for name in dis.opmap if "_" in name)
+    knows = re.compile(rf'\.opname\b|^\s*(import|from) (dis|opcode)\b|"({names})"', re.MULTILINE)
+    folders = {path.parent for path in PACKAGE.rglob("*.py") if knows.search(path.read_text("utf-8"))}
+    assert folders == {PACKAGE / "introspection"}
 
 
 def test_every_module_says_what_it_is_for():

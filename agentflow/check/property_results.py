@@ -9,17 +9,16 @@ from __future__ import annotations
 
 import functools
 import inspect
-import itertools
 import re
 import sys
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Iterator, Mapping
-from types import CodeType, FunctionType, MethodType, ModuleType
-from typing import Any, Final, NamedTuple
+from types import FunctionType, MethodType, ModuleType
+from typing import Any, Final
 
 from agentflow._util.text import short_repr
 from agentflow.check.state import Asked, InFlight, State
 from agentflow.check.verdict import Verdict
-from agentflow.introspection.bytecode import instructions
+from agentflow.introspection.outline import Outline, outline_of
 
 __all__ = ["Ambiguous", "interpret"]
 
@@ -168,27 +167,6 @@ def _parts(value: Any) -> Iterable[Any]:
 
 # --- properties that assert and return None -----------------------------------------------------------------
 
-_DECIDED: Final = ("CONST", "COMPARE_OP", "IS_OP", "CONTAINS_OP", "UNARY_NOT", "BUILD_TUPLE", "CALL")
-"""Parts of the names of instructions that produce the result of an early exit, such as `return True`."""
-
-_FILLERS: Final = frozenset({"NOP", "NOT_TAKEN", "TO_BOOL"})
-
-
-class _Outline(NamedTuple):
-    """The lines in which a function raises, uses a name, or returns a value."""
-
-    raises: tuple[int, ...]
-    names: tuple[tuple[int, str], ...]
-    returns: tuple[tuple[int, bool], ...]
-    """The line of each `return`, and whether it returns an attribute or variable that could be None."""
-    asserts_a_tuple: bool
-
-    def ends_in(self, lines: tuple[int, ...]) -> bool:
-        """Return whether a result of None can only mean that the assertions in these lines passed."""
-        return bool(lines) and all(
-            line in lines or (line < max(lines) and not may_be_none) for line, may_be_none in self.returns
-        )
-
 
 def is_asserting(claim: Any, callers: tuple[Any, ...] = ()) -> bool:
     """Return whether a result of None means that a callable's assertions passed, and not a missing `return`.
@@ -211,7 +189,7 @@ def is_asserting(claim: Any, callers: tuple[Any, ...] = ()) -> bool:
     function, owner = _function_of(claim)
     if function is None or function in callers or (callers and _is_library(function)):
         return False
-    outline = _outline(function.__code__)
+    outline = outline_of(function.__code__)
     if outline.ends_in(outline.raises):
         return True
     scope = _scope(function, outline)
@@ -231,7 +209,7 @@ def is_asserting(claim: Any, callers: tuple[Any, ...] = ()) -> bool:
 def asserts_a_tuple(claim: Any) -> bool:
     """Return whether a callable has `assert (condition, "message")`, which never fails."""
     function, _ = _function_of(claim)
-    return function is not None and _outline(function.__code__).asserts_a_tuple
+    return function is not None and outline_of(function.__code__).asserts_a_tuple
 
 
 def _function_of(claim: Any) -> tuple[FunctionType | None, Any]:
@@ -250,7 +228,7 @@ def _function_of(claim: Any) -> tuple[FunctionType | None, Any]:
 
 def _wraps_function(function: Any) -> bool:
     """Return whether a function is a decorator's wrapper that leaves the verdict to the function it wraps."""
-    return isinstance(function.__wrapped__, FunctionType) and not _outline(function.__code__).raises
+    return isinstance(function.__wrapped__, FunctionType) and not outline_of(function.__code__).raises
 
 
 def _is_library(function: FunctionType) -> bool:
@@ -259,7 +237,7 @@ def _is_library(function: FunctionType) -> bool:
     return package in sys.stdlib_module_names or "-packages" in function.__code__.co_filename
 
 
-def _scope(function: FunctionType, outline: _Outline) -> dict[str, Any]:
+def _scope(function: FunctionType, outline: Outline) -> dict[str, Any]:
     """Return the global and enclosed variables that a function uses."""
     scope = {name: function.__globals__[name] for _, name in outline.names if name in function.__globals__}
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
@@ -268,22 +246,3 @@ def _scope(function: FunctionType, outline: _Outline) -> dict[str, Any]:
         except ValueError:  # not assigned yet
             scope[name] = None
     return scope
-
-
-@functools.lru_cache(maxsize=1000)
-def _outline(code: CodeType) -> _Outline:
-    # Cached: disassembling takes a hundred times as long as most properties, which are evaluated in every state.
-    steps = [each for each in instructions(code) if each.opname not in _FILLERS]
-    raises, names, returns, has_tuple = [], [], [], False
-    for before, step in itertools.pairwise(steps):
-        line = step.line
-        if step.opname == "RAISE_VARARGS" and step.argval:
-            raises.append(line)
-        elif step.opname in ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR"):
-            names.append((line, step.argval))
-        elif step.opname == "RETURN_VALUE":
-            if before.opname != "LOAD_CONST" or before.argval is not None:
-                returns.append((line, not any(part in before.opname for part in _DECIDED)))
-        elif before.opname == "BUILD_TUPLE" and step.opname.endswith("IF_TRUE"):
-            has_tuple = True
-    return _Outline(tuple(raises), tuple(names), tuple(returns), has_tuple and bool(raises))

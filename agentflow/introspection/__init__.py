@@ -2,6 +2,7 @@
 
 - `bytecode` makes instructions look the same on every release of Python. Each analysis starts from it.
 - `code_reading` and `global_names` find the outside variables that code uses, and `expressions` follows a value.
+- `clock`, `call_sites`, `parameter_writes` and `outline` each answer one question about code, and `queries` the small ones.
 - `reach` is the search of what a function or value reaches.
 - `late_annotations` reads signatures, and `cells` the source of notebook cells.
 - `slots`, `memoized` and `global_generators` recognize `__slots__`, cached functions and the global random generators.

@@ -10,16 +10,18 @@ import dis
 import functools
 import hashlib
 import itertools
+import opcode
 from collections.abc import Iterator
-from types import CodeType, FrameType
+from types import CodeType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 __all__ = [
     "Instruction",
     "Span",
+    "all_instructions",
     "code_digest",
     "instructions",
-    "may_be_acquiring",
+    "is_well_formed",
     "nested_code",
     "span_of",
     "string_literals",
@@ -106,6 +108,11 @@ def instructions(code: CodeType) -> list[Instruction]:
     return found
 
 
+def all_instructions(code: CodeType) -> Iterator[Instruction]:
+    """Yield the instructions of a code object and of its inner functions."""
+    return itertools.chain.from_iterable(map(instructions, nested_code(code)))
+
+
 @functools.cache
 def unknown_opcodes() -> tuple[str, ...]:
     """Return the opcodes of this Python that the analyses were not written for, and so may misread."""
@@ -115,6 +122,24 @@ def unknown_opcodes() -> tuple[str, ...]:
         name for name, number in dis.opmap.items() if number < 256 and not name.startswith("INSTRUMENTED_")
     }
     return tuple(sorted(shown - known))
+
+
+def is_well_formed(instructions: bytes) -> bool:
+    """Return whether bytecode has a RESUME, and only known instructions with the expected empty inline caches."""
+    sizes: Any = getattr(opcode, "_inline_cache_entries", None)
+    if sizes is None:  # this is not CPython
+        return True
+    names = {number: name for name, number in opcode.opmap.items() if name != "CACHE"}
+    numbers, at, seen = instructions[::2], 0, set()
+    while at < len(numbers):
+        if (name := names.get(numbers[at])) is None:
+            return False
+        size = sizes.get(name, 0) if isinstance(sizes, dict) else sizes[numbers[at]]
+        if numbers[at + 1 : at + 1 + size] != bytes(size):
+            return False
+        seen.add(name)
+        at += 1 + size
+    return "RESUME" in seen
 
 
 def span_of(step: dis.Instruction) -> Span | None:
@@ -142,21 +167,6 @@ def _operations(step: dis.Instruction, code: CodeType) -> list[tuple[str, Any, i
             for verb, variable in zip(name.split("FAST"), value, strict=False)
         ]
     return [(_SYNONYMS.get(name, name), value, dis.stack_effect(step.opcode, step.arg))]
-
-
-def may_be_acquiring(frame: FrameType) -> bool:
-    """Return whether a thread's innermost frame is entering a `with` block, or is on a line that calls `acquire`."""
-    return frame.f_lineno in _acquiring_lines(frame.f_code)
-
-
-@functools.lru_cache(maxsize=256)
-def _acquiring_lines(code: CodeType) -> frozenset[int]:
-    steps = instructions(code)
-    return frozenset(
-        step.line
-        for step in steps
-        if step.opname in ("BEFORE_WITH", "LOAD_SPECIAL") or step.argval in ("acquire", "__enter__")
-    )
 
 
 def nested_code(code: CodeType) -> Iterator[CodeType]:

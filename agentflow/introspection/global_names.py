@@ -7,9 +7,9 @@ import re
 import types
 from typing import Final
 
-from agentflow.introspection.bytecode import instructions, nested_code, string_literals
+from agentflow.introspection.bytecode import all_instructions, instructions, nested_code, string_literals
 
-__all__ = ["assigned_globals", "global_names"]
+__all__ = ["assigned_globals", "assigned_outside", "global_names", "loaded_globals"]
 
 _EVALUATING_BUILTINS: Final = frozenset({"eval", "exec", "globals"})
 _QUERY_METHODS: Final = frozenset({"query", "eval"})
@@ -28,13 +28,24 @@ def global_names(code: types.CodeType) -> tuple[str, ...]:
     >>> global_names((lambda table: len(table.query("amount > @LEAST"))).__code__)
     ('len', 'LEAST')
     """
-    return tuple(dict.fromkeys([*_names_in(code, "LOAD_GLOBAL"), *_quoted_names(code)]))
+    return tuple(dict.fromkeys([*loaded_globals(code), *_quoted_names(code)]))
 
 
 @functools.lru_cache(maxsize=1024)
-def assigned_globals(code: types.CodeType) -> tuple[str, ...]:
-    """Return the globals that code assigns, inner functions included."""
-    return tuple(_names_in(code, "STORE_GLOBAL"))
+def assigned_globals(code: types.CodeType, *, nested: bool = True) -> tuple[str, ...]:
+    """Return the globals that code assigns, by default also in its inner functions."""
+    steps = all_instructions(code) if nested else instructions(code)
+    return tuple(step.argval for step in steps if step.opname == "STORE_GLOBAL")
+
+
+def assigned_outside(code: types.CodeType) -> list[str]:
+    """Return the globals and closure variables that code assigns, inner functions included."""
+    return [step.argval for step in all_instructions(code) if step.opname in ("STORE_GLOBAL", "STORE_DEREF")]
+
+
+def loaded_globals(code: types.CodeType) -> list[str]:
+    """Return those of the `global_names` that are not in strings."""
+    return [step.argval for step in all_instructions(code) if step.opname == "LOAD_GLOBAL"]
 
 
 def _quoted_names(code: types.CodeType) -> tuple[str, ...]:
@@ -44,7 +55,7 @@ def _quoted_names(code: types.CodeType) -> tuple[str, ...]:
     `eval`, `exec` or `globals`. A string that is built at run time can name others.
     """
     mentioned = {name for part in nested_code(code) for name in part.co_names}
-    if mentioned & _EVALUATING_BUILTINS and _EVALUATING_BUILTINS.intersection(_names_in(code, "LOAD_GLOBAL")):
+    if mentioned & _EVALUATING_BUILTINS and _EVALUATING_BUILTINS.intersection(loaded_globals(code)):
         pattern = _IDENTIFIER
     elif mentioned & _QUERY_METHODS:
         pattern = _QUERY_VARIABLE
@@ -53,8 +64,3 @@ def _quoted_names(code: types.CodeType) -> tuple[str, ...]:
     strings = string_literals(code)
     own = {*code.co_varnames, *code.co_cellvars, *code.co_freevars} if "globals" not in mentioned else ()
     return tuple(dict.fromkeys(name for text in strings for name in pattern.findall(text) if name not in own))
-
-
-def _names_in(code: types.CodeType, opname: str) -> list[str]:
-    steps = (step for part in nested_code(code) for step in instructions(part))
-    return [step.argval for step in steps if step.opname == opname]

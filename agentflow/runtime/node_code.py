@@ -6,7 +6,6 @@ No user code is run. The analysis is approximate: good enough for a warning, not
 from __future__ import annotations
 
 import builtins
-import functools
 import inspect
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -15,7 +14,8 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from agentflow.errors.user_code import is_library, is_ours
-from agentflow.introspection.bytecode import instructions, nested_code, string_literals
+from agentflow.introspection.bytecode import nested_code, string_literals
+from agentflow.introspection.queries import referenced_values
 
 __all__ = ["Reachable", "methods_of", "variables_of", "waits_in"]
 
@@ -24,8 +24,6 @@ _WAITS: Final = {
     ("asyncio.tasks", "sleep"): "asyncio.sleep",
     ("select", "select"): "select.select",
 }
-
-_instructions: Final = functools.lru_cache(maxsize=1024)(instructions)
 
 
 class Reachable:
@@ -74,7 +72,7 @@ class Reachable:
         variables = variables_of(function)
         for code in nested_code(function.__code__):
             self.names.update(code.co_names)
-            for _, value in _referenced(code, function.__globals__, variables):
+            for _, value in referenced_values(code, function.__globals__, variables):
                 if type(value) is FunctionType and _is_users(value):
                     self._add(value)
                 elif type(value) is not ModuleType:
@@ -121,7 +119,9 @@ def waits_in(code: CodeType, module: Mapping[str, Any], variables: Mapping[str, 
     {1: 'time.sleep'}
     """
     return {
-        line: name for line, value in _referenced(code, module, variables) if (name := _name_of_wait(value))
+        line: name
+        for line, value in referenced_values(code, module, variables)
+        if (name := _name_of_wait(value))
     }
 
 
@@ -136,35 +136,6 @@ def _name_of_wait(value: Any) -> str:
     if type(value) in (FunctionType, BuiltinFunctionType):
         return _WAITS.get((value.__module__, value.__name__), "")
     return ""
-
-
-def _referenced(
-    code: CodeType, module: Mapping[str, Any], variables: Mapping[str, Any]
-) -> Iterator[tuple[int, Any]]:
-    """Yield the line and the value of each variable and attribute that a code object reads."""
-    imported: dict[str, Any] = {}
-    source = value = None
-    is_importing = False
-    for step in _instructions(code):
-        line, operation, name = step.line, step.opname, step.argval
-        if operation == "IMPORT_NAME":
-            source = value = sys.modules.get(name)
-        elif operation == "IMPORT_FROM":
-            value = inspect.getattr_static(source, name, None)
-        elif operation.startswith("STORE_") and is_importing:
-            imported[name] = value
-        elif operation == "LOAD_GLOBAL":
-            value = module.get(name, vars(builtins).get(name))
-            yield line, value
-        elif operation.startswith(("LOAD_FAST", "LOAD_DEREF")):
-            value = imported.get(name, variables.get(name))
-            yield line, value
-        elif operation == "LOAD_ATTR" and value is not None:
-            value = inspect.getattr_static(value, name, None)
-            yield line, value
-        else:
-            value = None
-        is_importing = operation.startswith("IMPORT_")
 
 
 def _is_users(function: FunctionType) -> bool:

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import opcode
 import sys
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from agentflow.errors import Unpicklable
+from agentflow.introspection.bytecode import is_well_formed
 
 __all__ = ["PYTHON", "check_bytecode", "differences", "python_here", "versions_here"]
 
@@ -72,7 +72,7 @@ def check_bytecode(python: str, instructions: bytes) -> None:
     Pickles of agentflow's earlier releases do not name their Python. Their instructions are checked instead, which
     finds most code of another release, but not all.
     """
-    if python == python_here() or (not python and _is_well_formed(instructions)):
+    if python == python_here() or (not python and is_well_formed(instructions)):
         return
     theirs = f"Python {python}" if python else "another release of Python"
     raise Unpicklable(
@@ -80,21 +80,3 @@ def check_bytecode(python: str, instructions: bytes) -> None:
         "run; use the same release of Python for programs and workers, or define it in a module that both import",
         culprit=PYTHON,
     )
-
-
-def _is_well_formed(instructions: bytes) -> bool:
-    """Return whether bytecode has a RESUME, and only known instructions with the expected empty inline caches."""
-    sizes: Any = getattr(opcode, "_inline_cache_entries", None)
-    if sizes is None:  # this is not CPython
-        return True
-    names = {number: name for name, number in opcode.opmap.items() if name != "CACHE"}
-    numbers, at, seen = instructions[::2], 0, set()
-    while at < len(numbers):
-        if (name := names.get(numbers[at])) is None:
-            return False
-        size = sizes.get(name, 0) if isinstance(sizes, dict) else sizes[numbers[at]]
-        if numbers[at + 1 : at + 1 + size] != bytes(size):
-            return False
-        seen.add(name)
-        at += 1 + size
-    return "RESUME" in seen

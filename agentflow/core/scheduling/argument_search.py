@@ -23,7 +23,7 @@ from agentflow.core.values.references import SHORT
 from agentflow.core.values.small_data import object_cells
 from agentflow.core.values.value_copies import is_constant, library_of
 from agentflow.errors.user_code import is_library_module
-from agentflow.introspection.bytecode import instructions, nested_code
+from agentflow.introspection.global_names import loaded_globals
 
 Match: TypeAlias = tuple[Any, Any]
 """An object that was found, and the object that contains it unless that is a list, tuple, set or dict."""
@@ -230,7 +230,7 @@ def used_by(fn: types.FunctionType) -> list[tuple[str, Any]]:
             found.append((name, cell.cell_contents))
     space = fn.__globals__
     if any(type(space.get(name)) not in _LEAVES for name in _names_in(code)):
-        found += [(name, space[name]) for name in _globals_of(code) if name in space]
+        found += [(name, space[name]) for name in set(loaded_globals(code)) if name in space]
     return found
 
 
@@ -239,12 +239,6 @@ def _names_in(code: types.CodeType) -> Iterator[str]:
     for each in code.co_consts:
         if isinstance(each, types.CodeType):
             yield from _names_in(each)
-
-
-def _globals_of(code: types.CodeType) -> set[str]:
-    """Return the global names that code loads. `co_names` would include attribute names too."""
-    steps = chain.from_iterable(map(instructions, nested_code(code)))
-    return {each.argval for each in steps if each.opname == "LOAD_GLOBAL"}
 
 
 def _held_by(wanted: tuple[type, ...], fn: types.FunctionType) -> list[Any]:

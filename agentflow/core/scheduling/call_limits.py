@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import dis
 import functools
 import inspect
 import re
 from collections.abc import Mapping
-from types import CodeType
 from typing import Any, Final
 
 from agentflow.core.scheduling.check_settings import count, refuse
 from agentflow.core.scheduling.signatures import PassesKeywords, name_of
 from agentflow.errors import InvalidConfig
+from agentflow.introspection.queries import awaits
 
 __all__ = [
     "awaits",
@@ -122,11 +121,6 @@ def is_waiting(fn: Any) -> bool:
     inner = _unwrapped(fn)
     is_own = inspect.isfunction(inner) and inspect.iscoroutinefunction(inner) and not vars(inner)
     return awaits(inner.__code__) if is_own else is_async(fn)
-
-
-def awaits(code: CodeType) -> bool:
-    """Return whether a coroutine's code contains `await`, `async with` or `async for`."""
-    return dis.opmap["SEND"] in code.co_code[::2]
 
 
 def check_async(fn: Any) -> None:

@@ -25,7 +25,7 @@ from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.global_state.threads import inherited
 from agentflow.execution.submission.definitions import links_to_data
 from agentflow.executors.timeouts import Mark
-from agentflow.introspection.bytecode import may_be_acquiring
+from agentflow.introspection.queries import may_be_acquiring
 from agentflow.introspection.reach import reach
 from agentflow.runtime.watchdog import innermost_frame
 from agentflow.task_output import captured_output

@@ -19,7 +19,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.introspection.bytecode import instructions
+from agentflow.introspection.global_names import assigned_globals
 from agentflow.serialization.pickling import dumps
 from agentflow.serialization.sent_classes import is_copy, keep_attributes
 
@@ -51,11 +51,10 @@ class InitializedGlobals:
         self._values: dict[_Variable, Any] = {}
         # An assignment counts even if it changes nothing, as in `count = 0`.
         self._changed = {
-            _Variable(_module_of(each), "", step.argval)
+            _Variable(_module_of(each), "", name)
             for each in self._own
             if isinstance(each, FunctionType)
-            for step in instructions(each.__code__)
-            if step.opname == "STORE_GLOBAL"
+            for name in assigned_globals(each.__code__, nested=False)
         }
 
     def collect(self) -> None:

@@ -18,8 +18,8 @@ from agentflow.core.scheduling.signatures import PassesKeywords
 from agentflow.errors.tracebacks import places_of
 from agentflow.errors.user_code import is_library, is_library_module, is_ours
 from agentflow.execution.task_context.once_per_process import OncePerProcess
-from agentflow.introspection.bytecode import instructions, nested_code
 from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.queries import mentioned_and_stored
 from agentflow.introspection.reach import (
     CALLED,
     CONTAINERS,
@@ -40,7 +40,6 @@ MAX_ITEMS: Final = 10_000
 """The search runs for every call, since globals change. A call that reaches more objects, or a longer container, is taken to
 use an asynchronous object. That costs time only if it blocks the loop."""
 
-_LASTING_STORES: Final = frozenset({"STORE_GLOBAL", "STORE_ATTR", "STORE_SUBSCR"})
 
 _OTHER_LOOP = (
     "different event loop",
@@ -135,7 +134,7 @@ def _following(reached: _Reached) -> Iterator[_Reached]:
 def _variables(fn: FunctionType, read: Names, is_kept: bool) -> Iterator[_Reached]:
     """Yield the variables of the user's function. A library's manages its own."""
     if _is_users(fn.__code__):
-        names, kept = _names(fn.__code__)
+        names, kept = mentioned_and_stored(fn.__code__)
         for part in parts_of(fn, VARIABLES):
             yield _Reached(part.value, names | read, is_kept)  # the function may return it to its caller
             if part.name in kept:
@@ -159,31 +158,15 @@ def _attributes(value: Any, names: Names) -> Iterator[Any]:
 def _mentioned(fn: Any) -> Names:
     fn = fn.__func__ if type(fn) is MethodType else fn
     fn = inspect.unwrap(fn) if type(fn) is FunctionType else fn
-    return _names(fn.__code__)[0] if type(fn) is FunctionType and _is_users(fn.__code__) else Names()
+    return (
+        mentioned_and_stored(fn.__code__)[0]
+        if type(fn) is FunctionType and _is_users(fn.__code__)
+        else Names()
+    )
 
 
 def _is_users(code: CodeType) -> bool:
     return not is_library(code.co_filename) and not is_ours(code.co_filename)
-
-
-@functools.lru_cache(maxsize=1024)
-def _names(code: CodeType) -> tuple[Names, Names]:
-    """Return the names that code mentions, and those in statements that store something outside its local variables."""
-    names, kept, statement = set[str](), set[str](), set[str]()
-    for part in nested_code(code):
-        names.update(part.co_names)
-        for step in instructions(part):
-            if step.opname in ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR"):
-                statement.add(step.argval)
-            elif step.opname.startswith(("STORE_", "POP_TOP", "RETURN_VALUE")):
-                if (
-                    step.opname in _LASTING_STORES
-                    or step.argval in code.co_freevars
-                    or "setdefault" in statement
-                ):
-                    kept |= statement
-                statement.clear()
-    return Names(names), Names(kept)
 
 
 def _is_async_class(kind: type) -> bool:

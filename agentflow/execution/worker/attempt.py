@@ -19,7 +19,7 @@ import msgspec
 
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Called
-from agentflow.core.scheduling.call_limits import awaits, is_async
+from agentflow.core.scheduling.call_limits import is_async
 from agentflow.core.scheduling.tasks import YIELDING_OPTIONS
 from agentflow.execution.cache.ambient import doubt_here
 from agentflow.execution.cache.observing.observation import BatchObserver, Observation, Observed
@@ -39,6 +39,7 @@ from agentflow.executors.common_loop import on_common_loop
 from agentflow.executors.timeouts import Mark, MarkFile
 from agentflow.executors.worker_process import on_question
 from agentflow.ids import AttemptId, NodeId
+from agentflow.introspection.queries import awaits
 from agentflow.task_output.inline_charts import follow_inline_backend
 from agentflow.task_output.output_buffer import BufferPool
 

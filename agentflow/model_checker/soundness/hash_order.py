@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterator
 from types import BuiltinFunctionType, CodeType
 from typing import Any, Final
 
-from agentflow.introspection.bytecode import instructions, nested_code
+from agentflow.introspection.bytecode import nested_code
+from agentflow.introspection.queries import builds_a_set, loops_or_unpacks
 from agentflow.model_checker.frozen import ThawedSet
 from agentflow.model_checker.problem import user_location
 
@@ -107,7 +108,6 @@ def _is_numeric(value: Any) -> bool:
 def may_depend_on_hashes(code: CodeType) -> bool:
     """Return whether code that cannot be instrumented calls `hash`, or both makes a set and iterates over something."""
     names = {name for each in nested_code(code) for name in each.co_names}
-    names |= {step.opname for each in nested_code(code) for step in instructions(each)}
-    makes_a_set = not names.isdisjoint({"set", "frozenset", "BUILD_SET"})
-    iterates = not names.isdisjoint(_CONSUMERS | {"pop", "FOR_ITER", "UNPACK_SEQUENCE", "UNPACK_EX"})
+    makes_a_set = not names.isdisjoint({"set", "frozenset"}) or builds_a_set(code)
+    iterates = not names.isdisjoint(_CONSUMERS | {"pop"}) or loops_or_unpacks(code)
     return code.co_name != "__hash__" and ("hash" in names or (makes_a_set and iterates))

@@ -17,8 +17,8 @@ from agentflow.execution.cache.fingerprints.code_hash import CodeHash, only_writ
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.fingerprints.value_hash import Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.introspection.bytecode import instructions, nested_code
 from agentflow.introspection.code_reading import Use
+from agentflow.introspection.global_names import assigned_outside
 from agentflow.introspection.reach import ABSENT
 from agentflow.objects.copying import has_immutable_items
 
@@ -92,13 +92,7 @@ class LoaderInputs(CodeHash):
 
     def may_follow_from(self, earlier: LoaderInputs) -> bool:
         """Return whether the loader itself can have made all changes since an earlier state, as by counting its calls."""
-        assigned = {
-            step.argval
-            for code in self._codes
-            for part in nested_code(code)
-            for step in instructions(part)
-            if step.opname in ("STORE_GLOBAL", "STORE_DEREF")
-        }
+        assigned = {name for code in self._codes for name in assigned_outside(code)}
         return all(
             old.digest == new.digest or (old.identity == new.identity and name in self._exposed)
             for name in self._variables.keys() - assigned

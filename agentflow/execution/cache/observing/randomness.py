@@ -10,7 +10,6 @@ A draw that only sets the length of a pause does not count, nor does a seed that
 from __future__ import annotations
 
 import ast
-import dis
 import functools
 import itertools
 import linecache
@@ -24,7 +23,7 @@ from agentflow.execution.cache.observing.callers import Caller, caller, module_o
 from agentflow.execution.cache.observing.patches import listener
 from agentflow.execution.cache.observing.torch_draws import TorchDraws
 from agentflow.execution.global_state.numpy_generator import NUMPY, Router, follow_numpy, numpy_state
-from agentflow.introspection.bytecode import Span, span_of
+from agentflow.introspection.call_sites import loads_of_call, pause_offsets, variable_uses
 from agentflow.introspection.global_generators import global_generator
 
 __all__ = ["NUMPY", "PYTHON", "Draws", "observe_numpy", "only_pauses", "overwrites_entropy"]
@@ -112,7 +111,7 @@ def _counts(by: Caller) -> bool:
     if by.is_bookkeeping or (by.between and _is_switched_off(by.between[0])):
         return False
     frames = (by.user, by.user and by.user.f_back)  # a helper may compute the length of the pause
-    return not any(each and each.f_lasti in _pause_offsets(each.f_code) for each in frames)
+    return not any(each and each.f_lasti in pause_offsets(each.f_code) for each in frames)
 
 
 def _is_switched_off(frame: types.FrameType) -> bool:
@@ -172,7 +171,7 @@ def overwrites_entropy(frame: types.FrameType) -> bool:
     """Return whether NumPy discards the entropy that it takes for a frame's call, as in `RandomState(1)` or a copy."""
     if module_of(frame).startswith(NUMPY):
         return True
-    loads = _loads_of_call(frame.f_code, frame.f_lasti)
+    loads = loads_of_call(frame.f_code, frame.f_lasti)
     if not loads or {"RandomState", "jumped"}.isdisjoint(map(str, loads)):
         return False
     seed = loads[-1]
@@ -193,7 +192,7 @@ def only_pauses(functions: Iterable[types.FunctionType], variables: Container[st
     >>> only_pauses([polite]), only_pauses([polite, noisy])
     (True, False)
     """
-    uses = [(fn, *use) for fn in functions for use in _uses(fn.__code__)]
+    uses = [(fn, *use) for fn in functions for use in variable_uses(fn.__code__)]
     helpers = {name for _, name, _ in uses} - {name for _, name, is_pause in uses if not is_pause}
     draws = [(fn, is_pause) for fn, name, is_pause in uses if name in variables or _is_random(name, fn)]
     return {is_pause or fn.__name__ in helpers for fn, is_pause in draws} == {True}
@@ -210,75 +209,3 @@ def _is_random(name: str, fn: types.FunctionType) -> bool:
     # What a function imports itself is among its constants.
     is_imported = any(type(each) is tuple and name in each for each in fn.__code__.co_consts)
     return name == PYTHON or (name in random.__all__ and (is_imported or name in fn.__code__.co_freevars))
-
-
-@functools.lru_cache(1024)
-def _uses(code: types.CodeType) -> frozenset[tuple[str, bool]]:
-    """Return each variable that some code loads, and whether that is for a pause."""
-    pauses = _pause_offsets(code)
-    return frozenset(
-        (name, each.offset in pauses)
-        for each, _ in _located(code)
-        if _is_variable(each) and each.opname not in ("LOAD_ATTR", "LOAD_METHOD")
-        for name in _names(each)
-    ).union(*(_uses(each) for each in code.co_consts if type(each) is types.CodeType))
-
-
-@functools.lru_cache(1024)
-def _pause_offsets(code: types.CodeType) -> frozenset[int]:
-    """Return the offsets of the code within a call of `sleep`, or that computes a variable used only for that."""
-    located = _located(code)
-    pauses = _calls_of(located, {"sleep"})
-    if not pauses:
-        return frozenset()
-    messages = _calls_of(located, {"print", "debug", "info", "warning"})
-    loads = [(name, span) for each, span in located if _is_variable(each) for name in _names(each)]
-    # Backwards, since one such variable may be computed from another.
-    for (_, value), (each, _) in reversed(list(itertools.pairwise(located))):
-        uses = (
-            [span for name, span in loads if name == _names(each)[0]] if "STORE_FAST" in each.opname else []
-        )
-        if any(_is_in(use, pauses) for use in uses) and all(
-            _is_in(use, [*pauses, *messages, value]) for use in uses
-        ):
-            pauses.append(value)
-    # A running frame may point into the cache entries that follow its instruction.
-    ends = [each.offset for each, _ in located[1:]] + [len(code.co_code)]
-    return frozenset(
-        offset
-        for (each, span), end in zip(located, ends, strict=True)
-        if _is_in(span, pauses)
-        for offset in range(each.offset, end)
-    )
-
-
-@functools.lru_cache(1024)
-def _loads_of_call(code: types.CodeType, offset: int) -> list[Any]:
-    """Return the names and constants in the call at an offset, without the names of its keywords."""
-    located = [each for each in _located(code) if each[0].offset <= offset]
-    return [
-        each.argval
-        for each, span in located
-        if "LOAD" in each.opname and type(each.argval) is not tuple and _is_in(span, [located[-1][1]])
-    ]
-
-
-def _located(code: types.CodeType) -> list[tuple[dis.Instruction, Span]]:
-    return [(each, span) for each in dis.get_instructions(code) if (span := span_of(each))]
-
-
-def _calls_of(located: list[tuple[dis.Instruction, Span]], names: set[str]) -> list[Span]:
-    starts = {span[0] for each, span in located if _is_variable(each) and not names.isdisjoint(_names(each))}
-    return [span for each, span in located if each.opname.startswith("CALL") and span[0] in starts]
-
-
-def _is_variable(instruction: dis.Instruction) -> bool:
-    return "LOAD" in instruction.opname and "CONST" not in instruction.opname
-
-
-def _names(instruction: dis.Instruction) -> tuple[Any, ...]:
-    return instruction.argval if type(instruction.argval) is tuple else (instruction.argval,)
-
-
-def _is_in(span: Span, others: list[Span]) -> bool:
-    return any(start <= span[0] and span[1] <= end for start, end in others)

@@ -1,0 +1,85 @@
+"""Finds the code that only computes the length of a pause, and what a call is given."""
+
+from __future__ import annotations
+
+import dis
+import functools
+import itertools
+import types
+from typing import Any
+
+from agentflow.introspection.bytecode import Span, span_of
+
+__all__ = ["loads_of_call", "pause_offsets", "variable_uses"]
+
+
+@functools.lru_cache(1024)
+def variable_uses(code: types.CodeType) -> frozenset[tuple[str, bool]]:
+    """Return each variable that some code loads, and whether that is for a pause."""
+    pauses = pause_offsets(code)
+    return frozenset(
+        (name, each.offset in pauses)
+        for each, _ in _located(code)
+        if _is_variable(each) and each.opname not in ("LOAD_ATTR", "LOAD_METHOD")
+        for name in _names(each)
+    ).union(*(variable_uses(each) for each in code.co_consts if type(each) is types.CodeType))
+
+
+@functools.lru_cache(1024)
+def pause_offsets(code: types.CodeType) -> frozenset[int]:
+    """Return the offsets of the code within a call of `sleep`, or that computes a variable used only for that."""
+    located = _located(code)
+    pauses = _calls_of(located, {"sleep"})
+    if not pauses:
+        return frozenset()
+    messages = _calls_of(located, {"print", "debug", "info", "warning"})
+    loads = [(name, span) for each, span in located if _is_variable(each) for name in _names(each)]
+    # Backwards, since one such variable may be computed from another.
+    for (_, value), (each, _) in reversed(list(itertools.pairwise(located))):
+        uses = (
+            [span for name, span in loads if name == _names(each)[0]] if "STORE_FAST" in each.opname else []
+        )
+        if any(_is_in(use, pauses) for use in uses) and all(
+            _is_in(use, [*pauses, *messages, value]) for use in uses
+        ):
+            pauses.append(value)
+    # A running frame may point into the cache entries that follow its instruction.
+    ends = [each.offset for each, _ in located[1:]] + [len(code.co_code)]
+    return frozenset(
+        offset
+        for (each, span), end in zip(located, ends, strict=True)
+        if _is_in(span, pauses)
+        for offset in range(each.offset, end)
+    )
+
+
+@functools.lru_cache(1024)
+def loads_of_call(code: types.CodeType, offset: int) -> list[Any]:
+    """Return the names and constants in the call at an offset, without the names of its keywords."""
+    located = [each for each in _located(code) if each[0].offset <= offset]
+    return [
+        each.argval
+        for each, span in located
+        if "LOAD" in each.opname and type(each.argval) is not tuple and _is_in(span, [located[-1][1]])
+    ]
+
+
+def _located(code: types.CodeType) -> list[tuple[dis.Instruction, Span]]:
+    return [(each, span) for each in dis.get_instructions(code) if (span := span_of(each))]
+
+
+def _calls_of(located: list[tuple[dis.Instruction, Span]], names: set[str]) -> list[Span]:
+    starts = {span[0] for each, span in located if _is_variable(each) and not names.isdisjoint(_names(each))}
+    return [span for each, span in located if each.opname.startswith("CALL") and span[0] in starts]
+
+
+def _is_variable(instruction: dis.Instruction) -> bool:
+    return "LOAD" in instruction.opname and "CONST" not in instruction.opname
+
+
+def _names(instruction: dis.Instruction) -> tuple[Any, ...]:
+    return instruction.argval if type(instruction.argval) is tuple else (instruction.argval,)
+
+
+def _is_in(span: Span, others: list[Span]) -> bool:
+    return any(start <= span[0] and span[1] <= end for start, end in others)
