@@ -43,14 +43,14 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import BrokenExecutor, Executor, Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
 from agentflow.errors import Closed, Disconnected, PeerDown, Refused, TaskCancelled, Unpicklable
-from agentflow.executors.adapters import adapter_for
+from agentflow.executors.adapters.base import Adapter
 from agentflow.executors.adapters.dispatcher import MAX_LOSSES, Dispatcher, EngineCall, Flight
 from agentflow.executors.base import Call, CallOutcome, Clock, Done
 from agentflow.executors.engines import engine_of, has_given_up, names_of, problem_of
@@ -115,10 +115,9 @@ class ExecutorRunner:
         self._owns = owns
         self._engine = engine_of(executor)
         self._keywords = {**self._engine.submit, **(submit or {})}
-        self.adapter = adapter_for(executor, submit)
-        self._dispatcher = (
-            None if self.adapter is None else Dispatcher(name, self.adapter, capture, self._submitting)
-        )
+        self._own_keywords = submit
+        self.adapter: Adapter | None = None
+        self._dispatcher: Dispatcher | None = None
         self.pickles = self._engine.always_pickles
         self.spans_machines = self._engine.spans_machines
         self.in_threads = isinstance(executor, ThreadPoolExecutor)
@@ -146,6 +145,12 @@ class ExecutorRunner:
     def trouble(self) -> str:
         """The reason why the executor currently accepts no calls, or an empty string if none is known."""
         return problem_of(self._executor) or self._rejection
+
+    def adapt(self, adapter_for: Callable[[Executor, dict[str, Any] | None], Adapter | None]) -> None:
+        """Accept `EngineCall`s too, if there is an adapter for the executor and its keywords."""
+        if self.adapter is None and (adapter := adapter_for(self._executor, self._own_keywords)):
+            self.adapter = adapter
+            self._dispatcher = Dispatcher(self.name, adapter, self._capture, self._submitting)
 
     def start(self, key: int, call: Call | EngineCall, done: Done) -> None:
         """Submit the call when a slot is free; `done` is called from the executor's thread."""

@@ -42,6 +42,7 @@ from agentflow.execution.worker.shared_slots import SharedSlots
 from agentflow.execution.worker.slot_lending import set_slot
 from agentflow.execution.worker.work import Marked, Work
 from agentflow.executors import ExecutorRunner, InlineRunner, ProcessRunner, Runner, ThreadRunner
+from agentflow.executors.adapters import adapter_for
 from agentflow.executors.base import THREAD_TIME, Call, CallOutcome, Done
 from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.timeouts import Alarms, CallTimedOut, Stopwatch
@@ -117,6 +118,8 @@ class WorkerRunner:
         losses: LossTable | None = None,
         warn: Callable[[Order, str, bool], None] = lambda *_: None,
     ) -> None:
+        if isinstance(runner, ExecutorRunner):
+            runner.adapt(adapter_for)
         self.runner = runner
         self.owned = owned
         self.orders: dict[AttemptId, Order] = {}
