@@ -20,8 +20,8 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
-from agentflow.executors.adapters import adapter_for
-from agentflow.executors.adapters.base import Capacity
+from agentflow.execution.engines.adapters import adapter_for
+from agentflow.executors.adapter import Capacity
 from agentflow.executors.choose import ENGINES
 from agentflow.executors.spawning import core_count
 from agentflow.transport.network import Network

@@ -15,7 +15,7 @@ from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.control.commands import EngineOffer
 from agentflow.core.control.placement import Demand
 from agentflow.core.control.plane import Plane
-from agentflow.executors.adapters.base import Capacity, has_resources
+from agentflow.executors.adapter import Capacity, has_resources
 from agentflow.ids import NodeId
 
 __all__ = ["Backlog", "share_of", "trouble_of", "with_wanted_resources"]

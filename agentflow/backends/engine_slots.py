@@ -11,8 +11,8 @@ from typing import Any, Final
 from agentflow.backends.deployment import Deployment
 from agentflow.backends.engine_shares import Backlog, share_of, trouble_of, with_wanted_resources
 from agentflow.core.nodes.worker import Resize
-from agentflow.executors.adapters import adapter_for
-from agentflow.executors.adapters.base import Adapter, Capacity
+from agentflow.execution.engines.adapters import adapter_for
+from agentflow.executors.adapter import Adapter, Capacity
 from agentflow.ids import NodeId
 
 __all__ = ["EngineSlots"]

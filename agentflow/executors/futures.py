@@ -50,9 +50,9 @@ from functools import partial
 from typing import Any
 
 from agentflow.errors import Closed, Disconnected, PeerDown, Refused, TaskCancelled, Unpicklable
-from agentflow.executors.adapters.base import Adapter
-from agentflow.executors.adapters.dispatcher import MAX_LOSSES, Dispatcher, EngineCall, Flight
+from agentflow.executors.adapter import Adapter
 from agentflow.executors.base import Call, CallOutcome, Clock, Done
+from agentflow.executors.dispatcher import MAX_LOSSES, Dispatcher, EngineCall, Flight
 from agentflow.executors.engines import engine_of, has_given_up, names_of, problem_of
 from agentflow.executors.remote import SentCall, SentOutcome
 from agentflow.executors.threads import check_slots

@@ -12,7 +12,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
 )
 from agentflow.core.control.plane import Plane
-from agentflow.executors.adapters.base import Capacity
+from agentflow.executors.adapter import Capacity
 
 DASK = Capacity(calls=2, depth=4, backlog=100)
 

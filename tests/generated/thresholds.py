@@ -47,7 +47,7 @@ THRESHOLDS = {
     "execution.worker.lazy_arguments:LAZY_FROM_ITEMS": COUNTS,
     "execution.cache.observing.facts:HASHED_BYTES": (1,),
     "execution.processes.shipping:SHARED_BYTES": BYTES,
-    "executors.adapters.on_dask:SCATTER_BYTES": BYTES,
+    "execution.engines.on_dask:SCATTER_BYTES": BYTES,
     "objects.bulk_copies:OWN_LAYOUT_FROM": COUNTS,
     "objects.copying:BULK_BYTES": (64, 2_000),
     "objects.copying:HINT_FROM_ITEMS": COUNTS,

@@ -6,8 +6,8 @@ import sys
 from collections.abc import Callable, Hashable, Iterable
 from typing import Any
 
-from agentflow.executors.adapters import adapter_for
-from agentflow.executors.adapters.on_dask import DaskAdapter
+from agentflow.execution.engines.adapters import adapter_for
+from agentflow.execution.engines.on_dask import DaskAdapter
 from agentflow.objects.engine_values import EngineValue
 
 __all__ = ["ClientStandIn", "DaskClients"]

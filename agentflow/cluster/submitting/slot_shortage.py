@@ -9,7 +9,7 @@ from agentflow._util.text import plural
 from agentflow.backends.backend import Backend
 from agentflow.backends.extra_slots import MAX_THREADS
 from agentflow.core.control.commands import Cap, SubmitRun
-from agentflow.executors.adapters.base import MAX_DEPTH
+from agentflow.executors.adapter import MAX_DEPTH
 
 __all__ = ["SlotShortage", "count_slots"]
 

@@ -36,9 +36,9 @@ from agentflow.execution.processes.shipping import Pickled
 from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
 from agentflow.execution.worker.call_runner import BatchLost, CallRunner
 from agentflow.execution.worker.work import Work
-from agentflow.executors.adapters.base import Adapter, InputLost, Job, Returned
-from agentflow.executors.adapters.dispatcher import EngineCall
+from agentflow.executors.adapter import Adapter, InputLost, Job, Returned
 from agentflow.executors.base import CallOutcome
+from agentflow.executors.dispatcher import EngineCall
 from agentflow.executors.remote import SentOutcome, unpack_outcome
 from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId

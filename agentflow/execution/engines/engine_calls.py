@@ -34,7 +34,7 @@ from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.stored_flow import SentHandles
 from agentflow.execution.worker.attempt import BatchContext
 from agentflow.execution.worker.call_runner import CallRunner, InputsLost, inputs_lost
-from agentflow.executors.adapters.base import Adapter
+from agentflow.executors.adapter import Adapter
 from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId
 from agentflow.objects.base import Reference

@@ -36,7 +36,7 @@ from agentflow.execution.worker.attempt import BatchContext
 from agentflow.execution.worker.batch_calls import batch_calls
 from agentflow.execution.worker.batch_run import BatchRun
 from agentflow.execution.worker.call_runner import CallRunner, HeldInputs
-from agentflow.executors.adapters.base import Channel, InputLost
+from agentflow.executors.adapter import Channel, InputLost
 from agentflow.executors.base import IS_WANTED, THREAD_TIME, CallOutcome
 from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.remote import pack_outcome, run_captured

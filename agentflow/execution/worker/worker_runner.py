@@ -21,6 +21,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Exited, Notice, Wait
 from agentflow.errors import InvalidConfig, LockHeld
 from agentflow.execution.admission import AdmissionGate
+from agentflow.execution.engines.adapters import adapter_for
 from agentflow.execution.processes.process_batch import ProcessBatch
 from agentflow.execution.processes.shipping import Shipper
 from agentflow.execution.task_context.current_task import CurrentTask, enter
@@ -42,7 +43,6 @@ from agentflow.execution.worker.shared_slots import SharedSlots
 from agentflow.execution.worker.slot_lending import set_slot
 from agentflow.execution.worker.work import Marked, Work
 from agentflow.executors import ExecutorRunner, InlineRunner, ProcessRunner, Runner, ThreadRunner
-from agentflow.executors.adapters import adapter_for
 from agentflow.executors.base import THREAD_TIME, Call, CallOutcome, Done
 from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.timeouts import Alarms, CallTimedOut, Stopwatch

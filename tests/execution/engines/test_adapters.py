@@ -34,9 +34,9 @@ from agentflow.cluster.api import backend_of
 from agentflow.cluster.freeing import engine_leftovers
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.engines import engine_batch
+from agentflow.execution.engines.on_dask import DaskAdapter
+from agentflow.execution.engines.on_ray import RayAdapter
 from agentflow.executors import RayExecutor
-from agentflow.executors.adapters.on_dask import DaskAdapter
-from agentflow.executors.adapters.on_ray import RayAdapter
 from agentflow.executors.timeouts import MarkFile, Stopwatch
 
 distributed = pytest.importorskip("distributed")

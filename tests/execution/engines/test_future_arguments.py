@@ -24,7 +24,7 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.execution.engines.future_arguments import FutureArgument
-from agentflow.executors.adapters.on_dask import DaskAdapter
+from agentflow.execution.engines.on_dask import DaskAdapter
 
 distributed = pytest.importorskip("distributed")
 

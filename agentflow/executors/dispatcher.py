@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager, suppress
 from typing import Final
 
 from agentflow.errors import Closed
-from agentflow.executors.adapters.base import Adapter, InputLost, Job, JobLost, Returned, WorkersDied
+from agentflow.executors.adapter import Adapter, InputLost, Job, JobLost, Returned, WorkersDied
 from agentflow.executors.base import CallOutcome
 from agentflow.executors.remote import SentOutcome
 from agentflow.executors.threads import ThreadRunner

@@ -1,8 +1,4 @@
-"""Adapters for the engines that can keep values between calls: Dask and Ray.
-
-`base` has the interface, and `on_dask` (with `dask_worker`) and `on_ray` implement it. `dispatcher` takes calls through an adapter, off the
-caller's thread. What the calls and values contain is decided above, in `execution.engines.engine_calls`.
-"""
+"""Chooses the adapter for an engine that can keep values between calls: Dask or Ray."""
 
 from __future__ import annotations
 
@@ -10,9 +6,9 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from agentflow.executors.adapters.base import Adapter
-from agentflow.executors.adapters.on_dask import DaskAdapter
-from agentflow.executors.adapters.on_ray import RayAdapter
+from agentflow.execution.engines.on_dask import DaskAdapter
+from agentflow.execution.engines.on_ray import RayAdapter
+from agentflow.executors.adapter import Adapter
 from agentflow.executors.engines import RayExecutor
 
 __all__ = ["adapter_for"]

@@ -14,7 +14,7 @@ import uuid
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from agentflow.executors.adapters.base import Channel
+from agentflow.executors.adapter import Channel
 
 __all__ = ["run_job", "topic_of"]
 

@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any, Final
 
-from agentflow.executors.adapters.base import (
+from agentflow.executors.adapter import (
     Capacity,
     Channel,
     Ended,

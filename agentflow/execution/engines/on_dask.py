@@ -20,7 +20,8 @@ from operator import methodcaller
 from typing import Any, Final
 
 from agentflow.errors import Closed, Disconnected
-from agentflow.executors.adapters.base import (
+from agentflow.execution.engines.dask_worker import run_job, topic_of
+from agentflow.executors.adapter import (
     MAX_DEPTH,
     Capacity,
     Ended,
@@ -31,7 +32,6 @@ from agentflow.executors.adapters.base import (
     has_resources,
     version_guard,
 )
-from agentflow.executors.adapters.dask_worker import run_job, topic_of
 
 __all__ = ["DaskAdapter"]
 
