@@ -14,7 +14,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.introspection.queries import awaits
 
 __all__ = [
-    "awaits",
     "calls_at_once",
     "check_async",
     "checked_count",

@@ -19,9 +19,10 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 from agentflow._util.system.forks import free_in_children
+from agentflow.core.nodes.messages import Order
 from agentflow.execution.task_context.chart_settings import changed_rc_params
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.task_context.pandas_options import pandas_options
@@ -31,10 +32,17 @@ from agentflow.task_output.log_levels import LogLevels
 from agentflow.task_output.log_records import process_id
 from agentflow.task_output.tqdm_bars import add_pandas_methods, has_pandas_methods
 
-if TYPE_CHECKING:
-    from agentflow.execution.submission.shared_globals import GlobalsWatch
-
 Values = dict[str, Any]
+
+
+class CallWatch(Protocol):
+    """Checks the program's global state around each call; see `submission.shared_globals`."""
+
+    def before(self, order: Order) -> None:
+        """Check the state that a call is about to read."""
+
+    def after(self, order: Order) -> None:
+        """Check the state that a call has left."""
 
 
 class CallerSettings(NamedTuple):
@@ -58,7 +66,7 @@ class CallerSettings(NamedTuple):
         Those of `dask.annotate`, for an executor that is Dask.
     seeds : TaskSeeds or None
         Makes the calls, if any task has `task_seed=`.
-    watch : GlobalsWatch or None
+    watch : CallWatch or None
         Is told of each call that shares the program's variables. It is not pickled.
 
     Examples
@@ -78,7 +86,7 @@ class CallerSettings(NamedTuple):
     log_levels: LogLevels = LogLevels()
     annotations: Mapping[str, Any] = {}
     seeds: TaskSeeds | None = None
-    watch: GlobalsWatch | None = None
+    watch: CallWatch | None = None
 
     @classmethod
     def capture(cls) -> CallerSettings:
