@@ -52,7 +52,7 @@ def deploy(
     ] = "",
     wheel: Annotated[
         Path | None,
-        typer.Option(help="Wheel of agentflow for the image; by default this version comes from PyPI."),
+        typer.Option(help="Wheel of agentflow for the image. Without it, add one before you build."),
     ] = None,
     overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace files that differ.")] = False,
 ) -> int:
@@ -60,7 +60,7 @@ def deploy(
     from agentflow.cli.certs import names_in
     from agentflow.manifests.compose import compose_files, compose_steps
     from agentflow.manifests.folder import write_files
-    from agentflow.manifests.image import OWN_PACKAGES, PACKAGES, image_files
+    from agentflow.manifests.image import DEFAULT_WHEEL, OWN_PACKAGES, PACKAGES, image_files
     from agentflow.manifests.kubernetes import kubernetes_files, kubernetes_steps
     from agentflow.manifests.plan import VALUES, Plan, founders_in
 
@@ -87,6 +87,11 @@ def deploy(
         files, steps = files | kubernetes_files(plan), kubernetes_steps(plan)
     copies = {f"{PACKAGES}/{wheel.name}": wheel} if wheel else {}
     write_files(folder, files, copies=copies, kept=[OWN_PACKAGES], overwrite=overwrite)
+    if wheel is None and not (folder / PACKAGES / DEFAULT_WHEEL).exists():
+        print(
+            f"To build the image, first put {DEFAULT_WHEEL} into {folder / PACKAGES}. "
+            "`pip wheel --no-deps .` in a checkout of agentflow makes it."
+        )
     print(f"{len(files)} files are in {folder}. These commands start the cluster, in that folder:")
     print("", *steps, sep="\n")
     return 0

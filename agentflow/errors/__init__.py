@@ -32,7 +32,7 @@ from typing import Any, Final
 from agentflow.errors.tracebacks import for_ipython
 
 DISTRIBUTION: Final = "agentflow-cluster"
-"""The name of this package on PyPI, where `agentflow` is another project."""
+"""The name under which this package is installed. No index has it, and PyPI's `agentflow` is another project."""
 
 __all__ = [
     "AgentflowError",

@@ -164,8 +164,8 @@ def install_hint() -> str:
     """Return the end of the error for a worker of an engine that lacks this version of agentflow."""
     version = importlib.import_module("agentflow").__version__
     return (
-        f"this program has {version}, so the task did not run. Install it for all workers, and restart them: "
-        f"pip install agentflow-cluster=={version}"
+        f"this program has {version}, so the task did not run. Install it for all workers from the same checkout, "
+        "wheel or git URL as here, and restart them"
     )
 
 

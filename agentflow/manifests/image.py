@@ -6,11 +6,11 @@ import re
 from typing import Final
 
 from agentflow import __version__
-from agentflow.errors import DISTRIBUTION, InvalidConfig
+from agentflow.errors import InvalidConfig
 from agentflow.manifests.plan import Plan
 from agentflow.manifests.templates import fill
 
-__all__ = ["OWN_PACKAGES", "PACKAGES", "image_files"]
+__all__ = ["DEFAULT_WHEEL", "OWN_PACKAGES", "PACKAGES", "image_files"]
 
 PACKAGES: Final = "packages"
 """The folder whose contents are installed."""
@@ -28,6 +28,9 @@ STORES: Final = {
 }
 """The fsspec package for each URL scheme of the values."""
 
+DEFAULT_WHEEL: Final = f"agentflow_cluster-{__version__}-py3-none-any.whl"
+"""The image installs a file, because on a package index anyone could publish under this name."""
+
 _WHEEL: Final = re.compile(r"agentflow_cluster-[\w.+]+-py3-none-any\.whl")
 
 
@@ -41,14 +44,14 @@ def image_files(plan: Plan, *, python: tuple[int, int], wheel: str | None = None
     python : tuple
         The Python version, such as (3, 13).
     wheel : str, optional
-        The name of agentflow's wheel in the folder `packages`. By default this version is installed from PyPI.
+        The name of agentflow's wheel in the folder `packages`. By default it is `DEFAULT_WHEEL`.
     """
     if wheel is not None and not _WHEEL.fullmatch(wheel):
         raise InvalidConfig(
             f"{wheel!r} is not a wheel of agentflow; `python -m build --wheel` in a checkout makes one",
             field="wheel",
         )
-    package = f"{DISTRIBUTION}[files]=={__version__}" if wheel is None else f"./{wheel}[files]"
+    package = f"./{wheel or DEFAULT_WHEEL}[files]"
     store = STORES.get(plan.objects.partition("://")[0])
     return {
         "Dockerfile": fill("image/Dockerfile", base="python:{}.{}-slim-bookworm".format(*python)),

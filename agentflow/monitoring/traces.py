@@ -13,7 +13,7 @@ import threading
 from importlib.metadata import entry_points
 from typing import Any, Final
 
-from agentflow.errors import DISTRIBUTION
+from agentflow.errors import MissingExtra
 from agentflow.ids import NodeId
 
 __all__ = ["begin_traces", "end_traces"]
@@ -38,8 +38,8 @@ def begin_traces(node: NodeId) -> None:
     try:
         _export(node, names)
     except ImportError as error:
-        message = "%s cannot export spans: %s. Install the missing packages with pip install '%s[otel]'"
-        _log.error(message, node, error, DISTRIBUTION, extra={"node": node})
+        missing = MissingExtra.of("opentelemetry-sdk", "otel", "Tracing")
+        _log.error("%s cannot export spans: %s. %s", node, error, missing, extra={"node": node})
     except Exception as error:
         _log.error("%s cannot export spans: %s", node, error, extra={"node": node})
 

@@ -770,7 +770,7 @@ def test_a_worker_without_this_version_says_how_to_install_it_and_lives_on(engin
         with af.Cluster(masters=1, executor=engine) as fresh:
             for argument in ([1], np.ones(20_000), np.random.default_rng().random(N)):
                 with pytest.raises(
-                    af.TaskFailed, match=f"{found}.*pip install agentflow-cluster=={af.__version__}"
+                    af.TaskFailed, match=f"{found}.*this program has {af.__version__}.*the same checkout"
                 ):
                     fresh.submit(len, argument).result(timeout=SOON)
     finally:
