@@ -10,6 +10,9 @@ import pytest
 import agentflow
 
 ROOT = Path(agentflow.__file__).parent
+PACKAGES = {".".join(path.parent.relative_to(ROOT).parts) for path in ROOT.glob("*/**/__init__.py")}
+QUOTING = {"agents.proxies", "check", "core.raft", "errors", "labs.exercises.course", "observe.explaining"}
+"""The guides that also quote constants, fields or the names of other projects."""
 
 
 @functools.cache
@@ -22,45 +25,7 @@ def defined_names():
     }
 
 
-@pytest.mark.parametrize(
-    "package",
-    [
-        "core",
-        "core.control",
-        "core.nodes",
-        "core.agents",
-        "agents",
-        "model_checker",
-        "core.scheduling",
-        "cluster",
-        "simulation",
-        "execution",
-        "execution.cache",
-        "execution.cache.fingerprints",
-        "execution.cache.observing",
-        "backends",
-        "observe.tables",
-        "remote",
-        "backup",
-        "runtime",
-        "monitoring",
-        "objects",
-        "locks",
-        "executors",
-        "storage",
-        "server",
-        "manifests",
-        "git",
-        "transport",
-        "transport.tcp",
-        "labs.exercises",
-        "labs.programs",
-        "notebook",
-        "notebook.live",
-        "notebook.pictures",
-        "web",
-    ],
-)
+@pytest.mark.parametrize("package", sorted(PACKAGES - QUOTING))
 def test_everything_that_a_guide_names_exists(package):
     guide = importlib.import_module(f"agentflow.{package}").__doc__
     named = {part for word in re.findall(r"`([\w.]+)(?:\(.*?\))?`", guide) for part in word.split(".")}

@@ -1,1 +1,1 @@
-"""Small helpers that every package may use. They import nothing of agentflow except `errors`."""
+"""Small helpers that every package may use. They import nothing of agentflow except `errors` and `introspection`."""

@@ -8,6 +8,7 @@ the backend's driver advances time.
 
 - `masters` starts and stops masters, and `membership` takes them through Raft's configuration changes.
 - `worker_spec` describes the slots and resources of a worker.
+- `engine_slots` and `engine_shares` keep those in step with the capacity of Dask or Ray.
 - `extra_slots` adds slots to the default threads for a large `max_running=`.
 - `telemetry` reads the output of running attempts, and the workers' CPU and memory.
 - `started` decides which assigned tasks are shown as running, and `waiting` accounts for those that wait.

@@ -19,7 +19,7 @@ that it checks a *promise*.
 - `judge_scheduling`, `judge_messaging`: tasks complete once, and agents handle their messages in order.
 - `ddmin`: shrinks a failing fault schedule.
 
-How `judge_raft` (in `raft.py`) checks a trace, in linear time:
+How `judge_raft` (in the package `masters`) checks a trace, in linear time:
 
 1. `Panel.feed` passes each record to `RaftView.update`, which reconstructs every master's disk, log and
    role (`NodeView`, `LogView`) and classifies the record as a *fact*, such as `commit` or `vote`.
@@ -27,7 +27,7 @@ How `judge_raft` (in `raft.py`) checks a trace, in linear time:
    To add a checker, write a subclass in `raft_safety.py` or `raft_service.py` and list it in `raft.SAFETY`.
 3. `Panel.finish` combines the verdicts.
 
-How `check_linearizable` checks a history:
+How `check_linearizable` checks a history, with the package `histories`:
 
 1. `history_tables.py` reads it from a table, or `node_history.py` from the requests to custom nodes.
    `history_meaning.py` translates results and errors into the model's terms, and `by_key` groups the

@@ -19,20 +19,12 @@ The packages, from the bottom up:
 - `nodes`: the machines of masters, workers and clients, which connect both to the network.
 - `agents`: the machine of an agent with a mailbox.
 - `scheduling`: workflows, and the standalone task queue and worker registry.
+- `custom_nodes`: the machine that runs a user's class with callbacks.
+- `values`: examining and copying the user's values.
 
 The modules beside them:
 
-- `callbacks` turns a user's class with `on_message` and `on_timer` into a machine; `context` is the `ctx`
-  that it receives.
-- `callback_tasks` runs the callbacks that are `async def`, and `callback_waits` is what they await.
-- `callback_errors` reports an exception in such a callback, and `callback_guard` lets a driver interrupt one.
-- `stable` computes the changes to a node's `self.stable`, with the copies that `value_copies` makes.
 - `leases` defines what the trace records about locks.
-- `topology` says which custom nodes are neighbours, and `fixed_draws` replays their random draws.
-- `system_model` runs custom nodes in synchronous rounds, and Byzantine ones as twins.
-- `snapshots` records the current value of a mutable object, and `references` detects whether an object is shared.
-- `plain_data` recognizes nested built-in containers of scalars, and `small_data` examines many small values of any type
-  at once.
 - `policy` has the constants for task priorities and worker load.
 - `record` is one entry of the trace, and `origin` the git commit of a workflow.
 """

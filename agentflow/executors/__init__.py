@@ -13,20 +13,16 @@ What happens after a worker calls `Runner.start(key, call, done)`:
 * `ProcessRunner`: `pack` pickles the call, or reports which part of it cannot be pickled. A `WorkerProcess`
   runs it with `run_captured`. `pack_outcome` and `unpack_outcome` transfer the outcome back.
 * `ExecutorRunner`: submits a `SentCall`, which returns a `SentOutcome`. `engines` lists the differences
-  between the libraries. On Dask and Ray a cluster's tasks go through `adapters`, which leave values there.
+  between the libraries. With an `adapter`, the `dispatcher` takes calls that leave their values on the engine; see
+  `agentflow.execution.engines`.
 
-`thread_stack` holds the idle threads. `shared_loop` runs many coroutines as one call of a thread or a process. `timeouts` measures a call's time from its
-real start.
+Read `base` first, then `threads`, `remote` and `futures`. The other modules:
 
-Read `base` first, then `threads`, `remote` and `futures`. `pickling`, `packing`, `exceptions`, `own_type` and
-`log_records` serialize what passes between processes. `spawning` sets up new processes, `nested_processes`
-lets tasks start their own, and `own_modules` detects edits to the user's modules. `thread_pools` limits
-BLAS and OpenMP for tasks that share a process.
-`output_buffer` makes a task's output readable while it runs, and `peak_memory` measures its memory. `child_time`
-counts the CPU time of the programs that it starts. `leaks`
-decides when a process is replaced. `common_loop` is the event loop for calls that share clients. `task_warnings` brings
-warnings to the program, and `variables` its environment to the processes. `stream_proxies` keeps our proxies of
-the standard streams alive.
+- Threads: `thread_stack` holds the idle ones, and `thread_pools` limits BLAS and OpenMP for tasks that share a process.
+- Coroutines: `shared_loop` runs many as one call, and `common_loop` is the event loop for calls that share clients.
+- Processes: `spawning` sets them up, `variables` brings them the program's environment, and `nested_processes` lets tasks
+  start their own. `leaks` decides when one is replaced, and `own_modules` detects edits to the user's modules.
+- Measuring a call: `timeouts` from its real start, `peak_memory`, and `child_time` for the programs that it starts.
 """
 
 from agentflow.executors.base import CallOutcome, InlineRunner, Runner, perform

@@ -5,5 +5,5 @@
 - `clock`, `call_sites`, `parameter_writes` and `outline` each answer one question about code, and `queries` the small ones.
 - `reach` is the search of what a function or value reaches.
 - `late_annotations` reads signatures, and `cells` the source of notebook cells.
-- `slots`, `memoized` and `global_generators` recognize `__slots__`, cached functions and the global random generators.
+- `slots`, `memoized` and `global_generators` recognize attributes in slots, cached functions and the global random generators.
 """

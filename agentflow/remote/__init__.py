@@ -5,9 +5,7 @@ Both use a `RemoteBackend`, with a `HomeSite` or a `ConnectedSite` for what diff
 `agentflow.server`. They are read and controlled like the nodes of any other cluster, through a `ProcessHost`: crashing a
 node kills its process, and reading a node returns a local mirror of its state.
 
-1. `home` is the folder that lists the nodes and their addresses; `home_settings` and `home_repair` create and
-   repair its settings. `HomeNodes` starts and stops its processes. `ConnectedNodes` tracks nodes on other
-   machines. `home_clients` records which programs have a home open, and `run_variables` their environment variables.
+1. The package `homes` starts and stops the processes of a home. `ConnectedNodes` tracks nodes on other machines.
 2. The nodes' messages travel over `agentflow.transport.tcp`, and so do a client's requests, which are defined in
    `operations`. `members` tracks the set of masters, and `shared_faults` synchronizes injected network faults.
 3. Before each read, `Mirrors.refresh` sends a `StatusRequest` to every node and applies its `NodeReport`.

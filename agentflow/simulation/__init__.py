@@ -22,13 +22,10 @@ The modules:
 - The simulation: `simulation` (the public class), `backend`, `spec` (its settings), `world`, `simulated_host`, `requests`
   (from clients), `ports` (the protocols between them), and `model_driver` (rounds and Byzantine nodes).
 - Agents: `agents` (their bus) and `agent_loop` (asyncio in virtual time).
-- Locks: `locks` (leases in virtual time), `lock_handles` (`sim.lock`) and `lock_load` (the fuzzer's workload).
-- The user's actions: `journal`; `recording` and `script` write them as Python; `recipe` makes a run a picklable value.
-- The past: `timeline`, `replay`, `quiet` (no output during a replay), `moment` (a snapshot) and `determinism` (comparing
-  runs). `other_classes` repeats a run with other node classes, and `live_history` repeats a live cluster's.
-- Driving a run: `manual_control` (single messages and timers), `fault_plan`, `workloads`, and `data_load` (the fuzzer's
-  workload with large values). `sweep` runs many seeds, in parallel through `in_processes`.
+- Locks: `locks` (leases in virtual time) and `lock_handles` (`sim.lock`).
+- The package `replaying` records the user's actions, and rewinds and repeats a run.
+- Driving a run: `manual_control` (single messages and timers), `fault_plan`, and the package `loads`. `sweep` runs many
+  seeds, in parallel through `in_processes`.
 - Checking: `checker` applies `agentflow.check`, and `states` evaluates the user's properties after each event.
-  `reproduce` repeats and shrinks a violation, and `written_test` writes it as a test.
 - For views: `story` (commentary on a scenario) and `node_states` (the attributes of custom nodes over time).
 """

@@ -5,8 +5,7 @@ applied the same entries hold equal planes, so assigning a task needs no log ent
 `Plane.apply` in `plane.py`.
 
 `Plane` holds the state in one `Tables` object and applies commands to it. The modules `task_life` (state
-changes of one task), `poison` (tasks that may crash workers) and `lending` (slots of tasks that wait for
-other runs) are functions of `Tables`.
+changes of one task) and `poison` (tasks that may crash workers) are functions of `Tables`.
 
 The path of a client command, such as `KeySet` or `SubmitRun`:
 
@@ -29,10 +28,11 @@ The path of a task:
 5. A failed attempt goes to `task_life._retry_or_fail`, and the attempts of a dead worker to
    `Plane._mark_dead`. The task is queued again, at once or after its backoff, or it fails.
 
+The package `limits` holds back tasks for locks, `max_running=` and `rate_limit=`.
+
 Other modules: `rules` (the scheduler's constants), `ranges` (the records of a map's items as columns),
 `attempts` (the running ones), `priorities` (changing them during a run),
-`gate` (tasks that need locks), `rates` (rate limits), `caps` and `handover` (`max_running=`),
-`programs` (whose limit it is), `sharing` (tasks that share a slot), `graph` (dependents and ranks), `added_tasks` (tasks added during a run), `retry` (rerunning settled tasks), `lineage` (what
+`graph` (dependents and ranks), `added_tasks` (tasks added during a run), `retry` (rerunning settled tasks), `lineage` (what
 must rerun with them), `retention` (releasing values), `ticks` (scheduled runs), `identity` (telling histories apart),
 `snapshot` (serialization) and `prefetch` (only for replaying logs of disk format 1).
 """

@@ -3,7 +3,7 @@
 `Attempt.run` makes a call that may be cached or reused within an `observation.Observation`, in whichever process runs it. The result comes back
 with `Findings`: facts about files, which are stored in the entry and checked at each lookup, or the reason not to store it.
 
-- `hints` reads the code beforehand, to find what needs watching. `clock` finds the code that asks for the date.
+- `hints` reads the code beforehand, to find what needs watching. `introspection.clock` finds the code that asks for the date.
 - `hooks` lists the functions of Python and of libraries that are observed, and what each means.
 - `patches` puts the hooks in place while a call or a cache needs them. `held_readers` hooks the references that a call holds.
 - `callers` tells from the stack on whose behalf a file is used. `file_log` collects one call's uses.
