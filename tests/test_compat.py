@@ -2,11 +2,13 @@
 
 import importlib
 import pickle
+from pathlib import Path
 
 import pytest
 
 import agentflow as af
 from agentflow._compat import MOVED
+from agentflow.execution.cache.fingerprints.code_origin import installed_name
 
 
 @pytest.mark.parametrize("old", MOVED)
@@ -26,6 +28,14 @@ def test_a_module_of_a_moved_package_is_not_loaded_twice():
 
 def test_a_pickle_finds_a_class_by_its_old_module():
     assert pickle.loads(b"cagentflow.cluster.work.files\nFile\n.") is af.File
+
+
+def test_the_public_names_of_release_0_5_are_the_same_in_pickles_and_in_the_keys_of_the_cache():
+    lines = (Path(__file__).parent / "testdata" / "public_names_0_5.txt").read_text().splitlines()
+    assert lines
+    for module, *names in map(str.split, lines):
+        for name in names:
+            assert installed_name(pickle.loads(f"c{module}\n{name}\n.".encode())) == f"{module} :{name}"
 
 
 def test_a_name_that_never_existed_is_not_found():

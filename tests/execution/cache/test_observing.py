@@ -40,6 +40,7 @@ def first(connection):
 @pytest.fixture
 def book(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("tqdm.std.tqdm.monitor_interval", 0)  # its thread would outlive the test
     Path("data").mkdir()
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "numpy.* size changed")  # as NumPy itself does, for netCDF4
@@ -100,6 +101,7 @@ def write_data(x):
 
 READS = {
     "pathlib": "text()",
+    "through_a_bar": "import tqdm; list(tqdm.tqdm(map(pd.read_csv, [at('csv')])))[0].x[0]",
     "bz2": "file = bz2.open(at('bz2')); x = int(file.read()); file.close(); x",
     "pandas": "pd.read_csv(at('csv')).x[0]",
     "pandas_parquet": "pd.read_parquet(at('parquet')).x[0]",
