@@ -36,6 +36,8 @@ MOVED_AFTER_0_5: Final[dict[str, str]] = {
     "agentflow.core.snapshots": "agentflow.core.values.snapshots",
     "agentflow.core.stable": "agentflow.core.custom_nodes.stable",
     "agentflow.core.system_model": "agentflow.core.custom_nodes.system_model",
+    "agentflow.deploy": "agentflow.backends",
+    "agentflow.deploy.checks": "agentflow.backends.checks",
     "agentflow.execution.arguments": "agentflow.execution.submission.arguments",
     "agentflow.execution.batches": "agentflow.execution.submission.batches",
     "agentflow.execution.cache.observing.clock": "agentflow.introspection.clock",

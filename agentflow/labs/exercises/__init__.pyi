@@ -2,7 +2,7 @@ from .course import check as check
 from .course import get as get
 from .course import names as names
 from .exercise import Exercise as Exercise
-from .grader_side import Limits as Limits
 from .grading import grade as grade
+from .isolation.grader_side import Limits as Limits
 from .report import Report as Report
 from .runner import Test as Test
