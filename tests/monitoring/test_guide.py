@@ -9,7 +9,7 @@ import agentflow.monitoring
 from agentflow.monitoring.metrics_catalogue import METRICS, PREFIX
 
 PACKAGE = Path(agentflow.monitoring.__file__).parent
-PAGE = PACKAGE.parents[1] / "notebooks" / "guide" / "monitoring.md"
+PAGE = PACKAGE.parents[1] / "notebooks" / "guide" / "reference" / "monitoring.md"
 
 
 def metrics():
