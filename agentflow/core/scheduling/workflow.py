@@ -892,7 +892,7 @@ class Workflow(Viewable, SuggestsNames):
             )
         if hasattr(type(fn), "__dask_graph__"):
             raise InvalidConfig(
-                f"{brief(fn)} is a Dask graph, not a function; its compute(scheduler=cluster.as_executor()) runs it on a "
+                f"{brief(fn)} is a Dask graph, not a function; its compute(scheduler=cluster.as_dask()) runs it on a "
                 "cluster",
                 field="fn",
             )

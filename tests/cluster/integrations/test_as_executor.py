@@ -46,9 +46,10 @@ def test_a_graph_of_dask_runs_on_a_cluster(anywhere):
     with anywhere.as_executor() as pool:
         assert dask.delayed(sum)([double(each) for each in range(10)]).compute(scheduler=pool) == 90
     with pytest.raises(
-        af.InvalidConfig, match=r"is a Dask graph.* its compute\(scheduler=cluster.as_executor\(\)\)"
+        af.InvalidConfig, match=r"is a Dask graph.* its compute\(scheduler=cluster.as_dask\(\)\)"
     ):
         anywhere.submit(double(1))
+    assert double(1).compute(scheduler=anywhere.as_dask()) == 2
 
 
 def test_calls_that_come_close_together_are_handed_over_together(fresh):
