@@ -30,8 +30,9 @@ def test_a_pickle_finds_a_class_by_its_old_module():
     assert pickle.loads(b"cagentflow.cluster.work.files\nFile\n.") is af.File
 
 
-def test_the_public_names_of_release_0_5_are_the_same_in_pickles_and_in_the_keys_of_the_cache():
-    lines = (Path(__file__).parent / "testdata" / "public_names_0_5.txt").read_text().splitlines()
+def test_the_stored_names_of_release_0_5_are_the_same_in_pickles_and_in_the_keys_of_the_cache():
+    """They are the public ones, and those that wrap a user's function or arguments."""
+    lines = (Path(__file__).parent / "testdata" / "stored_names_0_5.txt").read_text().splitlines()
     assert lines
     for module, *names in map(str.split, lines):
         for name in names:
