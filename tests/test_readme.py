@@ -161,4 +161,4 @@ def test_no_install_line_brings_the_project_that_has_our_name_on_pypi():
 def test_the_page_on_nodes_names_all_that_a_node_can_do():
     """The notebooks send their readers there for it."""
     there = {name for name in (*vars(Context), *vars(Context(*"ab", None, 0.0))) if not name.startswith("_")}
-    assert {name for name in there if f"ctx.{name}" not in MANUAL["nodes.md"]} == set()
+    assert {name for name in there if f"ctx.{name}" not in MANUAL["reference/nodes.md"]} == set()
