@@ -44,7 +44,8 @@ def process(tmp_path_factory):
 
 
 def check_renamed():
-    assert not hasattr(pd._config.config, "_get_root")
+    with ThreadPoolExecutor(1) as pool:
+        assert not hasattr(pool, "_max_workers")
     assert not hasattr(threading, "_register_atexit")
 
 
@@ -57,11 +58,11 @@ def test_pandas_options_reach_other_processes_and_the_cache():
 
 
 def test_the_public_functions_of_pandas_show_the_same_options_as_its_tables():
-    tables, functions = pandas_options.pandas_options(), pandas_options._Functions(pd)
-    assert type(tables) is not type(functions)
-    assert tables.known.keys() == functions.known.keys()
-    with pd.option_context("display.max_rows", 7):
-        assert tables.changed() == functions.changed() != {}
+    options = pandas_options.pandas_options()
+    with pd.option_context("display.max_rows", 7), warnings.catch_warnings(action="ignore"):
+        assert options.changed()["display.max_rows"] == 7
+        for key in options.known:
+            assert options.get(key) == pd.get_option(key), key
 
 
 @pytest.mark.parametrize("name", ["blocks", "refs", "_ndarray"])

@@ -14,7 +14,6 @@ RENAMED = {
     "joblib.externals": "_concrete_contexts _register_atexit",
     "loky": "LokyProcess _concrete_contexts _register_atexit",
     "multiprocessing": "_children _concrete_contexts",
-    "pandas._config": "_get_root _registered_options",
     "scipy.stats._distn": "_random_state",
     "sklearn": "_global_config _skl_callbacks",
     "sqlalchemy.pool": "_creator",
