@@ -7,7 +7,6 @@ posted through the engine.
 from __future__ import annotations
 
 import contextlib
-import functools
 import math
 import os
 import pickle
@@ -24,7 +23,7 @@ from agentflow.execution.cache.far_writes import FarFolder, Written
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.engines.engine_classes import with_classes
 from agentflow.execution.engines.future_arguments import values_by_name
-from agentflow.execution.engines.pickle_pieces import Places, read_pieces
+from agentflow.execution.engines.pickle_pieces import Places, parcel_of, read_pieces
 from agentflow.execution.engines.sent_modules import importing_from
 from agentflow.execution.global_state.hooks import follow_global_state
 from agentflow.execution.processes.batch_reports import End, ReportWriter
@@ -325,11 +324,6 @@ class _Items(NamedTuple):
 
     def item(self, at: int) -> Any:
         return self.values.item(self.attempt, at)
-
-
-def parcel_of(value: Any, subject: str) -> Parcel:
-    """Pickle a value, or raise `Unpicklable` naming `subject` and the part that fails."""
-    return Parcel.of(value, functools.partial(pack, subject=subject))
 
 
 def read_input(at: int) -> Any:

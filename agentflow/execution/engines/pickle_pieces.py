@@ -19,7 +19,7 @@ from agentflow.objects.parcels import Parcel
 from agentflow.serialization.packing import pack
 from agentflow.serialization.pickling import is_found_by_name
 
-__all__ = ["Piece", "Pieces", "Places", "read_pieces"]
+__all__ = ["Piece", "Pieces", "Places", "parcel_of", "read_pieces"]
 
 Places: TypeAlias = list[tuple[int, int]]
 """For each object that a pickle borrows, the number of the piece that has it and its position there."""
@@ -74,7 +74,7 @@ class Pieces:
     def make(self, value: Any, subject: str) -> tuple[Piece, Parcel]:
         """Pickle a value as a piece that can be added next. Raise like `pack`."""
         links = _Links(piece := Piece(value), self._pieces, self._owners)
-        parcel = _parcel_of((value, _Later(piece.objects)), subject, links)
+        parcel = parcel_of((value, _Later(piece.objects)), subject, links)
         for real, stand_in in links.globals_ref.items():
             if (at := piece.positions.get(id(stand_in))) is not None:
                 # Another piece with a stand-in for the same globals then overlaps with this one.
@@ -101,13 +101,14 @@ class Pieces:
         """Pickle the value that `read_pieces` is to return. Raise like `pack`."""
         piece = Piece(value)
         links = _Links(piece, self._pieces, self._owners) if self._pieces else None
-        return _parcel_of(value, subject, links), self._places_of(piece.borrowed)
+        return parcel_of(value, subject, links), self._places_of(piece.borrowed)
 
     def _places_of(self, objects: list[Any]) -> Places:
         return [(owner := self._owners[key], self._pieces[owner].positions[key]) for key in map(id, objects)]
 
 
-def _parcel_of(value: Any, subject: str, links: _Links | None) -> Parcel:
+def parcel_of(value: Any, subject: str, links: _Links | None = None) -> Parcel:
+    """Pickle a value, or raise `Unpicklable` naming `subject` and the part that fails."""
     return Parcel.of(value, functools.partial(pack, subject=subject, links=links))
 
 
