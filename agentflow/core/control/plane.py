@@ -198,6 +198,11 @@ class Plane:
         return self.tables.made
 
     @property
+    def has_released_runs(self) -> bool:
+        """Whether some run that was submitted has left the tables."""
+        return self.made[0] > len(self.runs)
+
+    @property
     def probe(self) -> Probe | None:
         """The suspect task that is being tested on a worker by itself, if any."""
         return self.tables.probe
