@@ -302,7 +302,7 @@ def tables_of(run: RunState | None) -> RunTables:
 
 def _callers(run: RunState) -> dict[int, int]:
     """Return for each task of a returned workflow the task that returned it."""
-    returned_by = {graft.attempt: task for task, graft in run.grafts.items()}
+    returned_by = run.callers()
     callers = {
         task: returned_by[attempt]
         for first, end, attempt in run.within

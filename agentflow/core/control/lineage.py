@@ -109,7 +109,7 @@ class Ancestry:
     """What the values of some tasks were derived from, by attempt. It is a snapshot, which any one thread may use."""
 
     def __init__(self, run: RunState, tasks: Iterable[int]) -> None:
-        caller_of = {graft.attempt: task for task, graft in run.grafts.items()}
+        caller_of = run.callers()
         self._parents: dict[AttemptId, list[AttemptId]] = {}
         stack = [(run.value[task], task) for task in tasks]
         while stack:
@@ -117,9 +117,8 @@ class Ancestry:
             if attempt in self._parents:
                 continue
             needs = run.dependencies[task]
-            if (
-                attempt in caller_of
-            ):  # the call that returned a workflow did not receive that workflow's results
+            if attempt in caller_of:
+                # The call that returned a workflow did not receive that workflow's results.
                 needs = needs[: len(needs) - len(run.grafts[task].ends)]
             parents = [(run.value[each], each) for each in needs if run.value[each] >= 0]
             if (maker := origin_of(run, task)[1]) in caller_of:

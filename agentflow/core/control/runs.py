@@ -311,6 +311,10 @@ class RunState(msgspec.Struct, dict=True):
     def _index(self) -> dict[TaskId, int]:
         return {}
 
+    def callers(self) -> dict[AttemptId, int]:
+        """Return the tasks that have returned a workflow, by the attempt that did."""
+        return {graft.attempt: task for task, graft in self.grafts.items()}
+
     def finished_attempts(self) -> set[AttemptId]:
         """Return the ids of the attempts in `history`."""
         return {row.attempt for row in self.rows}.union(*[each.completed.attempts for each in self.ranges])
