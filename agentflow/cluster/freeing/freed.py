@@ -27,8 +27,8 @@ from agentflow.backends.backend import Backend
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.added_tasks import origin_of
 from agentflow.core.control.commands import FIRST_CACHED
-from agentflow.core.control.lineage import Affected, Ancestry, descendants
-from agentflow.core.control.runs import SETTLED, RunState, StateCode
+from agentflow.core.control.lineage import Ancestry
+from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Workflow
@@ -40,7 +40,7 @@ from agentflow.execution.cache.unchanged import has_other_code
 from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.execution.task_context.current_task import CurrentTask, enter
 from agentflow.execution.worker.call_runner import InputsLost
-from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
+from agentflow.ids import CLIENT, AttemptId, RunId
 from agentflow.objects.files import DividedStore
 from agentflow.objects.lending import Result
 
@@ -49,8 +49,8 @@ __all__ = [
     "FreedResult",
     "call_here",
     "freed_error",
+    "lent_id",
     "restore",
-    "restore_sources",
     "restored_id",
     "stored_attempts",
     "with_restored",
@@ -83,7 +83,7 @@ def restore(
     is_deleted = backend.closed and isinstance(objects, DividedStore)
     if not freed or backend.must_await or is_deleted or ("payload", run.key) not in objects:
         return {}
-    with run.restoring:
+    with run.restored.lock:
         outcomes = _Restoration(run, wanted, freed, may_call=may_call).execute(deadline)
     lacks_inputs = any(isinstance(each, InputsLost) for each in outcomes.values())
     has_freed_more = len(run.released) > released_count
@@ -92,73 +92,12 @@ def restore(
     return outcomes
 
 
-def restore_sources(sources: Mapping[TaskId, tuple[RunProgress, int]]) -> dict[TaskId, AttemptId]:
-    """Restore the freed results that a new run takes, given as runs and tasks by placeholder, and return their ids.
-
-    Nothing is returned if they could meet a result of another execution. The masters then fail those placeholders, with
-    the advice to retry their tasks.
-    """
-    if not any(at in run.released for run, at in sources.values()):
-        return {}
-    taken: dict[RunProgress, set[int]] = {}
-    for run, at in sources.values():
-        taken.setdefault(run, set()).add(at)
-    if next(iter(taken)).backend.read(lambda: _may_mix(taken)):
-        return {}
-    lent: dict[RunProgress, Collection[AttemptId]] = {}
-    for run, tasks in taken.items():
-        if (attempts := _lend(run, tasks)) is None:
-            return {}
-        lent[run] = attempts
-    return {
-        name: _lent_id(run.id, run.attempts[at])
-        for name, (run, at) in sources.items()
-        if run.attempts[at] in lent[run]
-    }
-
-
-def _lend(run: RunProgress, tasks: set[int]) -> Collection[AttemptId] | None:
-    """Restore these results under their `_lent_id`. Return the attempts that needed it, or None if it is impossible."""
-    objects = run.backend.calls.objects
-    with run.restoring:
-        restored = restore(run, tasks)
-        if any(error is not None for error in restored.values()):
-            return None
-        for attempt in restored:
-            source, target = restored_id(run.id, attempt), _lent_id(run.id, attempt)
-            # Another run may be using a value that was computed for it, so that one stays.
-            if run.lent.get(attempt) and ("value", target) in objects:
-                continue
-            objects.put(("value", target), Result(objects.get(("value", source))))
-            objects.delete(("receipt", target))
-            if ("receipt", source) in objects:
-                objects.put(("receipt", target), objects.get(("receipt", source)))
-            run.lent[attempt] = run.restored[attempt]
-        belong_together = len(tasks) == 1 or all(run.lent[each] == run.restored[each] for each in restored)
-        return restored if belong_together else None
-
-
-def _may_mix(taken: Mapping[RunProgress, set[int]]) -> bool:
-    """Return whether an unfinished task or another run may hold on to a value that restoring these would replace."""
-    for run, tasks in taken.items():
-        state = run.backend.plane().runs.get(run.id)
-        if state is None:
-            return True
-        freed = tasks & state.released.keys()
-        if len(taken) > 1 and state.has_values_of_others:
-            return True
-        unfinished = {at for at in tasks if run.states[at] not in SETTLED}
-        if unfinished and unfinished & descendants(state, Affected(state, freed).tasks):
-            return True
-    return False
-
-
 def restored_id(run: RunId, attempt: AttemptId) -> AttemptId:
     """Return the id under which a freed value is stored again. Runs that share it through `reuse=` each have their own."""
     return FIRST_RESTORED + (attempt + (zlib.crc32(run.encode()) << 28)) % _RESTORED_IDS
 
 
-def _lent_id(run: RunId, attempt: AttemptId) -> AttemptId:
+def lent_id(run: RunId, attempt: AttemptId) -> AttemptId:
     """Return the id under which other runs take a restored value, where no later read replaces it."""
     return restored_id(run, attempt) + _RESTORED_IDS
 
@@ -171,7 +110,7 @@ def stored_attempts(state: RunState) -> set[AttemptId]:
         freed |= made.difference(state.value)
     may_be_outdated = set(state.value) - {-1} if freed and state.budget else set()
     return made.union(
-        id_of(state.id, each) for each in freed | may_be_outdated for id_of in (restored_id, _lent_id)
+        id_of(state.id, each) for each in freed | may_be_outdated for id_of in (restored_id, lent_id)
     )
 
 
@@ -226,7 +165,7 @@ class _Step(NamedTuple):
 
 
 class _Restoration:
-    """One read of values, given as attempts by task. It belongs to the reader, which holds `run.restoring`."""
+    """One read of values, given as attempts by task. It belongs to the reader, which holds `run.restored.lock`."""
 
     def __init__(
         self, run: RunProgress, wanted: Mapping[int, AttemptId], freed: set[AttemptId], *, may_call: bool
@@ -238,7 +177,7 @@ class _Restoration:
         self._freed = freed
         self._errors: dict[AttemptId, Exception] = {}
         self._fingerprinter = Fingerprinter(is_thorough=True)
-        self._generation = max(run.called_again.values(), default=0) + 1
+        self._generation = max(run.restored.called_again.values(), default=0) + 1
         self._required: dict[AttemptId, int] = {}
         """The lowest generation in which each value may be used; 0 by default."""
 
@@ -265,14 +204,14 @@ class _Restoration:
 
     def _consistent_plan(self) -> tuple[dict[AttemptId, _Step], dict[AttemptId, Order]]:
         """Plan until no input is outdated. Replacing one may need further calls, which outdate others."""
-        run, called = self._run, dict(self._run.called_again)
+        run, called = self._run, dict(self._run.restored.called_again)
         while True:
             steps = run.backend.read(self._read_steps)
             plan = self._plan(steps)
             calls = [each for each, order in plan.items() if self._calls.is_user_call(order)]
             used = {*self._wanted.values(), *(each for order in plan.values() for _, each in order.inputs)}
             found = used - plan.keys() - self._errors.keys()
-            generations = [run.restored[each] for each in found if each in steps]
+            generations = [run.restored.stored[each] for each in found if each in steps]
             # Each value is consistent in itself, and so are all of the run's own.
             if not calls and (not any(generations) or len(used) == 1):
                 return steps, plan
@@ -347,21 +286,24 @@ class _Restoration:
         """Return whether a value needs no call, because an earlier read stored it or the cache has it."""
         objects, required = self._calls.objects, self._required.get(attempt, 0)
         # Generation 0 is looked up again: it may refer to an entry of the cache that is gone.
-        if self._may_call and self._is_restored(attempt) and self._run.restored[attempt] >= max(required, 1):
+        if (
+            self._may_call
+            and self._is_restored(attempt)
+            and self._run.restored.stored[attempt] >= max(required, 1)
+        ):
             return True
         table = self._calls.table(order)
         if required or table.cache is None:
             return False
         if (hit := Serving(objects, order, table).find_result_of(attempt)) is not None:
             self._store(attempt, hit)
-            objects.put(
-                ("receipt", restored_id(self._run.id, attempt)), hit.receipt
-            )  # for the keys of other runs' tasks
+            # The keys of other runs' tasks need the receipt.
+            objects.put(("receipt", restored_id(self._run.id, attempt)), hit.receipt)
         return hit is not None
 
     def _is_restored(self, attempt: AttemptId) -> bool:
         return (
-            attempt in self._run.restored
+            attempt in self._run.restored.stored
             and ("value", restored_id(self._run.id, attempt)) in self._calls.objects
         )
 
@@ -401,11 +343,11 @@ class _Restoration:
                 raise Refused(f"{order.id!r} returns a workflow, which only the cluster can run")
             self._calls.objects.delete(("receipt", restored_id(self._run.id, attempt)))
             if self._calls.is_user_call(order):
-                self._run.called_again[attempt] = self._generation
+                self._run.restored.called_again[attempt] = self._generation
             self._store(attempt, Result(value))
         except Exception as error:  # raised for the reader of this value; the others are still of use
             self._errors[attempt] = error
 
     def _store(self, attempt: AttemptId, value: Any) -> None:
         self._calls.objects.put(("value", restored_id(self._run.id, attempt)), value)
-        self._run.restored[attempt] = self._required.get(attempt, 0)
+        self._run.restored.stored[attempt] = self._required.get(attempt, 0)

@@ -248,7 +248,7 @@ class ResultReader:
             if (error := self._restored.get(attempt)) is not None:
                 raise freed_error(run, at, error)
             if (
-                attempt in run.restored
+                attempt in run.restored.stored
                 and ("value", restored_id(run.id, attempt)) in run.backend.calls.objects
             ):
                 return source.value_of(restored_id(run.id, attempt))

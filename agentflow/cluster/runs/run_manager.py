@@ -18,7 +18,8 @@ from agentflow.backends.backend import Backend
 from agentflow.backends.checks import check_readable
 from agentflow.cluster.cache import Cache, key_maker_of
 from agentflow.cluster.commands import Commands
-from agentflow.cluster.freeing.freed import call_here, freed_error, restore, restore_sources, with_restored
+from agentflow.cluster.freeing.freed import call_here, freed_error, restore, with_restored
+from agentflow.cluster.freeing.freed_sources import restore_sources
 from agentflow.cluster.freeing.retention import (
     Retention,
     RunRegistry,

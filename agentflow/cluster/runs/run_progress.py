@@ -70,6 +70,20 @@ class Caller:
         return self.is_owner and not (self.has_stopped_reading or self.has_cancelled)
 
 
+class Restored:
+    """The generations of the values that were stored again after a run had freed them, by attempt; see `freed`."""
+
+    def __init__(self) -> None:
+        self.stored: dict[AttemptId, int] = {}
+        """The generation of each value that was stored for a reader."""
+        self.lent: dict[AttemptId, int] = {}
+        """The same for the copies of those values that other runs take."""
+        self.called_again: dict[AttemptId, int] = {}
+        """The generation of the latest call of each function that a reader has called again."""
+        self.lock = free_in_children(threading.RLock())
+        """Held by the reader that writes to those three, so that it deletes no value that another is using."""
+
+
 class RunProgress:
     """Everything that this process knows about one run.
 
@@ -119,14 +133,8 @@ class RunProgress:
         The tasks whose values the masters have released.
     retired : set of int
         The tasks that only an earlier execution of their map or returned workflow had.
-    restored : dict
-        The attempts whose values were stored again for a reader, each with the generation of that value; see `freed`.
-    lent : dict
-        The same for the copies of those values that other runs take.
-    called_again : dict
-        The attempts whose functions a reader has called again, each with the generation of the latest call.
-    restoring : RLock
-        Held by the reader that writes to those three, so that it deletes no value that another is using.
+    restored : Restored
+        The freed values that were stored again.
     errors : dict of int to TaskFailure
         The error of each failed task, and the reason of each task that skipped itself.
     roots : dict of int to int
@@ -180,10 +188,7 @@ class RunProgress:
         self.has_reported_loss = False
         self.released: set[int] = set()
         self.retired: set[int] = set()
-        self.restored: dict[AttemptId, int] = {}
-        self.lent: dict[AttemptId, int] = {}
-        self.called_again: dict[AttemptId, int] = {}
-        self.restoring = free_in_children(threading.RLock())
+        self.restored = Restored()
         self.errors: dict[int, TaskFailure] = {}
         self.roots: dict[int, int] = {}
         self.done = not ids

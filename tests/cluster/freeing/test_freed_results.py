@@ -318,7 +318,7 @@ def test_a_view_computes_nothing_and_neither_does_a_read_whose_warning_is_an_err
         for _ in range(2):
             with pytest.raises(FreedResult):
                 run.result("make1")
-    assert not progress_of(run).restored
+    assert not progress_of(run).restored.stored
 
 
 def test_releasing_a_run_deletes_the_values_that_were_computed_for_reads(sim):
@@ -328,7 +328,8 @@ def test_releasing_a_run_deletes_the_values_that_were_computed_for_reads(sim):
     run.retry(tasks="make1").wait().release()
     progress = progress_of(run)
     assert not any(
-        ("value", restored_id(run.id, each)) in progress.backend.calls.objects for each in progress.restored
+        ("value", restored_id(run.id, each)) in progress.backend.calls.objects
+        for each in progress.restored.stored
     )
 
 
@@ -447,9 +448,9 @@ def test_after_closing_a_freed_result_is_recomputed_and_kept_without_its_ancesto
         assert [len(run.result(each)) - size for each in made] == list(range(6))
     assert {each.filename for each in caught} == {__file__}
     assert freed(run) == before
-    assert sum(("value", restored_id(run.id, each)) in objects for each in progress_of(run).restored) == len(
-        made
-    )
+    assert sum(
+        ("value", restored_id(run.id, each)) in objects for each in progress_of(run).restored.stored
+    ) == len(made)
 
 
 @pytest.mark.parametrize(
