@@ -161,8 +161,8 @@ class EngineBatch(EngineCall):
             is_copied=adapter.copies_values and len(orders) == 1,
         )
         self._was_sent = True
-        self.has_begun, self._inputs = False, [*packer.inputs, *packer.futures]
-        references = [*packer.references, *(each.future for each in packer.futures)]
+        self.has_begun, self._inputs = False, [*packer.load.inputs, *packer.futures]
+        references = [*packer.load.references, *(each.future for each in packer.futures)]
         call = table.calls[first.call]
         name = "task" if call is None else name_of(call.fn)
         wishes = _priority(first), dict(first.resources), table.settings.annotations

@@ -113,6 +113,37 @@ class _RunParts:
         return found
 
 
+class _Load:
+    """The data that the engine moves to the worker of one job. It belongs to the job's `Packer`."""
+
+    def __init__(self, adapter: Adapter) -> None:
+        self.inputs: dict[EngineValue, int] = {}
+        """The values on the engine that the job refers to, with their positions in `references`."""
+        self.references: list[Any] = []
+        self.size_bytes = 0
+        self.limit_bytes = math.inf
+        self._adapter = adapter
+
+    def position(self, value: EngineValue) -> int:
+        """Make a value an input of the job, and return its position."""
+        if value not in self.inputs:
+            if (reference := value.reference) is None:
+                raise ObjectLost(f"the value was lost on {self._adapter.name}", key="value")
+            self.inputs[value] = len(self.references)
+            self.references.append(reference)
+            self.size_bytes += value.size
+        return self.inputs[value]
+
+    def send(self, parcel: Parcel) -> EngineValue:
+        """Put a parcel on the engine, unless it is there."""
+        adapter = self._adapter
+        sent = _sent.get(key := (adapter.engine, parcel.digest()))
+        if sent is None or sent.is_lost:
+            reference = adapter.put(parcel, parcel.size)
+            sent = _sent[key] = EngineValue(adapter, reference, parcel.size)
+        return sent
+
+
 class Packer:
     """Pickles the calls and inputs of one job. It belongs to the thread that prepares the job.
 
@@ -122,8 +153,8 @@ class Packer:
         The number of orders that it has taken.
     values : dict
         As in `EngineJob`.
-    inputs, references
-        The values on the engine that the job refers to, with their positions, and their references.
+    load : _Load
+        What the job takes from the engine.
     futures : list of FutureArgument
         The futures among the arguments whose values the engine has.
     arguments : Arguments
@@ -137,8 +168,7 @@ class Packer:
     ) -> None:
         self.count = 0
         self.values: dict[AttemptId | tuple[AttemptId, int], Parcel] = {}
-        self.inputs: dict[EngineValue, int] = {}
-        self.references: list[Any] = []
+        self.load = _Load(adapter)
         self.futures: list[FutureArgument] = []
         self.reads_cache = False
         self._adapter = adapter
@@ -151,15 +181,9 @@ class Packer:
         self.arguments = self._run.arguments()
         self._handles = SentHandles()
         self._sent_calls: dict[int, Call | None] = {}
-        self._measured: set[int] = set()
-        """The ids of the parts of `_sent_calls`."""
-        self._pieces = Pieces()
-        self._placed: list[tuple[int, Places]] = []
-        """For each of the pieces, its position among the inputs and what it borrows."""
+        self._large = _LargeArguments(self.load, self._run, self.arguments)
         self._sources: dict[AttemptId, Any] = {}
         """The lists in this process from which orders take items."""
-        self._bytes = 0
-        self._limit = math.inf
 
     def add(self, orders: Sequence[Order]) -> None:
         """Take orders for as long as they belong in one job. Raise the error of the first, if it cannot be sent."""
@@ -172,12 +196,14 @@ class Packer:
     def _add_fitting(self, orders: Sequence[Order]) -> None:
         made_here = {order.attempt for order in orders}
         self._add(orders[0], made_here)
-        self.count, self._limit = 1, self._bytes + JOINED_BYTES
+        self.count, self.load.limit_bytes = 1, self.load.size_bytes + JOINED_BYTES
         for order in islice(orders, 1, None):
-            sizes = [len(each) for each in (self.values, self.inputs, self._sent_calls, self._placed)]
+            sizes = [
+                len(each) for each in (self.values, self.load.inputs, self._sent_calls, self._large.placed)
+            ]
             try:
                 self._add(order, made_here)
-                fits = self._bytes <= self._limit
+                fits = self.load.size_bytes <= self.load.limit_bytes
             except (AgentflowError, InputsLost):  # it reports that as the first order of another job
                 fits = False
             if not fits:
@@ -187,13 +213,12 @@ class Packer:
 
     def _drop_after(self, sizes: list[int]) -> None:
         *sizes, pieces = sizes
-        del self._placed[pieces:]
-        self._pieces.truncate(pieces)
-        tables: list[dict[Any, Any]] = [self.values, self.inputs, self._sent_calls]
+        self._large.truncate(pieces)
+        tables: list[dict[Any, Any]] = [self.values, self.load.inputs, self._sent_calls]
         for table, size in zip(tables, sizes, strict=True):
             while len(table) > size:
                 table.popitem()
-        del self.references[len(self.inputs) :]
+        del self.load.references[len(self.load.inputs) :]
 
     def _add(self, order: Order, made_here: set[AttemptId]) -> None:
         if order.call not in self._sent_calls:
@@ -207,13 +232,20 @@ class Packer:
             except ObjectLost:
                 raise inputs_lost(self._objects, order, task, made_here) from None
 
+    def _add_call(self, at: int) -> None:
+        given = self._table.calls[at]
+        (call,) = self._handles.replace_in([given])
+        self._sent_calls[at] = call
+        if call is not None and given is not None:
+            self._large.add(call, given)
+
     def pack(self, context: BatchContext) -> list[tuple[Parcel | int, Places]]:
         """Return the `EngineJob.calls` of the orders."""
         positions, calls = list(self._sent_calls), list(self._sent_calls.values())
         rows = pack_calls(self._table, positions, calls, is_reused=self.count > 1)
         settings = self._table.settings._replace(annotations={})
         with pickled_by_name(self.futures):
-            return [*self._placed, self._pieces.finish((rows, context, settings), "the call")]
+            return self._large.finish((rows, context, settings))
 
     def code(self) -> bytes | int:
         """Return the user's modules, or their position among the inputs."""
@@ -221,8 +253,8 @@ class Packer:
         if len(run.code) < INLINE_CODE_BYTES:
             return run.code
         if (sent := run.sent_code) is None or sent.is_lost:
-            sent = run.sent_code = self._send(parcel_of(run.code, "the call"))
-        return self._position(sent)
+            sent = run.sent_code = self.load.send(parcel_of(run.code, "the call"))
+        return self.load.position(sent)
 
     # --- Results of other tasks -------------------------------------------------------------------------------
 
@@ -237,12 +269,12 @@ class Packer:
             value = self._objects.kept(key).value
             if type(value) is CachedValue and self._is_readable(value):
                 self.reads_cache = True
-                self._bytes += value.size
+                self.load.size_bytes += value.size
                 return self._inline(value)
             if (parcel := parcel_of(loaded(value, attempt), "an input")).size < LARGE_BYTES:
-                self._bytes += parcel.size
+                self.load.size_bytes += parcel.size
                 return parcel
-            sent = forms[engine] = self._send(parcel)
+            sent = forms[engine] = self.load.send(parcel)
         return self._inline(self._part(sent))
 
     def _is_readable(self, value: CachedValue) -> bool:
@@ -256,7 +288,7 @@ class Packer:
         if isinstance(held, EngineParts):
             return self._inline(self._part(held.parts[item]))
         if held is not None and held.engine == self._adapter.engine:
-            return self._inline(Reference(read_item, self._position(held), item))
+            return self._inline(Reference(read_item, self.load.position(held), item))
         if held is not None:
             value = held.item(item)
         else:
@@ -265,18 +297,18 @@ class Packer:
             source = self._sources[attempt]
             if type(source) is CachedValue and source.parts and self._is_readable(source.parts[item]):
                 self.reads_cache = True
-                self._bytes += source.parts[item].size
+                self.load.size_bytes += source.parts[item].size
                 return self._inline(Reference(loaded, source.parts[item], attempt))
             source = self._sources[attempt] = loaded(source, attempt)
             value = source[item]
         if (parcel := parcel_of(value, "an input")).size >= LARGE_BYTES:
-            return self._inline(self._part(self._send(parcel)))
-        self._bytes += parcel.size
+            return self._inline(self._part(self.load.send(parcel)))
+        self.load.size_bytes += parcel.size
         return parcel
 
     def _inline(self, value: Any) -> Parcel:
         parcel = parcel_of(value, "an input")
-        self._bytes += parcel.size
+        self.load.size_bytes += parcel.size
         return parcel
 
     def _part(self, part: Part) -> Reference:
@@ -286,34 +318,24 @@ class Packer:
             return Reference(loaded, part.value, 0)
         if part.engine != self._adapter.engine:
             return Reference(loaded, part.kept().value, 0)
-        return Reference(read_input, self._position(part))
+        return Reference(read_input, self.load.position(part))
 
-    def _position(self, value: EngineValue) -> int:
-        if value not in self.inputs:
-            if (reference := value.reference) is None:
-                raise ObjectLost(f"the value was lost on {self._adapter.name}", key="value")
-            self.inputs[value] = len(self.references)
-            self.references.append(reference)
-            self._bytes += value.size
-        return self.inputs[value]
 
-    def _send(self, parcel: Parcel) -> EngineValue:
-        adapter = self._adapter
-        sent = _sent.get(key := (adapter.engine, parcel.digest()))
-        if sent is None or sent.is_lost:
-            reference = adapter.put(parcel, parcel.size)
-            sent = _sent[key] = EngineValue(adapter, reference, parcel.size)
-        return sent
+class _LargeArguments:
+    """Sends the large parts of one job's calls as pieces. It belongs to the job's `Packer`, which keeps those calls alive."""
 
-    # --- Functions and arguments ------------------------------------------------------------------------------
+    def __init__(self, load: _Load, run: _RunParts, arguments: Arguments) -> None:
+        self.placed: list[tuple[int, Places]] = []
+        """For each of the pieces, its position among the inputs and what it borrows."""
+        self._load = load
+        self._run = run
+        self._arguments = arguments
+        self._pieces = Pieces()
+        self._measured: set[int] = set()
+        """The ids of the parts of the calls."""
 
-    def _add_call(self, at: int) -> None:
-        """Take a call, and send its large parts unless they exceed the job's limit."""
-        given = self._table.calls[at]
-        (call,) = self._handles.replace_in([given])
-        self._sent_calls[at] = call
-        if call is None or given is None:
-            return
+    def add(self, call: Call, given: Call) -> None:
+        """Send the large parts of a call, unless they exceed the job's limit. `given` still has its handles."""
         # Other calls may share the parts that the run holds, but not the copies in which handles were replaced.
         held = set(map(id, _parts_of(given))) if call.has_handles else None
         try:
@@ -329,8 +351,17 @@ class Packer:
             if held is None or id(argument.value) in held:
                 self._keep(argument)
 
+    def truncate(self, count: int) -> None:
+        """Remove all but the first pieces."""
+        del self.placed[count:]
+        self._pieces.truncate(count)
+
+    def finish(self, value: Any) -> list[tuple[Parcel | int, Places]]:
+        """Return the pieces, and then the pickle of a value that borrows from them."""
+        return [*self.placed, self._pieces.finish(value, "the call")]
+
     def _keep(self, argument: _Argument) -> None:
-        self.arguments[key := id(argument.value)] = argument
+        self._arguments[key := id(argument.value)] = argument
         for borrows, (_, sent) in argument.sent.copy().items():
             self._run.sent_arguments[key, borrows] = sent
 
@@ -339,16 +370,18 @@ class Packer:
         if type(value) in _ALWAYS_SMALL or id(value) in self._measured or self._pieces.has(value):
             return None
         self._measured.add(id(value))
-        if (known := self.arguments.get(id(value))) is not None:
+        if (known := self._arguments.get(id(value))) is not None:
             return known
         if (size := parcel_of(value, "the call").size) >= LARGE_BYTES:
             return _Argument(value, size)
-        self._bytes += size
+        self._load.size_bytes += size
         return None
 
     def _add_argument(self, argument: _Argument) -> None:
-        if self._bytes + argument.size > self._limit:  # its order is left for another job
-            self._bytes += argument.size
+        if (
+            self._load.size_bytes + argument.size > self._load.limit_bytes
+        ):  # its order is left for another job
+            self._load.size_bytes += argument.size
             return
         pieces = self._pieces
         for piece, sent in list(argument.sent.values()):
@@ -357,11 +390,11 @@ class Packer:
         else:
             piece, parcel = pieces.make(argument.value, "the call")
             if parcel.size < LARGE_BYTES:  # other pieces have the rest
-                self._bytes += parcel.size
+                self._load.size_bytes += parcel.size
                 return
-            sent = self._send(parcel)
+            sent = self._load.send(parcel)
             argument.sent[bool(piece.borrowed)] = piece, sent
-        self._placed.append((self._position(sent), pieces.add(piece)))
+        self.placed.append((self._load.position(sent), pieces.add(piece)))
 
 
 def _parts_of(call: Call) -> list[Any]:
