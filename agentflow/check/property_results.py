@@ -19,6 +19,7 @@ from agentflow._util.text import short_repr
 from agentflow.check.state import Asked, InFlight, State
 from agentflow.check.verdict import Verdict
 from agentflow.introspection.outline import Outline, outline_of
+from agentflow.introspection.reach import ABSENT, cells_of
 
 __all__ = ["Ambiguous", "interpret"]
 
@@ -240,9 +241,6 @@ def _is_library(function: FunctionType) -> bool:
 def _scope(function: FunctionType, outline: Outline) -> dict[str, Any]:
     """Return the global and enclosed variables that a function uses."""
     scope = {name: function.__globals__[name] for _, name in outline.names if name in function.__globals__}
-    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
-        try:
-            scope[name] = cell.cell_contents
-        except ValueError:  # not assigned yet
-            scope[name] = None
+    for name, value in cells_of(function).items():
+        scope[name] = None if value is ABSENT else value
     return scope

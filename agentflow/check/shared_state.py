@@ -22,13 +22,13 @@ from agentflow.core.custom_nodes.context import ATOMS
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_library_module
 from agentflow.introspection.global_names import assigned_globals, global_names
+from agentflow.introspection.reach import ABSENT, content_of, defaults_of
 from agentflow.introspection.slots import slot_values
 
 __all__ = ["SHARING", "SharedState", "judge_sharing", "sharing_message", "warn_of_sharing"]
 
 SHARING = "nodes share only messages"
 
-_MISSING: Final = object()
 _WRAPPED: Final = ("__func__", "__wrapped__", "fget", "fset", "func", "args", "keywords")
 """Where methods, properties, partials and caches keep the function that they wrap."""
 
@@ -91,7 +91,7 @@ class SharedState:
         left = collections.deque[tuple[str, Any]]([("", make)])
         while left:
             name, value = left.popleft()
-            if type(value) in ATOMS or value is _MISSING or id(value) in self.objects or id(value) in without:
+            if type(value) in ATOMS or value is ABSENT or id(value) in self.objects or id(value) in without:
                 continue
             self.objects[id(value)] = value
             left.extend(self._watch(name, value))
@@ -136,7 +136,8 @@ class SharedState:
                 parts += getattr(value, "__mro__", ())
         elif isinstance(value, types.FunctionType):
             yield from self._watch_attributes("", value)
-            yield from _defaults(value)
+            yield from defaults_of(value)
+            yield from (value.__kwdefaults__ or {}).items()
             parts.append(getattr(value, "__wrapped__", None))
         elif isinstance(value, _WRAPPERS):
             parts += [getattr(value, each, None) for each in (*_WRAPPED, "__self__")]
@@ -164,7 +165,7 @@ class SharedState:
             for key in now.keys() - before.keys():
                 delattr(owner, key)
             for key, value in before.items():
-                if now.get(key, _MISSING) is not value:
+                if now.get(key, ABSENT) is not value:
                     setattr(owner, key, value)
 
         self._add(name, read, write)
@@ -241,12 +242,6 @@ def _attributes(owner: Any) -> dict[str, Any]:
     return found
 
 
-def _defaults(function: types.FunctionType) -> Iterator[tuple[str, Any]]:
-    defaults, code = function.__defaults__ or (), function.__code__
-    yield from zip(reversed(code.co_varnames[: code.co_argcount]), reversed(defaults), strict=False)
-    yield from (function.__kwdefaults__ or {}).items()
-
-
 def _pairs(keys_then_values: list[Any]) -> dict[Any, Any]:
     half = len(keys_then_values) // 2
     return dict(zip(keys_then_values[:half], keys_then_values[half:], strict=True))
@@ -254,7 +249,7 @@ def _pairs(keys_then_values: list[Any]) -> dict[Any, Any]:
 
 def _changed_attribute(watched: _Watched) -> str:
     before, now = _pairs(watched.first), _pairs(watched.read())
-    changed = (key for key in now | before if now.get(key, _MISSING) is not before.get(key, _MISSING))
+    changed = (key for key in now | before if now.get(key, ABSENT) is not before.get(key, ABSENT))
     return str(next(changed, "variable"))
 
 
@@ -268,25 +263,22 @@ def _refill(container: Any, first: list[Any]) -> None:
 
 
 def _read_cell(cell: types.CellType) -> list[Any]:
-    try:
-        return [cell.cell_contents]
-    except ValueError:  # not assigned yet
-        return [_MISSING]
+    return [content_of(cell)]
 
 
 def _write_cell(cell: types.CellType, first: list[Any]) -> None:
-    if first[0] is _MISSING:
+    if first[0] is ABSENT:
         del cell.cell_contents
     else:
         cell.cell_contents = first[0]
 
 
 def _read_global(namespace: dict[str, Any], name: str) -> list[Any]:
-    return [namespace.get(name, _MISSING)]
+    return [namespace.get(name, ABSENT)]
 
 
 def _write_global(namespace: dict[str, Any], name: str, first: list[Any]) -> None:
-    if first[0] is _MISSING:
+    if first[0] is ABSENT:
         del namespace[name]
     else:
         namespace[name] = first[0]

@@ -29,6 +29,9 @@ __all__ = [
     "Links",
     "Part",
     "cells_of",
+    "closure_of",
+    "content_of",
+    "defaults_of",
     "imported_name",
     "items_of",
     "members_along",
@@ -204,10 +207,22 @@ def _variables(fn: FunctionType, links: Links) -> Iterator[Part]:
 
 def cells_of(fn: FunctionType) -> dict[str, Any]:
     """Return the variables of enclosing functions that a function uses."""
-    return dict(zip(fn.__code__.co_freevars, map(_content, fn.__closure__ or ()), strict=True))
+    return dict(zip(fn.__code__.co_freevars, map(content_of, fn.__closure__ or ()), strict=True))
 
 
-def _content(cell: CellType) -> Any:
+def closure_of(fn: FunctionType) -> dict[str, Any]:
+    """Return those of `cells_of` that have a value."""
+    return {name: value for name, value in cells_of(fn).items() if value is not ABSENT}
+
+
+def defaults_of(fn: FunctionType) -> list[tuple[str, Any]]:
+    """List the positional parameters that have a default, with that value, from the last to the first."""
+    parameters = fn.__code__.co_varnames[: fn.__code__.co_argcount]
+    return list(zip(reversed(parameters), reversed(fn.__defaults__ or ()), strict=False))
+
+
+def content_of(cell: CellType) -> Any:
+    """Return the value in a cell, or `ABSENT`."""
     try:
         return cell.cell_contents
     except ValueError:  # not assigned yet

@@ -9,13 +9,13 @@ import builtins
 import inspect
 import sys
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from agentflow.errors.user_code import is_library, is_ours
 from agentflow.introspection.bytecode import nested_code, string_literals
 from agentflow.introspection.queries import referenced_values
+from agentflow.introspection.reach import closure_of, defaults_of
 
 __all__ = ["Reachable", "methods_of", "variables_of", "waits_in"]
 
@@ -98,13 +98,7 @@ def methods_of(kind: type) -> Iterator[tuple[str, FunctionType]]:
 
 def variables_of(function: FunctionType) -> dict[str, Any]:
     """Return the variables that are known before a function is called: its closure and its defaults."""
-    code = function.__code__
-    variables = {}
-    for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
-        with suppress(ValueError):  # it has no value yet
-            variables[name] = cell.cell_contents
-    parameters = code.co_varnames[: code.co_argcount]
-    return variables | dict(zip(reversed(parameters), reversed(function.__defaults__ or ()), strict=False))
+    return closure_of(function) | dict(defaults_of(function))
 
 
 def waits_in(code: CodeType, module: Mapping[str, Any], variables: Mapping[str, Any]) -> dict[int, str]:

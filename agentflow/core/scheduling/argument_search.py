@@ -9,7 +9,6 @@ Invariant: a search runs no user code and consumes no iterator.
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import gc
 import types
@@ -24,6 +23,7 @@ from agentflow.core.values.small_data import object_cells
 from agentflow.core.values.value_copies import is_constant, library_of
 from agentflow.errors.user_code import is_library_module
 from agentflow.introspection.global_names import loaded_globals
+from agentflow.introspection.reach import closure_of, defaults_of
 
 Match: TypeAlias = tuple[Any, Any]
 """An object that was found, and the object that contains it unless that is a list, tuple, set or dict."""
@@ -222,12 +222,8 @@ def used_by(fn: types.FunctionType) -> list[tuple[str, Any]]:
     """Return the names and values of the defaults, closure variables and globals that a function uses."""
     code = fn.__code__
     found = list((fn.__kwdefaults__ or {}).items())
-    if fn.__defaults__:
-        last = code.co_argcount
-        found += zip(code.co_varnames[last - len(fn.__defaults__) : last], fn.__defaults__, strict=True)
-    for name, cell in zip(code.co_freevars, fn.__closure__ or (), strict=True):
-        with contextlib.suppress(ValueError):  # the cell is still empty
-            found.append((name, cell.cell_contents))
+    found += reversed(defaults_of(fn))
+    found += closure_of(fn).items()
     space = fn.__globals__
     if any(type(space.get(name)) not in _LEAVES for name in _names_in(code)):
         found += [(name, space[name]) for name in set(loaded_globals(code)) if name in space]

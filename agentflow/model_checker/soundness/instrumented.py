@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from agentflow.errors.user_code import is_library, is_ours
 from agentflow.introspection.bytecode import nested_code
+from agentflow.introspection.reach import closure_of
 from agentflow.model_checker.soundness.hash_order import HashOrder
 
 __all__ = ["Instrumented"]
@@ -136,9 +137,7 @@ def _is_users(file: str) -> bool:
 def _referred_to(function: FunctionType) -> list[Any]:
     names = {name for code in nested_code(function.__code__) for name in code.co_names}
     found = [function.__globals__.get(name) for name in names]
-    for cell in function.__closure__ or ():
-        with contextlib.suppress(ValueError):  # the variable has no value yet
-            found.append(cell.cell_contents)
+    found += closure_of(function).values()
     return found + [vars(each).get(name) for each in found if isinstance(each, ModuleType) for name in names]
 
 

@@ -24,6 +24,7 @@ from agentflow._util.text import short_repr
 from agentflow.check import Property
 from agentflow.errors import Refused
 from agentflow.introspection.cells import cell_sources
+from agentflow.introspection.reach import closure_of
 
 __all__ = ["is_decorated", "lambda_text", "written_test"]
 
@@ -216,9 +217,7 @@ def namespace_of(source: Any) -> dict[str, Any]:
     found |= {base.__name__: base for base in getattr(source, "__bases__", ())}
     for function in functions_of(source):
         found.update(function.__globals__)
-        for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
-            if name != "__class__" and cell != types.CellType():
-                found[name] = cell.cell_contents
+        found |= {name: value for name, value in closure_of(function).items() if name != "__class__"}
     return found
 
 
