@@ -8,7 +8,7 @@ import site
 import sys
 from typing import Final
 
-__all__ = ["is_installed", "is_library", "is_library_module", "is_ours", "is_user_source"]
+__all__ = ["is_installed", "is_library", "is_library_module", "is_ours", "is_user_source", "is_users"]
 
 _OURS: Final = os.path.join(os.path.dirname(os.path.dirname(__file__)), "")
 
@@ -33,6 +33,12 @@ def is_library(file: str) -> bool:
         or f"{os.sep}site-packages{os.sep}" in file
         or f"{os.sep}dist-packages{os.sep}" in file
     )
+
+
+@functools.lru_cache(4096)
+def is_users(file: str) -> bool:
+    """Return whether a file has the user's own code."""
+    return not is_library(file) and not is_ours(file)
 
 
 def is_library_module(name: str) -> bool:

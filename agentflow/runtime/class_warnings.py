@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from agentflow._util.suggestions import suggestion_table
 from agentflow.core.custom_nodes.callbacks import SIGNATURES, signature
-from agentflow.errors.user_code import is_library, is_ours
+from agentflow.errors.user_code import is_ours, is_users
 from agentflow.introspection.bytecode import nested_code
 from agentflow.runtime.node_code import Reachable, methods_of, variables_of, waits_in
 
@@ -150,7 +150,7 @@ def waits_of(kind: type) -> list[ClassWarning]:
         kind, [name for name, _ in methods_of(kind) if name.startswith("on_")]
     ).functions:
         file = function.__code__.co_filename
-        if not is_ours(file) and not is_library(file):
+        if is_users(file):
             variables = variables_of(function)
             for code in nested_code(function.__code__):
                 for line, call in waits_in(code, function.__globals__, variables).items():

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from agentflow.errors.user_code import is_library, is_ours
+from agentflow.errors.user_code import is_users
 from agentflow.introspection.bytecode import nested_code, string_literals
 from agentflow.introspection.queries import referenced_values
 from agentflow.introspection.reach import closure_of, defaults_of
@@ -133,5 +133,4 @@ def _name_of_wait(value: Any) -> str:
 
 
 def _is_users(function: FunctionType) -> bool:
-    file = function.__code__.co_filename
-    return not is_ours(file) and not is_library(file)
+    return is_users(function.__code__.co_filename)

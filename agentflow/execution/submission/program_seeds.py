@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
-from agentflow.execution.cache.observing.callers import is_users
+from agentflow.errors.user_code import is_users
 from agentflow.execution.cache.observing.randomness import NUMPY, PYTHON, only_pauses
 from agentflow.execution.global_state.numpy_generator import numpy_state
 from agentflow.execution.submission.definitions import functions_in

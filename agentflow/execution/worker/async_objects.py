@@ -11,12 +11,12 @@ import gc
 import inspect
 from collections import defaultdict
 from collections.abc import Iterator
-from types import CodeType, FunctionType, MethodType, ModuleType
+from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from agentflow.core.scheduling.signatures import PassesKeywords
 from agentflow.errors.tracebacks import places_of
-from agentflow.errors.user_code import is_library, is_library_module, is_ours
+from agentflow.errors.user_code import is_library_module, is_users
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.queries import mentioned_and_stored
@@ -133,7 +133,7 @@ def _following(reached: _Reached) -> Iterator[_Reached]:
 
 def _variables(fn: FunctionType, read: Names, is_kept: bool) -> Iterator[_Reached]:
     """Yield the variables of the user's function. A library's manages its own."""
-    if _is_users(fn.__code__):
+    if is_users(fn.__code__.co_filename):
         names, kept = mentioned_and_stored(fn.__code__)
         for part in parts_of(fn, VARIABLES):
             yield _Reached(part.value, names | read, is_kept)  # the function may return it to its caller
@@ -160,13 +160,9 @@ def _mentioned(fn: Any) -> Names:
     fn = inspect.unwrap(fn) if type(fn) is FunctionType else fn
     return (
         mentioned_and_stored(fn.__code__)[0]
-        if type(fn) is FunctionType and _is_users(fn.__code__)
+        if type(fn) is FunctionType and is_users(fn.__code__.co_filename)
         else Names()
     )
-
-
-def _is_users(code: CodeType) -> bool:
-    return not is_library(code.co_filename) and not is_ours(code.co_filename)
 
 
 def _is_async_class(kind: type) -> bool:

@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from agentflow.errors.user_code import is_library, is_ours
+from agentflow.errors.user_code import is_users
 from agentflow.introspection.bytecode import nested_code
 from agentflow.introspection.reach import closure_of
 from agentflow.model_checker.soundness.hash_order import HashOrder
@@ -125,13 +125,9 @@ def _functions(kinds: Iterable[type]) -> Iterator[FunctionType]:
             waiting += filter(inspect.isfunction, list(value.values() if type(value) is dict else value))
         elif not isinstance(value, FunctionType):
             waiting.append(type(value))
-        elif value.__globals__.get("__name__") in modules or _is_users(value.__code__.co_filename):
+        elif value.__globals__.get("__name__") in modules or is_users(value.__code__.co_filename):
             yield value
             waiting += _referred_to(value)
-
-
-def _is_users(file: str) -> bool:
-    return not (is_ours(file) or is_library(file))
 
 
 def _referred_to(function: FunctionType) -> list[Any]:

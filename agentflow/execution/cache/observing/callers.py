@@ -7,7 +7,7 @@ import sys
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.errors.user_code import is_library, is_ours
+from agentflow.errors.user_code import is_users
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.memoized import MEMOIZED
 
@@ -17,7 +17,6 @@ __all__ = [
     "Definition",
     "caller",
     "definition_of",
-    "is_users",
     "memo_name",
     "module_of",
     "name_of_code",
@@ -103,12 +102,6 @@ def caller(skipped: int = 0) -> Caller:
 def module_of(frame: FrameType) -> str:
     """Return the name of a frame's module."""
     return str(frame.f_globals.get("__name__"))
-
-
-@functools.lru_cache(4096)
-def is_users(file: str) -> bool:
-    """Return whether a file has the user's own code."""
-    return not is_library(file) and not is_ours(file)
 
 
 def definition_of(code: CodeType) -> Definition:
