@@ -9,6 +9,8 @@ from __future__ import annotations
 import sys
 from typing import Any, Final
 
+from agentflow.introspection.cells import current_shell
+
 __all__ = ["install", "summary_first"]
 
 MAX_SIGNATURE_LINES: Final = 8
@@ -16,8 +18,7 @@ MAX_SIGNATURE_LINES: Final = 8
 
 def install() -> None:
     """Register `summary_first` with the running IPython, if there is one and its hook for plain text is free."""
-    module = sys.modules.get("IPython")
-    shell = module.get_ipython() if module is not None else None
+    shell = current_shell()
     # Before IPython 8.22, hooks took other arguments.
     if shell is not None and hasattr(sys.modules.get("IPython.core.oinspect"), "InspectorHookData"):
         shell.inspector.mime_hooks.setdefault("text/plain", summary_first)

@@ -14,6 +14,7 @@ __all__ = [
     "cell_sources",
     "current_cell",
     "current_kernel",
+    "current_shell",
     "is_marimo",
     "is_notebook",
     "place_in_code",
@@ -27,14 +28,15 @@ _CELL_FILE: Final = re.compile(r"[/\\]ipykernel_\d+[/\\]\d+\.py$|^<ipython-input
 _FILE: Final = re.compile(r'File "([^"\n]+)"(?=, line \d)')
 
 
-def _shell() -> Any:
+def current_shell() -> Any:
+    """Return the IPython shell of this process, or None."""
     module = sys.modules.get("IPython")
     return module.get_ipython() if module is not None else None
 
 
 def current_kernel() -> Any:
     """Return the Jupyter kernel of this process, or None."""
-    return getattr(_shell(), "kernel", None)
+    return getattr(current_shell(), "kernel", None)
 
 
 def is_notebook() -> bool:
@@ -59,14 +61,14 @@ def program_path() -> str:
 
 def variable_of(value: object, default: str = "") -> str:
     """Return the name of the notebook's or script's variable that has this value, for code that can be pasted."""
-    variables = getattr(_shell(), "user_ns", None) or vars(sys.modules["__main__"])
+    variables = getattr(current_shell(), "user_ns", None) or vars(sys.modules["__main__"])
     names = (name for name, each in list(variables.items()) if each is value and not name.startswith("_"))
     return next(names, default)
 
 
 def current_cell() -> tuple[str, int] | None:
     """Return the id and execution count of the running cell, or None if the front end sends no id."""
-    shell = _shell()
+    shell = current_shell()
     if current_kernel() is None:
         return None
     parent = shell.get_parent() if hasattr(shell, "get_parent") else {}
@@ -85,7 +87,7 @@ def cell_of(file: str) -> str | None:
     >>> cell_of("/tmp/ipykernel_71/2859.py"), cell_of("analysis.py")
     ('Notebook cell', None)
     """
-    shell = _shell()
+    shell = current_shell()
     if shell is not None and hasattr(shell.compile, "format_code_name"):
         if known := shell.compile.format_code_name(file):
             return " ".join(known)

@@ -22,6 +22,7 @@ from agentflow._util.views import Viewable, find
 from agentflow.check.properties import Property
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId
+from agentflow.introspection.cells import current_kernel
 from agentflow.model_checker.counterexample import Diverged, shortened
 from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.invariants import GOAL
@@ -525,9 +526,7 @@ class _ProgressLine:
                 stream.flush()
 
             return write
-        module = sys.modules.get("IPython")
-        shell = None if module is None else module.get_ipython()
-        make = None if getattr(shell, "kernel", None) is None else find("exploring", type(self._result))
+        make = None if current_kernel() is None else find("exploring", type(self._result))
         writer: Callable[[str], None] | None = None if make is None else make(self._result)
         return writer or (lambda line: None)
 

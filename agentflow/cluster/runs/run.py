@@ -55,6 +55,7 @@ from agentflow.execution.submission.compile import task_id_of, task_ids_of
 from agentflow.execution.worker.call_runner import Missing
 from agentflow.execution.worker.slot_lending import is_in_task, lending, order_here
 from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.introspection.cells import current_shell
 from agentflow.objects.base import UNREAD
 from agentflow.observe.diagnosis import diagnose_task
 from agentflow.observe.explaining import Explanation
@@ -1007,7 +1008,7 @@ def cluster_of(run: Run) -> Any:
 
 def post_mortem(error: BaseException) -> None:
     """Open the debugger where an exception was raised; in a notebook, IPython's debugger."""
-    if "IPython" in sys.modules and sys.modules["IPython"].get_ipython() is not None:
+    if current_shell() is not None:
         from IPython.core.debugger import Pdb
 
         debugger: Any = Pdb()

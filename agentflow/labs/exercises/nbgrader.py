@@ -16,11 +16,11 @@ import ast
 import json
 import os
 import re
-import sys
 from collections.abc import Sequence
 from types import FrameType
 from typing import Any, Final
 
+from agentflow.introspection.cells import current_shell
 from agentflow.labs.exercises.runner import Outcome, Test
 
 __all__ = ["score_for", "source_notebook"]
@@ -138,8 +138,7 @@ def score_for(outcomes: Sequence[Outcome], caller: FrameType) -> float:
     AssertionError
         In a test cell, if not all points were earned.
     """
-    module = sys.modules.get("IPython")
-    shell: Any = None if module is None else module.get_ipython()
+    shell = current_shell()
     running = None if shell is None else shell.displayhook.exec_result
     source = "" if running is None else running.info.raw_cell
     is_generated = any(_is_generated(source, each.test) for each in outcomes)

@@ -10,7 +10,6 @@ import atexit
 import contextlib
 import importlib
 import os
-import sys
 import threading
 import uuid
 import weakref
@@ -20,6 +19,7 @@ from typing import Any, Final
 from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.cluster.cluster import close_all
 from agentflow.errors import AgentflowError
+from agentflow.introspection.cells import current_kernel, current_shell
 
 with contextlib.suppress(ImportError):
     # pyzmq needs a helper thread for messages over 64 KB, and stops it at exit. Importing it before `_end` is
@@ -80,9 +80,7 @@ in_children(_displays.clear)
 
 def shell() -> Any:
     """Return the IPython shell of a notebook's kernel; None elsewhere."""
-    module = sys.modules.get("IPython")
-    found = module.get_ipython() if module is not None else None
-    return found if getattr(found, "kernel", None) is not None else None
+    return None if current_kernel() is None else current_shell()
 
 
 def request() -> dict[str, Any]:

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import logging
 import math
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -17,6 +16,7 @@ from typing import Any, Final, NamedTuple, Protocol, Self
 from agentflow._util.views import find
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.execution.worker.slot_lending import is_in_task
+from agentflow.introspection.cells import current_kernel
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.status.clusters import within
 from agentflow.observe.status.run_facts import RunFacts
@@ -250,9 +250,7 @@ def line_for(run: Any) -> Line | None:
     """Return the line on which to show progress, or None if there is no interactive output yet."""
     if threading.current_thread() is not threading.main_thread() or is_in_task():
         return None
-    module = sys.modules.get("IPython")
-    shell = None if module is None else module.get_ipython()
-    if getattr(shell, "kernel", None) is None:
+    if current_kernel() is None:
         stream = terminal()
         return None if stream is None else TerminalLine(stream)
     # The first call imports the notebook package, which may take longer than the wait.
