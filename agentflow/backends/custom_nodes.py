@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 import random
-import sys
 import types
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -23,6 +22,7 @@ from agentflow.core.custom_nodes.topology import Topology, named_nodes, weights_
 from agentflow.core.machine import Machine
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
+from agentflow.introspection.lookup import find_named
 from agentflow.runtime.callback_guard import CallbackGuard
 from agentflow.runtime.host import Host
 from agentflow.runtime.stable import StableMemory
@@ -205,9 +205,7 @@ def as_defined_now(make: NodeFactory) -> NodeFactory:
     if isinstance(make, types.MethodType):
         return make  # a lookup by name would find the unbound function
     named = _name_of(make)
-    found: Any = sys.modules.get(str(named[0]))
-    for part in str(named[1]).split("."):
-        found = getattr(found, part, None)
+    found = find_named(str(named[0]), str(named[1]))
     return found if callable(found) and _name_of(found) == named else make
 
 

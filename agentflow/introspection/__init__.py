@@ -4,6 +4,7 @@
 - `code_reading` and `global_names` find the outside variables that code uses, and `expressions` follows a value.
 - `clock`, `call_sites`, `parameter_writes` and `outline` each answer one question about code, and `queries` the small ones.
 - `reach` is the search of what a function or value reaches.
+- `lookup` finds classes and functions by name.
 - `late_annotations` reads signatures, and `cells` the source of notebook cells.
 - `slots`, `memoized` and `global_generators` recognize attributes in slots, cached functions and the global random generators.
 """

@@ -29,6 +29,7 @@ from agentflow.introspection.cells import cell_lines, register_cell
 from agentflow.introspection.global_generators import global_generator, module_of_generator
 from agentflow.introspection.global_names import global_names
 from agentflow.introspection.late_annotations import cloud_pickler
+from agentflow.introspection.lookup import find_named
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.serialization.sent_classes import reading_calls, reduce_class
 from agentflow.serialization.tensors import reduce_weights
@@ -315,9 +316,7 @@ def is_found_by_name(decorated: Any) -> bool:
     """Return whether another process can obtain this decorated function by importing its module."""
     import cloudpickle
 
-    found: Any = sys.modules.get(decorated.__module__)
-    for part in getattr(decorated, "__qualname__", "").split("."):
-        found = getattr(found, part, None)
+    found = find_named(decorated.__module__, getattr(decorated, "__qualname__", ""))
     by_value = {"__main__", *cloudpickle.list_registry_pickle_by_value()}
     return found is decorated and decorated.__module__ not in by_value
 

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from agentflow.execution.engines.future_arguments import future_types
 from agentflow.execution.processes.importer import IMPORTER
+from agentflow.introspection.lookup import find_named
 from agentflow.serialization.sent_classes import Classes, definition_of, regard_as_copy
 
 __all__ = ["definitions_by_engine_id", "with_classes"]
@@ -117,7 +118,6 @@ def _in_sent_module(cls: type) -> type:
     """Return the class of the same name in the program's version of its module, if there is one."""
     if cls.__module__ not in IMPORTER.sources:
         return cls
-    found: Any = importlib.import_module(cls.__module__)
-    for part in cls.__qualname__.split("."):
-        found = getattr(found, part, None)
+    importlib.import_module(cls.__module__)
+    found = find_named(cls.__module__, cls.__qualname__)
     return found if isinstance(found, type) else cls

@@ -8,7 +8,6 @@ JSON. Other objects are unchanged.
 from __future__ import annotations
 
 import importlib
-import sys
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import PurePath
 from typing import Any, Final
@@ -31,6 +30,7 @@ from agentflow.core.scheduling.handles import (
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.errors import DuplicateTask, InvalidConfig, MissingDependency
+from agentflow.introspection.lookup import find_named
 
 Functions = Mapping[str, Callable[..., Any]]
 
@@ -337,9 +337,7 @@ def reference(value: Any) -> str | None:
     name = getattr(value, "__qualname__", None)
     if not isinstance(name, str) or not isinstance(module, str) or module == "__main__":
         return None
-    found: Any = sys.modules.get(module)
-    for part in name.split("."):
-        found = getattr(found, part, None)
+    found = find_named(module, name)
     return f"{module}:{name}" if found is value else None
 
 

@@ -33,8 +33,9 @@ from agentflow.execution.cache.fingerprints.code_origin import (
 )
 from agentflow.execution.cache.fingerprints.configuration import cookies_given, part_used
 from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable, is_a
+from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.introspection.code_reading import Use, reading_of
+from agentflow.introspection.lookup import is_a
 from agentflow.introspection.reach import ABSENT, cells_of, imported_name, members_along, value_of
 
 __all__ = ["CodeHash", "Scope", "bindings_of", "only_writes", "variables_named"]

@@ -20,6 +20,7 @@ from agentflow.errors.user_code import is_library
 from agentflow.execution.cache.fingerprints.files import Stamp, stamp_of
 from agentflow.execution.cache.observing.patches import original_of
 from agentflow.executors.own_modules import module_attribute
+from agentflow.introspection.lookup import find_named
 
 __all__ = ["installed_name", "is_installed_package", "is_local", "unloaded_edit", "version_of"]
 
@@ -59,11 +60,10 @@ def installed_name(thing: Any) -> str:
         type(thing) is types.FunctionType and is_local(thing.__globals__.get("__name__"))
     ):
         return ""
-    found: Any = sys.modules.get(module)
-    if type(thing) is types.BuiltinFunctionType and not hasattr(found, name.partition(".")[0]):
+    home = sys.modules.get(module)
+    if type(thing) is types.BuiltinFunctionType and not hasattr(home, name.partition(".")[0]):
         name = thing.__name__  # it may be named after a hidden class, as `torch.tanh` is
-    for part in name.split("."):
-        found = getattr(found, part, None)
+    found = find_named(module, name)
     if type(found) is types.MethodType and isinstance(found.__self__, type):  # a class method
         found = found.__func__
     return f"{version_of(module)}:{name}" if original_of(found) is original_of(thing) else ""

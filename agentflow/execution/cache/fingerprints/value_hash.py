@@ -33,11 +33,11 @@ from agentflow.execution.cache.fingerprints.value_parts import (
     Place,
     TooLarge,
     has_identity,
-    is_a,
     least_bytes,
     library_of,
     parts_of,
 )
+from agentflow.introspection.lookup import is_a
 from agentflow.objects.copying import CopyContext
 
 __all__ = ["ArgumentHash", "Budget", "NumberTemplate", "ValueHash", "is_code"]

@@ -27,6 +27,7 @@ from agentflow.execution.cache.fingerprints.code_origin import is_local, version
 from agentflow.execution.cache.fingerprints.configuration import configuration_of
 from agentflow.execution.cache.fingerprints.files import File, stamp_of
 from agentflow.execution.cache.observing.lazy_values import states_behind
+from agentflow.introspection.lookup import find_named, is_a
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.slots import slots_of
 from agentflow.objects.copying import IMMUTABLE
@@ -40,7 +41,6 @@ __all__ = [
     "Place",
     "TooLarge",
     "has_identity",
-    "is_a",
     "least_bytes",
     "library_of",
     "parts_of",
@@ -124,11 +124,6 @@ class Place(NamedTuple):
 def library_of(kind: type) -> str:
     """Return the top-level package of a class."""
     return str(kind.__module__).partition(".")[0]
-
-
-def is_a(value: Any, module: str, *names: str) -> bool:
-    """Return whether a value is an instance of one of a library's classes, without importing the library."""
-    return issubclass(type(value), tuple(getattr(sys.modules.get(module), name, ()) for name in names))
 
 
 def has_identity(value: Any) -> bool:
@@ -242,9 +237,7 @@ def _is_global(generator: Any) -> bool:
 def _global_name(value: Any, name: str) -> str:
     """Identify an object that pickles as its name, such as a ufunc or `pd.NA`."""
     module = pickle.whichmodule(value, name)  # type: ignore[attr-defined]
-    found: Any = sys.modules.get(module)
-    for part in name.split("."):
-        found = getattr(found, part, None)
+    found = find_named(module, name)
     if found is not value or is_local(module):
         raise Incomparable(f"only the name of {a_kind(value)} is known")
     return f"{version_of(module)}:{name}"

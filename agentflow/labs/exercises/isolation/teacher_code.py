@@ -18,6 +18,7 @@ from agentflow.check.properties import Property
 from agentflow.check.shared_state import SharedState
 from agentflow.errors import Unpicklable
 from agentflow.errors.user_code import is_library_module, is_user_source
+from agentflow.introspection.lookup import find_named
 from agentflow.labs.exercises.isolation.class_outline import fingerprint
 from agentflow.labs.exercises.isolation.connection import Connection, Ungradable
 from agentflow.serialization.packing import pack
@@ -173,7 +174,5 @@ class TeacherCode:
 
 
 def _is_importable(code: Any) -> bool:
-    found: Any = sys.modules.get(code.__module__)
-    for name in code.__qualname__.split("."):
-        found = getattr(found, name, None)
+    found = find_named(code.__module__, code.__qualname__)
     return found is code

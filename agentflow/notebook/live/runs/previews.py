@@ -8,7 +8,6 @@ from __future__ import annotations
 import base64
 import copy
 import io
-import sys
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
@@ -17,6 +16,7 @@ import msgspec
 
 from agentflow._util.text import plural, shorten, visible
 from agentflow.core.nodes.messages import sendable
+from agentflow.introspection.lookup import is_a
 from agentflow.observe.status.arguments import ITEMS, named_text
 
 ROWS: Final = 5
@@ -46,22 +46,22 @@ def preview(value: Any, name: str = "") -> Preview:
     ('list of 1,000 items', '[0, 1, 2, 3, 4, 5, ...]')
     """
     kind = type(value).__name__
-    if _is(value, "pandas", "Series") or _is(value, "polars", "Series"):
+    if is_a(value, "pandas", "Series") or is_a(value, "polars", "Series"):
         about = f"{kind} of {plural(len(value), 'row')}, {value.dtype}"
         return Preview(about, table=_first_rows(value.head(ROWS).to_frame(), is_series=True))
     if (
-        _is(value, "pandas", "DataFrame")
-        or _is(value, "polars", "DataFrame")
-        or _is(value, "pyarrow", "Table")
+        is_a(value, "pandas", "DataFrame")
+        or is_a(value, "polars", "DataFrame")
+        or is_a(value, "pyarrow", "Table")
     ):
         rows, columns = value.shape
         return Preview(
             f"{kind} of {plural(rows, 'row')} × {plural(columns, 'column')}", table=_first_rows(value)
         )
-    if _is(value, "numpy", "ndarray"):
+    if is_a(value, "numpy", "ndarray"):
         first = [_cell("", each) for each in islice(value.flat, ITEMS)] + ["..."] * (value.size > ITEMS)
         return Preview(plain(f"{kind} of shape {value.shape}, {value.dtype}"), ", ".join(first))
-    if _is(value, "torch", "Tensor"):  # reading its items would wait for its device
+    if is_a(value, "torch", "Tensor"):  # reading its items would wait for its device
         return Preview(f"{kind} of shape {tuple(value.shape)}, {value.dtype}, on {value.device}")
     is_cut = type(value) in (list, tuple, dict, set, frozenset) and len(value) > ITEMS
     figure = next(figures_in(value), None)
@@ -77,20 +77,15 @@ def plain(text: str, chars: int = TEXT_CHARS) -> str:
     return shorten(visible(sendable(text)), chars)
 
 
-def _is(value: Any, module: str, name: str) -> bool:
-    """Test for a library's class without importing the library."""
-    return issubclass(type(value), getattr(sys.modules.get(module), name, ()))
-
-
 def _first_rows(frame: Any, *, is_series: bool = False) -> list[list[str]]:
     """Return the header and the first rows. A Series may be a row, so its labels say which values are secrets."""
     labels: Iterable[Any] = range(ROWS)
     corner = ""
-    if _is(frame, "pandas", "DataFrame"):
+    if is_a(frame, "pandas", "DataFrame"):
         head = frame.iloc[:ROWS, :COLUMNS]
         names, labels, rows = head.columns, head.index, head.itertuples(index=False, name=None)
         corner = ", ".join(_cell("", each) for each in head.index.names if each is not None)
-    elif _is(frame, "polars", "DataFrame"):
+    elif is_a(frame, "polars", "DataFrame"):
         names, rows = frame.columns[:COLUMNS], frame[:ROWS, :COLUMNS].rows()
     else:
         names = frame.column_names[:COLUMNS]
@@ -115,7 +110,7 @@ def _cell(column: Any, value: Any) -> str:
         text = named_text(column, value[:TEXT_CHARS])
         text = text[1:-1] if text[0] in "'\"" else text
     elif type(value).__module__.startswith(("datetime", "decimal", "pandas._libs")) or any(
-        _is(value, module, name) for module, name in _PRINTED
+        is_a(value, module, name) for module, name in _PRINTED
     ):
         text = str(value)
     else:
@@ -131,9 +126,9 @@ _PRINTED: Final = (
 
 def figures_in(value: Any, depth: int = 2) -> Iterator[Any]:
     """Yield the Matplotlib figure that a value is or belongs to, or those among its first items."""
-    if _is(value, "matplotlib.figure", "Figure"):
+    if is_a(value, "matplotlib.figure", "Figure"):
         yield value
-    elif _is(value, "matplotlib.artist", "Artist") or _is(value, "seaborn.axisgrid", "_BaseGrid"):
+    elif is_a(value, "matplotlib.artist", "Artist") or is_a(value, "seaborn.axisgrid", "_BaseGrid"):
         yield from figures_in(value.figure)
     elif type(value) in (list, tuple, dict) and depth:
         for each in islice(value.values() if type(value) is dict else value, 100):
