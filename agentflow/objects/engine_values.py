@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
+from agentflow._util.context_variables import setting
 from agentflow.errors import AgentflowError, ObjectLost, TimedOut
 from agentflow.objects.lending import StoredValue, combine
 from agentflow.objects.parcels import Parcel
@@ -31,14 +32,9 @@ LEAST_FETCH_SECS: Final = 1.0
 _deadline: Final[ContextVar[float | None]] = ContextVar("agentflow_fetch_deadline", default=None)
 
 
-@contextlib.contextmanager
-def fetching_until(deadline: float | None) -> Iterator[None]:
+def fetching_until(deadline: float | None) -> contextlib.AbstractContextManager[None]:
     """Make fetches raise `TimedOut` after a time on the monotonic clock."""
-    token = _deadline.set(deadline)
-    try:
-        yield
-    finally:
-        _deadline.reset(token)
+    return setting(_deadline, deadline)
 
 
 class Holder(Protocol):

@@ -19,11 +19,12 @@ import threading
 import time
 import warnings
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from types import FrameType
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
+from agentflow._util.context_variables import setting
 from agentflow._util.system.forks import free_in_children
 from agentflow.core.custom_nodes.callback_guard import CallbackStopped, Guard, Interrupt
 from agentflow.errors.tracebacks import Place, traceback_of
@@ -130,14 +131,9 @@ class CallbackGuard(Guard):
         known = {"_stops": self._stops, "_returned_s": self._returned_s, "_warned": self._warned}
         return functools.partial(CallbackGuard, is_live=self._is_live), (), known
 
-    @contextlib.contextmanager
-    def shared(self) -> Iterator[None]:
+    def shared(self) -> contextlib.AbstractContextManager[None]:
         """Make the simulations created in this block use this guard, because they replay the same events."""
-        token = _shared.set(self)
-        try:
-            yield
-        finally:
-            _shared.reset(token)
+        return setting(_shared, self)
 
     # --- warnings -------------------------------------------------------------------------------------
 

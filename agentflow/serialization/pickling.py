@@ -18,11 +18,12 @@ import pickle
 import sys
 import types
 from collections import ChainMap
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
 from contextvars import ContextVar
 from typing import Any, Protocol, TypeAlias, TypeVar
 
+from agentflow._util.context_variables import setting
 from agentflow._util.patching import BORROWED
 from agentflow._util.system.garbage import gc_paused
 from agentflow.introspection.cells import cell_lines, register_cell
@@ -200,7 +201,7 @@ def _other_globals(function: types.FunctionType, sent: dict[str, Any]) -> dict[s
     names = [name for name in global_names(function.__code__) if name in known and name not in sent]
     if not names or _is_probed.get():
         return {}
-    with _setting(_is_probed, True):
+    with setting(_is_probed, True):
         return {name: known[name] for name in names if is_picklable(known[name])}
 
 
@@ -213,7 +214,7 @@ _exception_reducer: ContextVar[Callable[[Any], Any] | None] = ContextVar(
 
 def with_exception_reducer(reduce: Callable[[Any], Any] | None) -> AbstractContextManager[None]:
     """Pickle exceptions with this reducer, or as usual if it is None."""
-    return _setting(_exception_reducer, reduce)
+    return setting(_exception_reducer, reduce)
 
 
 def with_class_versions() -> AbstractContextManager[None]:
@@ -221,20 +222,11 @@ def with_class_versions() -> AbstractContextManager[None]:
 
     See `sent_classes`.
     """
-    return _setting(_has_versions, True)
+    return setting(_has_versions, True)
 
 
 def _version_of(cls: type) -> bytes:
     return _digest(cls) if _has_versions.get() else b""
-
-
-@contextmanager
-def _setting(flag: ContextVar[_T], value: _T) -> Iterator[None]:
-    token = flag.set(value)
-    try:
-        yield
-    finally:
-        flag.reset(token)
 
 
 def _reduce_cached(cached: Any) -> str | tuple[Any, ...]:
@@ -264,7 +256,7 @@ _is_compared: ContextVar[bool] = ContextVar("agentflow_is_compared", default=Fal
 def _digest(code: Any) -> bytes:
     """Return a digest that changes when a function or class, or anything that it reads, is edited."""
     found = hashlib.blake2b(digest_size=16)
-    with _setting(_is_compared, True), _setting(_has_versions, False):
+    with setting(_is_compared, True), setting(_has_versions, False):
         found.update(dumps(code, lambda buffer: found.update(buffer.raw())))
     return found.digest()
 

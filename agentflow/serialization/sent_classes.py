@@ -20,6 +20,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from agentflow._util.context_variables import setting
 from agentflow._util.system.forks import free_in_children
 
 __all__ = [
@@ -115,11 +116,8 @@ def keep_attributes(cls: type) -> None:
 
 @contextmanager
 def _entered(scope: _Scope) -> Iterator[Classes]:
-    token = _scope.set(scope)
-    try:
+    with setting(_scope, scope):
         yield scope.classes
-    finally:
-        _scope.reset(token)
 
 
 def reduce_class(cls: type, reduced: tuple[Any, ...], version_of: Callable[[type], bytes]) -> tuple[Any, ...]:

@@ -28,6 +28,7 @@ from contextvars import Context, ContextVar
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
+from agentflow._util.context_variables import setting
 from agentflow._util.patching import FOR_TASKS
 from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.core.control.commands import MAX_WARNINGS, TaskWarning
@@ -339,14 +340,9 @@ class _Redirection(NamedTuple):
     target: Any
     outer: _Redirection | None
 
-    @contextmanager
-    def suspended(self) -> Iterator[None]:
+    def suspended(self) -> AbstractContextManager[None]:
         """Restore the streams that the block found, since its target may pass its text on to them."""
-        token = _redirection.set(self.outer)
-        try:
-            yield
-        finally:
-            _redirection.reset(token)
+        return setting(_redirection, self.outer)
 
     def call(self, method: str, *args: Any) -> Any:
         """Call a method of the target. As for `print`, None discards the output."""

@@ -9,13 +9,12 @@ dataset, needs the future itself.
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import pickle
 import sys
 import threading
 import uuid
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from operator import itemgetter
@@ -23,6 +22,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.context_variables import setting
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Call, substitute
 from agentflow.core.scheduling.argument_search import ArgumentSearch
@@ -225,16 +225,7 @@ def with_values(call: Call) -> Call:
 
 def pickled_by_name(futures: Iterable[FutureArgument]) -> AbstractContextManager[None]:
     """Pickle these futures without their values, which the receiver must pass to `values_by_name`."""
-    return _setting(_by_name, frozenset(futures))
-
-
-@contextlib.contextmanager
-def _setting(variable: ContextVar[Any], value: Any) -> Iterator[None]:
-    token = variable.set(value)
-    try:
-        yield
-    finally:
-        variable.reset(token)
+    return setting(_by_name, frozenset(futures))
 
 
 # --- On the engine ------------------------------------------------------------------------------------------------
@@ -242,7 +233,7 @@ def _setting(variable: ContextVar[Any], value: Any) -> Iterator[None]:
 
 def values_by_name(values: Mapping[str, Any]) -> AbstractContextManager[None]:
     """Provide the engine's values of futures to the calls that are unpickled."""
-    return _setting(_received, values)
+    return setting(_received, values)
 
 
 def _read_value(name: str) -> Any:

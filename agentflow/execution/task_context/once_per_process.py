@@ -18,6 +18,7 @@ import weakref
 from collections.abc import Callable, Hashable
 from typing import Any, Final, Generic, ParamSpec, TypeAlias, TypeVar
 
+from agentflow._util.context_variables import setting
 from agentflow._util.system.forks import free_in_children
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors import InvalidConfig
@@ -205,11 +206,8 @@ class OncePerProcess(Generic[P, T]):
                 self._checked_runs.add(run)
 
     def _inputs(self, limit_bytes: float, earlier: LoaderInputs | None) -> LoaderInputs:
-        token = listener.set(None)  # the files that this looks at are not the task's
-        try:
+        with setting(listener, None):  # the files that this looks at are not the task's
             return LoaderInputs(self.__wrapped__, limit_bytes, earlier, self._used_up)
-        finally:
-            listener.reset(token)
 
     def _adopt(self, now: LoaderInputs) -> None:
         before, self._whole = self._whole, now

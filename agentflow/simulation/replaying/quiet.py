@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Any, TextIO
 
+from agentflow._util.context_variables import setting
 from agentflow.task_output.stream_proxies import proxy_for
 
 __all__ = ["aloud", "quietly"]
@@ -53,11 +54,6 @@ def quietly() -> Iterator[None]:
         sys.stdout = before
 
 
-@contextlib.contextmanager
-def aloud() -> Iterator[None]:
+def aloud() -> contextlib.AbstractContextManager[None]:
     """Restore standard output within a `quietly` block."""
-    token = _is_quiet.set(False)
-    try:
-        yield
-    finally:
-        _is_quiet.reset(token)
+    return setting(_is_quiet, False)
