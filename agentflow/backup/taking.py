@@ -18,6 +18,7 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final
 
+from agentflow._util.graph_search import reachable
 from agentflow.backup.archive import BackupWriter, Item, Manifest, PackedValues, items_of, write_backup
 from agentflow.backup.incarnation import apply_commands, largest_token
 from agentflow.backup.stripping import strip_errors
@@ -191,10 +192,5 @@ def _copy_round(plane: Plane, values: PackedValues, writer: BackupWriter) -> Abs
 
 def _with_dependents(plane: Plane, runs: Collection[RunId]) -> set[RunId]:
     """Return these runs, and the active runs that use their values, directly or indirectly."""
-    found, waiting = set(runs), list(runs)
-    while waiting:
-        for taker in plane.takers.get(waiting.pop(), ()):
-            if taker not in found and taker in plane.runs and not plane.runs[taker].done:
-                found.add(taker)
-                waiting.append(taker)
-    return found
+    active = {run.id for run in plane.runs.values() if not run.done}
+    return reachable(runs, lambda run: active.intersection(plane.takers.get(run, ())))

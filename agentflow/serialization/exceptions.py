@@ -18,11 +18,13 @@ import re
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import islice
 from types import BuiltinFunctionType, GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final, NamedTuple
 
 from agentflow.errors import AgentflowError, RemoteError, TaskFailed
 from agentflow.errors.tracebacks import Place, places_of, traceback_of
+from agentflow.introspection.reach import walk
 from agentflow.serialization.pickling import dumps, is_picklable, unpack, with_exception_reducer
 
 MAX_CHAINED = 50
@@ -56,7 +58,7 @@ class _Sent(NamedTuple):
 
 def pack_exception(error: BaseException, *, with_outline: bool = False) -> bytes:
     """Serialize an exception with its chain and the locations in its traceback."""
-    chain = list(_chain(error))
+    chain = list(islice(chain_of(error), MAX_CHAINED))
     at = {id(each): i for i, each in enumerate(chain)}
     with with_exception_reducer(None):  # `reduce_stored` would call this function again
         sent = [
@@ -163,16 +165,13 @@ def message_of(error: BaseException) -> str:
         return f"(its __str__ raised {type(own).__name__})"
 
 
-def _chain(error: BaseException) -> Iterator[BaseException]:
+def chain_of(error: BaseException) -> Iterator[BaseException]:
     """Yield an exception and, recursively, its subexceptions, causes and contexts."""
-    seen: set[int] = set()
-    waiting: list[BaseException | None] = [error]
-    while waiting and len(seen) < MAX_CHAINED:
-        each = waiting.pop(0)
-        if each is not None and id(each) not in seen:
-            seen.add(id(each))
-            yield each
-            waiting += [*_parts(each), each.__cause__, each.__context__]
+
+    def following(each: BaseException) -> list[BaseException]:
+        return [other for other in (*_parts(each), each.__cause__, each.__context__) if other is not None]
+
+    return walk([error], following, id)
 
 
 def _parts(error: BaseException) -> tuple[BaseException, ...]:

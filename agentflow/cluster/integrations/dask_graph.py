@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from dask.core import convert_legacy_graph, toposort  # type: ignore[attr-defined]
 from dask.utils import key_split
 
+from agentflow._util.graph_search import reachable
 from agentflow._util.text import a_kind, shorten
 from agentflow.cluster.integrations.dask_futures import DaskClients
 from agentflow.core.scheduling import TaskHandle, Workflow
@@ -94,11 +95,7 @@ def _needed(
     nodes: Mapping[Hashable, Any], wanted: list[Hashable]
 ) -> tuple[dict[Hashable, Any], set[Hashable]]:
     """Return the nodes on which the wanted keys depend, and the keys among those that have no node."""
-    found, waiting = set(), list(wanted)
-    while waiting:
-        if (key := waiting.pop()) not in found:
-            found.add(key)
-            waiting += nodes[key].dependencies if key in nodes else ()
+    found = reachable(wanted, lambda key: nodes[key].dependencies if key in nodes else ())
     return {key: node for key, node in nodes.items() if key in found}, found - nodes.keys()
 
 

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from agentflow._util.graph_search import reachable
 from agentflow._util.live_handles import USES_HANDLE, has_handles
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.submitting.handle_checks import handle_in
@@ -188,16 +189,10 @@ def _repeated(flow: Workflow, completed: set[TaskId], gone: set[TaskId], keep: K
         for each in before:
             readers[each].append(task)
     kept = gone if keep is True else set(kept_tasks(keep))
-    stack = [
+    needed = [
         task for task in gone if task in kept or not readers[task] or not completed.issuperset(readers[task])
     ]
-    repeated: set[TaskId] = set()
-    while stack:
-        task = stack.pop()
-        if task not in repeated:
-            repeated.add(task)
-            stack += [*readers[task], *gone.intersection(inputs[task])]
-    return repeated
+    return reachable(needed, lambda task: [*readers[task], *gone.intersection(inputs[task])])
 
 
 def _inputs_of(flow: Workflow, task: TaskId) -> list[TaskId]:

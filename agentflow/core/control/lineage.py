@@ -11,6 +11,7 @@ from __future__ import annotations
 import graphlib
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 
+from agentflow._util.graph_search import reachable
 from agentflow.core.control.added_tasks import grafted_tasks, origin_of
 from agentflow.core.control.runs import SETTLED, RunState, StateCode
 from agentflow.ids import AttemptId
@@ -96,13 +97,7 @@ def needed_among(run: RunState, lost: Collection[int]) -> set[int]:
 
 def descendants(run: RunState, tasks: Iterable[int]) -> set[int]:
     """Return these tasks and all that depend on them, whatever their states."""
-    found = set(tasks)
-    stack = list(found)
-    while stack:
-        readers = set(run.after(stack.pop())) - found
-        found |= readers
-        stack += readers
-    return found
+    return reachable(tasks, run.after)
 
 
 class Ancestry:

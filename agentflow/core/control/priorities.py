@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 
+from agentflow._util.graph_search import reachable
 from agentflow.core.control.added_tasks import grafted_tasks
 from agentflow.core.control.runs import SETTLED, PriorityChange, RunState, owned
 from agentflow.core.control.tables import Tables
@@ -62,13 +63,11 @@ def _with_parts(run: RunState, tasks: Iterable[int]) -> set[int]:
 
 def _upstream(run: RunState, tasks: Collection[int]) -> set[int]:
     """Return the other tasks for which these wait, directly or indirectly."""
-    found, pending = set(tasks), list(tasks)
-    while pending:
-        for before in run.dependencies[pending.pop()]:
-            if before not in found and run.state[before] not in SETTLED:
-                found.add(before)
-                pending.append(before)
-    return found.difference(tasks)
+
+    def awaited_by(task: int) -> list[int]:
+        return [before for before in run.dependencies[task] if run.state[before] not in SETTLED]
+
+    return reachable(tasks, awaited_by).difference(tasks)
 
 
 def _set_priority(run: RunState, tasks: Iterable[int], priority: int) -> None:

@@ -16,6 +16,8 @@ from heapq import heappop, heappush
 from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from agentflow._util.graph_search import reachable
+
 if TYPE_CHECKING:
     import numpy as np
     import numpy.typing as npt
@@ -263,14 +265,7 @@ class Links:
 
     def reach(self, task: int, step: Callable[[int], Iterable[int]]) -> list[int]:
         """Return the other tasks reachable from a task through `step`, in order of submission."""
-        seen, stack = {task}, [task]
-        while stack:
-            for other in step(stack.pop()):
-                if other not in seen:
-                    seen.add(other)
-                    stack.append(other)
-        seen.discard(task)
-        return sorted(seen)
+        return sorted(reachable([task], step) - {task})
 
     # --- helpers ------------------------------------------------------------------------------------------
 

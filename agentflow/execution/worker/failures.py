@@ -26,7 +26,7 @@ from agentflow.errors.tracebacks import (
     traceback_with,
     users,
 )
-from agentflow.serialization.exceptions import message_of, pack_exception, unpack_exception
+from agentflow.serialization.exceptions import chain_of, message_of, pack_exception, unpack_exception
 
 __all__ = ["LatestFailure", "Raised", "error_from_report", "report_of", "shorten", "without_frames"]
 
@@ -130,19 +130,10 @@ def without_frames(error: BaseException) -> Raised:
     of the result.
     """
     places = places_of(error.__traceback__)
-    seen: set[int] = set()
-    waiting: list[BaseException | None] = [error]
-    while waiting:
-        each = waiting.pop()
-        if each is None or id(each) in seen:
-            continue
-        seen.add(id(each))
+    for each in chain_of(error):
         passed = users(places_of(each.__traceback__))
         is_users = any(not place.is_library for place in passed)
         each.with_traceback(traceback_of(passed) if is_users and each is not error else None)
         if isinstance(each, AttributeError):
             each.obj = None
-        waiting += [each.__cause__, each.__context__]
-        if isinstance(each, BaseExceptionGroup):
-            waiting += each.exceptions
     return Raised(error, traceback_of(users(places)))

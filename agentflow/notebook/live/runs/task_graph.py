@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
+from agentflow._util.graph_search import reachable
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.runs.boxes import GRAPH_PX, MIN_SCALE, TALLEST_PX, TILES, arrange
 from agentflow.notebook.pictures.runs.flow import arrowhead
@@ -87,13 +88,7 @@ class RunGraph:
 
 
 def _reached(start: int, neighbours: Sequence[Sequence[int]]) -> list[int]:
-    found: set[int] = set()
-    pending = [start]
-    while pending:
-        new = set(neighbours[pending.pop()]) - found
-        found |= new
-        pending += new
-    return sorted(found)
+    return sorted(reachable(neighbours[start], neighbours.__getitem__))
 
 
 def spans(numbers: Iterable[int]) -> list[int]:
