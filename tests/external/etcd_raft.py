@@ -24,6 +24,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+
 from etcd_adapter.datadriven import Case, parse_file
 from etcd_adapter.interaction import Environment
 from etcd_adapter.pure import ConfigChangeCases, QuorumCases

@@ -44,26 +44,6 @@ def majority(voters: Collection[NodeId]) -> int:
     return len(voters) // 2 + 1
 
 
-def committed_index(voters: Collection[NodeId], acked: Mapping[NodeId, Index]) -> Index:
-    """Return the highest index that a majority has acknowledged.
-
-    Parameters
-    ----------
-    voters : collection of str
-        The incoming or the outgoing voters of a configuration.
-    acked : mapping
-        The index each voter has acknowledged; a voter that is missing has acknowledged nothing.
-
-    Examples
-    --------
-    >>> committed_index(["a", "b", "c"], {"a": 100, "b": 101, "c": 99})
-    100
-    >>> committed_index(["a", "b", "c"], {"a": 100})
-    0
-    """
-    return majority_index([acked.get(voter, 0) for voter in voters])
-
-
 def majority_index(indexes: list[Index]) -> Index:
     """Return the highest index that a majority of `indexes` has reached. The list is sorted in place.
 
@@ -116,20 +96,6 @@ def vote_result(voters: Collection[NodeId], votes: Mapping[NodeId, bool]) -> Vot
     if granted >= needed:
         return WON
     return _PENDING if granted + missing >= needed else _LOST
-
-
-def joint_committed_index(
-    incoming: Collection[NodeId], outgoing: Collection[NodeId], acked: Mapping[NodeId, Index]
-) -> Index:
-    """Return the highest index that a majority of both sets of voters has acknowledged.
-
-    Examples
-    --------
-    >>> joint_committed_index(["a"], ["b"], {"a": 13, "b": 100})
-    13
-    """
-    index = committed_index(incoming, acked)
-    return min(index, committed_index(outgoing, acked)) if outgoing else index
 
 
 def joint_vote_result(

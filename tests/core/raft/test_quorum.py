@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import combinations
 
+from commit_rule import committed_index, joint_committed_index
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -11,8 +12,6 @@ from agentflow.core.raft.quorum import (
     EVERYTHING,
     VoteResult,
     agreed_since,
-    committed_index,
-    joint_committed_index,
     joint_vote_result,
     majority,
     vote_result,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from commit_rule import committed_index, joint_committed_index
 from etcd_adapter.datadriven import Case
 from etcd_adapter.describe import config_text, progress_text
 
@@ -16,14 +17,7 @@ from agentflow.core.raft.confchange import (
     leave_joint,
     simple,
 )
-from agentflow.core.raft.quorum import (
-    EVERYTHING,
-    VoteResult,
-    committed_index,
-    joint_committed_index,
-    joint_vote_result,
-    vote_result,
-)
+from agentflow.core.raft.quorum import EVERYTHING, VoteResult, joint_vote_result, vote_result
 from agentflow.core.raft.state import peer_status
 from agentflow.core.raft.tracker import Tracker
 from agentflow.errors import InvalidConfig
