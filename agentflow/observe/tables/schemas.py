@@ -16,6 +16,7 @@ from agentflow.core.control.runs import StateCode
 
 TASK_STATES: Final = tuple(state.name for state in StateCode)
 ATTEMPT_STATES: Final = tuple(state.name for state in AttemptState)
+"""The attempt states by code. `task.js` has the same list."""
 RUN_STATES: Final = ("RUNNING", "COMPLETED", "FAILED", "CANCELLED")
 PRIORITIES: Final = ("LOW", "MEDIUM", "HIGH", "URGENT")
 ROLES: Final = ("follower", "pre-candidate", "candidate", "leader")

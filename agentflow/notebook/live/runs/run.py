@@ -421,9 +421,6 @@ def _milestone_label(each: Milestone, end: float) -> str:
     return f"no leader for {svg.seconds((end if each.ended is None else each.ended) - each.time)}"
 
 
-ATTEMPT_STATES: Final = tuple(state.name for state in AttemptState)
-"""The attempt states by code. `task.js` has the same list."""
-
 # --- compact encodings --------------------------------------------------------------------------------------
 
 

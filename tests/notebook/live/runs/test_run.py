@@ -13,11 +13,12 @@ from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.cluster.runs.run import progress_of
 from agentflow.core.control.runs import StateCode
 from agentflow.notebook.live.frontend import module, text_of
-from agentflow.notebook.live.runs.run import ATTEMPT_STATES, ROWS, RunScene, folded, lengths
+from agentflow.notebook.live.runs.run import ROWS, RunScene, folded, lengths
 from agentflow.notebook.live.runs.task_graph import RunGraph, spans
 from agentflow.notebook.live.scene import ClusterReading, Pace
 from agentflow.notebook.live.tail import Tail
 from agentflow.observe.status.runs import run_status
+from agentflow.observe.tables.schemas import ATTEMPT_STATES
 
 HOSTILE = "<img src=x onerror=alert(1)>\"'&</script>\x00\u202e" + "w" * 300
 
