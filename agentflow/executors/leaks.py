@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from agentflow._util.system import cgroups
+from agentflow._util.system.garbage import private_bytes
 
 __all__ = ["LeakDetector", "detector", "next_allowance"]
 
@@ -32,14 +33,6 @@ def next_allowance(leaked_bytes: int, processes: int) -> int:
     return min(2 * leaked_bytes, int(MEMORY_SHARE * memory / processes))
 
 
-def _private_bytes() -> int:
-    """Return the resident memory of this process; on Linux, without the files that it has mapped."""
-    import psutil
-
-    memory = psutil.Process().memory_info()
-    return int(memory.rss - getattr(memory, "shared", 0))
-
-
 class LeakDetector:
     """Follows the memory of a process, as returned by `measure`, at most every `every_secs`.
 
@@ -49,7 +42,7 @@ class LeakDetector:
         The bytes by which the process may grow, if that is more than the default.
     """
 
-    def __init__(self, measure: Callable[[], int] = _private_bytes, every_secs: float = CHECK_SECS) -> None:
+    def __init__(self, measure: Callable[[], int] = private_bytes, every_secs: float = CHECK_SECS) -> None:
         self.allowance = 0
         self._measure = measure
         self._every_secs = every_secs

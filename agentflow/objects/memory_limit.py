@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from agentflow._util.numeric import number
 from agentflow._util.system import cgroups
+from agentflow._util.system.garbage import private_bytes
 from agentflow.errors import InvalidConfig
 from agentflow.objects.allocators import trim_always
 from agentflow.objects.temporary_values import TemporaryValue
@@ -71,7 +72,7 @@ class MemoryLimit:
         """Return how many bytes should be spilled, given the bytes that the store holds in memory."""
         if self.bytes is None:
             return 0
-        used = _used_bytes()
+        used = private_bytes()
         shares = [limit - max(cgroups.used_bytes(group) - used, 0) for group, limit in self._groups.items()]
         excess = max(stored_bytes, used) - int(SPILL_AT * min([self.bytes, *shares]))
         if excess > 0:
@@ -100,14 +101,6 @@ def _parse(limit: Any) -> int:
             field="memory_limit",
         )
     return int(size)
-
-
-def _used_bytes() -> int:
-    """Return this process's resident memory, excluding mapped files, whose pages the system can evict."""
-    import psutil
-
-    used = psutil.Process().memory_info()
-    return int(used.rss - getattr(used, "shared", 0))
 
 
 def allowed_bytes() -> int:

@@ -1,4 +1,4 @@
-"""Pauses, observes and starts the cyclic garbage collector."""
+"""Pauses, observes and starts the cyclic garbage collector, and measures the memory in use."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-__all__ = ["CollectionWatcher", "CyclicGarbage", "gc_paused"]
+__all__ = ["CollectionWatcher", "CyclicGarbage", "gc_paused", "private_bytes"]
 
 GARBAGE_BYTES: Final = 64 << 20
 """This much garbage is worth a full collection."""
@@ -93,3 +93,11 @@ class CollectionWatcher:
     def is_collecting(self) -> bool:
         """Return whether a collection may be in progress."""
         return self._latest[0] == "start" or not self.close.alive
+
+
+def private_bytes() -> int:
+    """Return this process's resident memory, excluding mapped files, whose pages the system can evict."""
+    import psutil
+
+    used = psutil.Process().memory_info()
+    return int(used.rss - getattr(used, "shared", 0))

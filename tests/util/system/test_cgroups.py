@@ -63,7 +63,7 @@ def test_a_cpu_quota_below_the_root_group_limits_the_cores(join, groups, files):
 
 @pytest.mark.parametrize("counter", ["anon", "total_rss"])
 def test_results_spill_earlier_while_other_processes_fill_the_group(join, monkeypatch, counter):
-    monkeypatch.setattr(memory_limit, "_used_bytes", lambda: 3000)
+    monkeypatch.setattr(memory_limit, "private_bytes", lambda: 3000)
     automatic, chosen = MemoryLimit("auto"), MemoryLimit(10_000)
     join("0::/lab", {"lab/memory.max": "10000", "lab/memory.stat": f"file 7000\n{counter} 3000"})
     assert automatic.excess(0) == -2000
