@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from agentflow.errors import AgentflowError
 
-__all__ = ["LONGEST_WAIT_S", "Connection", "Dialect", "ErrorKind", "Statements"]
+__all__ = ["LONGEST_WAIT_S", "Connection", "Dialect", "ErrorKind", "Statements", "make_statements"]
 
 # Servers and drivers limit their timeouts (PostgreSQL to 24 days, PyMySQL to a year). A longer wait is
 # interrupted after a day and restarted.
@@ -68,6 +68,79 @@ class Statements(NamedTuple):
     queue_head: TextClause
     leave_queue: TextClause
     sweep: TextClause
+
+
+def make_statements(
+    *,
+    acquire: TextClause,
+    renew: TextClause,
+    now: str,
+    ttl: str,
+    epoch: str,
+    columns: str,
+    metadata: str = ":metadata",
+    for_update: str = "",
+) -> Statements:
+    """Add to a database's own statements those that differ only in some expressions.
+
+    Parameters
+    ----------
+    now, epoch : str
+        The current time, and the expiry of a released lock.
+    ttl, metadata : str
+        The parameters of those names, as an interval and as the type of the column.
+    columns : str
+        What is read of a lock: its token, times and metadata.
+    for_update : str
+        The end of the queries that check whether a lock was released or forced.
+    """
+    from sqlalchemy import text
+
+    return Statements(
+        acquire=acquire,
+        renew=renew,
+        keep=text(f"""
+            UPDATE distributed_locks SET expires_at = acquired_at + {ttl}
+            WHERE lock_key = :key AND owner = :holder AND fencing_token = :token
+              AND acquired_at + {ttl} > {now}"""),
+        release=text(f"""
+            UPDATE distributed_locks SET owner = NULL, acquired_at = NULL, expires_at = {epoch}, metadata = NULL
+            WHERE lock_key = :key AND owner = :holder AND fencing_token = :token"""),
+        released=text(f"""
+            SELECT 1 FROM distributed_locks
+            WHERE lock_key = :key AND owner IS NULL AND fencing_token = :token AND expires_at = {epoch}{for_update}"""),
+        read=text(f"""
+            SELECT owner, {columns} FROM distributed_locks
+            WHERE lock_key = :key AND owner IS NOT NULL AND expires_at > {now}"""),
+        read_all=text(f"""
+            SELECT lock_key, owner, {columns} FROM distributed_locks
+            WHERE owner IS NOT NULL AND expires_at > {now} ORDER BY lock_key"""),
+        read_range=text(f"""
+            SELECT lock_key, owner, {columns} FROM distributed_locks
+            WHERE owner IS NOT NULL AND expires_at > {now}
+              AND lock_key > :low AND lock_key < :high"""),
+        cleanup=text(f"""
+            UPDATE distributed_locks SET owner = NULL, acquired_at = NULL, metadata = NULL
+            WHERE owner IS NOT NULL AND expires_at <= {now}"""),
+        force=text(f"""
+            UPDATE distributed_locks SET owner = NULL, acquired_at = NULL, expires_at = {epoch},
+              fencing_token = fencing_token + 1, metadata = {metadata}
+            WHERE lock_key = :key AND owner IS NOT NULL"""),
+        forced=text(
+            f"SELECT metadata FROM distributed_locks WHERE lock_key = :key AND owner IS NULL{for_update}"
+        ),
+        enqueue=text(f"""
+            INSERT INTO distributed_lock_waiters (lock_key, owner, expires_at)
+            VALUES (:key, :holder, {now} + {ttl})"""),
+        refresh=text(f"""
+            UPDATE distributed_lock_waiters SET expires_at = {now} + {ttl}
+            WHERE owner = :holder AND expires_at > {now}"""),
+        queue_head=text(f"""
+            SELECT owner FROM distributed_lock_waiters
+            WHERE lock_key = :key AND expires_at > {now} ORDER BY id LIMIT 1"""),
+        leave_queue=text("DELETE FROM distributed_lock_waiters WHERE owner = :holder"),
+        sweep=text(f"DELETE FROM distributed_lock_waiters WHERE expires_at <= {now}"),
+    )
 
 
 class Dialect(ABC):

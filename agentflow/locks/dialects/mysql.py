@@ -20,9 +20,9 @@ from agentflow.locks.dialects.base import (
     Connection,
     Dialect,
     ErrorKind,
-    Statements,
     disk_full,
     granted_info,
+    make_statements,
     no_permission,
     no_table,
     read_only,
@@ -72,7 +72,7 @@ class MySql(Dialect):
              INDEX idx_distributed_lock_waiters_key (lock_key, id),
              INDEX idx_distributed_lock_waiters_owner (owner(191))) ENGINE=InnoDB""",
     )
-    statements = Statements(
+    statements = make_statements(
         acquire=text(f"""
             INSERT INTO distributed_locks (lock_key, owner, fencing_token, acquired_at, expires_at, metadata)
             VALUES (:key, :holder, 1, {NOW}, {NOW} + INTERVAL :ttl MICROSECOND, :metadata)
@@ -86,48 +86,11 @@ class MySql(Dialect):
         renew=text(f"""
             UPDATE distributed_locks SET expires_at = GREATEST(expires_at, {NOW} + INTERVAL :ttl MICROSECOND)
             WHERE lock_key = :key AND owner = :holder AND fencing_token = :token AND expires_at > {NOW}"""),
-        keep=text(f"""
-            UPDATE distributed_locks SET expires_at = acquired_at + INTERVAL :ttl MICROSECOND
-            WHERE lock_key = :key AND owner = :holder AND fencing_token = :token
-              AND acquired_at + INTERVAL :ttl MICROSECOND > {NOW}"""),
-        release=text("""
-            UPDATE distributed_locks SET owner = NULL, acquired_at = NULL, expires_at = '1970-01-01', metadata = NULL
-            WHERE lock_key = :key AND owner = :holder AND fencing_token = :token"""),
-        released=text("""
-            SELECT 1 FROM distributed_locks
-            WHERE lock_key = :key AND owner IS NULL AND fencing_token = :token AND expires_at = '1970-01-01'
-            FOR UPDATE"""),
-        read=text(f"""
-            SELECT owner, {RETURNED}, metadata FROM distributed_locks
-            WHERE lock_key = :key AND owner IS NOT NULL AND expires_at > {NOW}"""),
-        read_all=text(f"""
-            SELECT lock_key, owner, {RETURNED}, metadata FROM distributed_locks
-            WHERE owner IS NOT NULL AND expires_at > {NOW} ORDER BY lock_key"""),
-        read_range=text(f"""
-            SELECT lock_key, owner, {RETURNED}, metadata FROM distributed_locks
-            WHERE owner IS NOT NULL AND expires_at > {NOW}
-              AND lock_key > :low AND lock_key < :high"""),
-        cleanup=text(f"""
-            UPDATE distributed_locks SET owner = NULL, acquired_at = NULL, metadata = NULL
-            WHERE owner IS NOT NULL AND expires_at <= {NOW}"""),
-        force=text("""
-            UPDATE distributed_locks SET owner = NULL, acquired_at = NULL, expires_at = '1970-01-01',
-              fencing_token = fencing_token + 1, metadata = :metadata
-            WHERE lock_key = :key AND owner IS NOT NULL"""),
-        forced=text(
-            "SELECT metadata FROM distributed_locks WHERE lock_key = :key AND owner IS NULL FOR UPDATE"
-        ),
-        enqueue=text(f"""
-            INSERT INTO distributed_lock_waiters (lock_key, owner, expires_at)
-            VALUES (:key, :holder, {NOW} + INTERVAL :ttl MICROSECOND)"""),
-        refresh=text(f"""
-            UPDATE distributed_lock_waiters SET expires_at = {NOW} + INTERVAL :ttl MICROSECOND
-            WHERE owner = :holder AND expires_at > {NOW}"""),
-        queue_head=text(f"""
-            SELECT owner FROM distributed_lock_waiters
-            WHERE lock_key = :key AND expires_at > {NOW} ORDER BY id LIMIT 1"""),
-        leave_queue=text("DELETE FROM distributed_lock_waiters WHERE owner = :holder"),
-        sweep=text(f"DELETE FROM distributed_lock_waiters WHERE expires_at <= {NOW}"),
+        now=NOW,
+        ttl="INTERVAL :ttl MICROSECOND",
+        epoch="'1970-01-01'",
+        columns=f"{RETURNED}, metadata",
+        for_update=" FOR UPDATE",
     )
 
     def connect_args(self, timeout_s: float) -> dict[str, Any]:

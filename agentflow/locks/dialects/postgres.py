@@ -22,8 +22,8 @@ from agentflow.locks.dialects.base import (
     Connection,
     Dialect,
     ErrorKind,
-    Statements,
     disk_full,
+    make_statements,
     no_permission,
     no_table,
     read_only,
@@ -82,7 +82,7 @@ class Postgres(Dialect):
              expires_at timestamptz NOT NULL)""",
         "CREATE INDEX IF NOT EXISTS idx_distributed_lock_waiters_key ON distributed_lock_waiters (lock_key, id)",
     )
-    statements = Statements(
+    statements = make_statements(
         acquire=text(f"""
             INSERT INTO distributed_locks AS l (lock_key, owner, fencing_token, acquired_at, expires_at, metadata)
             VALUES (:key, :holder, 1, {NOW}, {NOW} + make_interval(secs => :ttl), CAST(:metadata AS json))
@@ -97,45 +97,11 @@ class Postgres(Dialect):
             SET expires_at = GREATEST(expires_at, {NOW} + make_interval(secs => :ttl))
             WHERE lock_key = :key AND owner = :holder AND fencing_token = :token AND expires_at > {NOW}
             RETURNING CAST(EXTRACT(EPOCH FROM expires_at - {NOW}) * 1000000 AS bigint)"""),
-        keep=text(f"""
-            UPDATE distributed_locks SET expires_at = acquired_at + make_interval(secs => :ttl)
-            WHERE lock_key = :key AND owner = :holder AND fencing_token = :token
-              AND acquired_at + make_interval(secs => :ttl) > {NOW}"""),
-        release=text("""
-            UPDATE distributed_locks SET owner = NULL, acquired_at = NULL, expires_at = 'epoch', metadata = NULL
-            WHERE lock_key = :key AND owner = :holder AND fencing_token = :token"""),
-        released=text("""
-            SELECT 1 FROM distributed_locks
-            WHERE lock_key = :key AND owner IS NULL AND fencing_token = :token AND expires_at = 'epoch'"""),
-        read=text(f"""
-            SELECT owner, {RETURNED}, CAST(metadata AS text) FROM distributed_locks
-            WHERE lock_key = :key AND owner IS NOT NULL AND expires_at > {NOW}"""),
-        read_all=text(f"""
-            SELECT lock_key, owner, {RETURNED}, CAST(metadata AS text) FROM distributed_locks
-            WHERE owner IS NOT NULL AND expires_at > {NOW} ORDER BY lock_key"""),
-        read_range=text(f"""
-            SELECT lock_key, owner, {RETURNED}, CAST(metadata AS text) FROM distributed_locks
-            WHERE owner IS NOT NULL AND expires_at > {NOW}
-              AND lock_key > :low AND lock_key < :high"""),
-        cleanup=text(f"""
-            UPDATE distributed_locks SET owner = NULL, acquired_at = NULL, metadata = NULL
-            WHERE owner IS NOT NULL AND expires_at <= {NOW}"""),
-        force=text("""
-            UPDATE distributed_locks SET owner = NULL, acquired_at = NULL, expires_at = 'epoch',
-              fencing_token = fencing_token + 1, metadata = CAST(:metadata AS json)
-            WHERE lock_key = :key AND owner IS NOT NULL"""),
-        forced=text("SELECT metadata FROM distributed_locks WHERE lock_key = :key AND owner IS NULL"),
-        enqueue=text(f"""
-            INSERT INTO distributed_lock_waiters (lock_key, owner, expires_at)
-            VALUES (:key, :holder, {NOW} + make_interval(secs => :ttl))"""),
-        refresh=text(f"""
-            UPDATE distributed_lock_waiters SET expires_at = {NOW} + make_interval(secs => :ttl)
-            WHERE owner = :holder AND expires_at > {NOW}"""),
-        queue_head=text(f"""
-            SELECT owner FROM distributed_lock_waiters
-            WHERE lock_key = :key AND expires_at > {NOW} ORDER BY id LIMIT 1"""),
-        leave_queue=text("DELETE FROM distributed_lock_waiters WHERE owner = :holder"),
-        sweep=text(f"DELETE FROM distributed_lock_waiters WHERE expires_at <= {NOW}"),
+        now=NOW,
+        ttl="make_interval(secs => :ttl)",
+        epoch="'epoch'",
+        columns=f"{RETURNED}, CAST(metadata AS text)",
+        metadata="CAST(:metadata AS json)",
     )
 
     def connect_args(self, timeout_s: float) -> dict[str, Any]:

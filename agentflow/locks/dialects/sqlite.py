@@ -21,8 +21,8 @@ from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.locks.dialects.base import (
     Dialect,
     ErrorKind,
-    Statements,
     disk_full,
+    make_statements,
     no_table,
     unknown_table,
 )
@@ -65,7 +65,7 @@ class Sqlite(Dialect):
              expires_at INTEGER NOT NULL)""",
         "CREATE INDEX IF NOT EXISTS idx_distributed_lock_waiters_key ON distributed_lock_waiters (lock_key, id)",
     )
-    statements = Statements(
+    statements = make_statements(
         acquire=text(f"""
             INSERT INTO distributed_locks (lock_key, owner, fencing_token, acquired_at, expires_at, metadata)
             VALUES (:key, :holder, {FIRST_TOKEN}, {NOW}, {NOW} + :ttl, :metadata)
@@ -79,45 +79,10 @@ class Sqlite(Dialect):
             UPDATE distributed_locks SET expires_at = max(expires_at, {NOW} + :ttl)
             WHERE lock_key = :key AND owner = :holder AND fencing_token = :token AND expires_at > {NOW}
             RETURNING (expires_at - {NOW}) * 1000"""),
-        keep=text(f"""
-            UPDATE distributed_locks SET expires_at = acquired_at + :ttl
-            WHERE lock_key = :key AND owner = :holder AND fencing_token = :token
-              AND acquired_at + :ttl > {NOW}"""),
-        release=text("""
-            UPDATE distributed_locks SET owner = NULL, acquired_at = NULL, expires_at = 0, metadata = NULL
-            WHERE lock_key = :key AND owner = :holder AND fencing_token = :token"""),
-        released=text("""
-            SELECT 1 FROM distributed_locks
-            WHERE lock_key = :key AND owner IS NULL AND fencing_token = :token AND expires_at = 0"""),
-        read=text(f"""
-            SELECT owner, {RETURNED}, metadata FROM distributed_locks
-            WHERE lock_key = :key AND owner IS NOT NULL AND expires_at > {NOW}"""),
-        read_all=text(f"""
-            SELECT lock_key, owner, {RETURNED}, metadata FROM distributed_locks
-            WHERE owner IS NOT NULL AND expires_at > {NOW} ORDER BY lock_key"""),
-        read_range=text(f"""
-            SELECT lock_key, owner, {RETURNED}, metadata FROM distributed_locks
-            WHERE owner IS NOT NULL AND expires_at > {NOW}
-              AND lock_key > :low AND lock_key < :high"""),
-        cleanup=text(f"""
-            UPDATE distributed_locks SET owner = NULL, acquired_at = NULL, metadata = NULL
-            WHERE owner IS NOT NULL AND expires_at <= {NOW}"""),
-        force=text("""
-            UPDATE distributed_locks SET owner = NULL, acquired_at = NULL, expires_at = 0,
-              fencing_token = fencing_token + 1, metadata = :metadata
-            WHERE lock_key = :key AND owner IS NOT NULL"""),
-        forced=text("SELECT metadata FROM distributed_locks WHERE lock_key = :key AND owner IS NULL"),
-        enqueue=text(f"""
-            INSERT INTO distributed_lock_waiters (lock_key, owner, expires_at)
-            VALUES (:key, :holder, {NOW} + :ttl)"""),
-        refresh=text(f"""
-            UPDATE distributed_lock_waiters SET expires_at = {NOW} + :ttl
-            WHERE owner = :holder AND expires_at > {NOW}"""),
-        queue_head=text(f"""
-            SELECT owner FROM distributed_lock_waiters
-            WHERE lock_key = :key AND expires_at > {NOW} ORDER BY id LIMIT 1"""),
-        leave_queue=text("DELETE FROM distributed_lock_waiters WHERE owner = :holder"),
-        sweep=text(f"DELETE FROM distributed_lock_waiters WHERE expires_at <= {NOW}"),
+        now=NOW,
+        ttl=":ttl",
+        epoch="0",
+        columns=f"{RETURNED}, metadata",
     )
 
     def checked_url(self, url: URL) -> URL:
