@@ -16,13 +16,18 @@ import asyncio
 import gc
 import socket
 import statistics
+import sys
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import agentflow as af
-from agentflow.cluster.raftnode import Proposer
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+
+from proposer import Proposer
 
 WINDOWS = (1, 20_000)
 PATIENCE = 20.0

@@ -5,9 +5,9 @@ import contextlib
 import threading
 
 import pytest
+from proposer import Proposer
 
 import agentflow as af
-from agentflow.cluster import raftnode
 from agentflow.core.nodes import raft_member
 from agentflow.storage.faulty import DiskFault, FaultyDisk
 from agentflow.storage.memory import MemoryDisk
@@ -221,7 +221,7 @@ def test_commands_of_one_moment_go_together_and_are_answered_each(monkeypatch):
         async with members(applied=applied) as nodes:
             leader = await leader_of(nodes)
             told = []
-            propose = raftnode.Proposer(leader).propose
+            propose = Proposer(leader).propose
             for number in range(500):
                 propose(b"%d" % number, told.append)
             while len(told) < 500:
@@ -242,7 +242,7 @@ def test_of_commands_that_went_together_each_has_its_own_fate():
             network.isolate(old.id)
             told = []
             for command in (b"x", b"y", b"z"):
-                raftnode.Proposer(old).propose(command, told.append)
+                Proposer(old).propose(command, told.append)
             new = await leader_of(others)
             for number in range(5):
                 await new.propose(b"%d" % number)
