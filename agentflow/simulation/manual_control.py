@@ -25,6 +25,7 @@ from agentflow.core.raft.messages import RaftMessageType as RaftType
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import NodeId
+from agentflow.introspection.bytecode import nested_code, string_literals
 from agentflow.simulation.backend import VirtualBackend
 from agentflow.simulation.world import World
 from agentflow.transport.codec import TYPES
@@ -207,17 +208,6 @@ def _written(world: World) -> Iterator[str]:
 
 @functools.cache
 def _texts(code: CodeType) -> frozenset[str]:
-    parts: list[Any] = [
-        *code.co_consts,
-        *code.co_names,
-    ]  # the type of a message object is the name of its class
-    texts = set()
-    while parts:
-        part = parts.pop()
-        if isinstance(part, str):
-            texts.add(part)
-        elif isinstance(part, tuple | frozenset):
-            parts += part
-        elif isinstance(part, CodeType):
-            texts |= _texts(part)
-    return frozenset(texts)
+    # The type of a message object is the name of its class.
+    names = [name for part in nested_code(code) for name in part.co_names]
+    return frozenset([*string_literals(code), *names])

@@ -13,7 +13,7 @@ import functools
 import gc
 import types
 from collections import ChainMap, UserDict, UserList, deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any, Final, TypeAlias
 
@@ -22,6 +22,7 @@ from agentflow.core.values.references import SHORT
 from agentflow.core.values.small_data import object_cells
 from agentflow.core.values.value_copies import is_constant, library_of
 from agentflow.errors.user_code import is_library_module
+from agentflow.introspection.bytecode import nested_code
 from agentflow.introspection.global_names import loaded_globals
 from agentflow.introspection.reach import closure_of, defaults_of
 
@@ -225,16 +226,10 @@ def used_by(fn: types.FunctionType) -> list[tuple[str, Any]]:
     found += reversed(defaults_of(fn))
     found += closure_of(fn).items()
     space = fn.__globals__
-    if any(type(space.get(name)) not in _LEAVES for name in _names_in(code)):
+    names = (name for part in nested_code(code) for name in part.co_names)
+    if any(type(space.get(name)) not in _LEAVES for name in names):
         found += [(name, space[name]) for name in set(loaded_globals(code)) if name in space]
     return found
-
-
-def _names_in(code: types.CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for each in code.co_consts:
-        if isinstance(each, types.CodeType):
-            yield from _names_in(each)
 
 
 def _held_by(wanted: tuple[type, ...], fn: types.FunctionType) -> list[Any]:
