@@ -180,7 +180,7 @@ def _worker(snapshot: ClusterSnapshot, worker_id: NodeId, leader: NodeId | None)
     cut = leader is not None and snapshot.is_cut(worker_id, leader)
     advice = f"it is cut off from the leader {leader}. cluster.heal() reconnects it." if cut else ""
     if worker is None or not worker.alive:
-        return [_unregistered(snapshot, worker_id, worker, advice, leader)]
+        return [_unregistered(worker_id, worker, advice, leader)]
     if cut:
         if leader is not None and possible_successors(snapshot, leader):
             return []  # the leader is the isolated node; workers will follow its successor
@@ -217,11 +217,7 @@ def _is_unreachable(snapshot: ClusterSnapshot, worker_id: NodeId, worker: Worker
 
 
 def _unregistered(
-    snapshot: ClusterSnapshot,
-    worker_id: NodeId,
-    worker: WorkerState | None,
-    advice: str,
-    leader: NodeId | None,
+    worker_id: NodeId, worker: WorkerState | None, advice: str, leader: NodeId | None
 ) -> Finding:
     """Explain why a worker that is up is not registered."""
     without = "registration requires a leader."
