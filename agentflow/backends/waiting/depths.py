@@ -55,9 +55,9 @@ def depths(account: Account, records: Iterable[Record], now: float, since: float
     moved = Step(moves, "started")
     steps = [(Step(group, "ready"), Step(group, "started")) for group in groups.values()]
     waits = deque(sorted((each.ready, _last_start(each)) for each in passages))
-    samples = (
-        [each for each in records if type(each.payload) is QueueSample] if plane.has_released_runs else []
-    )
+    samples = []
+    if plane.has_released_runs:
+        samples = [each for each in records if type(each.payload) is QueueSample]
     sampled_at = [each.time for each in samples]
     changes = [sampled_at, *(step.times for pair in steps for step in pair)]
     for time in _spaced([each for each in changes if each], since, max(now, plane.at)):

@@ -34,6 +34,7 @@ def setting_of(backend: BackendView, run_id: RunId) -> Setting | None:
     ]
     stretches = stretches_of(backend, run)
     ahead = {wait.cause.run for each in stretches for wait in each.waits} & plane.runs.keys()
+    follows_a_run = any(0 <= each.finished_at < run.submitted_at for each in plane.runs.values())
     return replace(
         _machine(backend, [each.id for each in workers]),
         stretches=stretches,
@@ -45,8 +46,7 @@ def setting_of(backend: BackendView, run_id: RunId) -> Setting | None:
         losses=telemetry.losses(run_id),
         is_closed=backend.closed and backend.deployment.holds_nodes,
         has_engines=any(each.engine for each in plane.workers.values()),
-        is_warm=plane.has_released_runs
-        or any(0 <= each.finished_at < run.submitted_at for each in plane.runs.values()),
+        is_warm=plane.has_released_runs or follows_a_run,
         queued_until={each: _queued_until(plane.runs[each], run) for each in ahead},
     )
 
