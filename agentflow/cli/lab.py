@@ -40,7 +40,7 @@ OPTIONS_WITH_VALUE: Final = frozenset(
     }
 )
 """JupyterLab's options that take a value. Querying JupyterLab for them would take longer than starting it."""
-SHOWN: Final = {".ipynb", ".md", ".svg"}
+SHOWN: Final = {".ipynb", ".md", ".png", ".svg"}
 """The suffixes of the files to copy."""
 
 JUPYTER_CONFIG: Final = Path(__file__).with_name("jupyter")

@@ -4,7 +4,8 @@
     python notebooks/pictures/make.py PAGE...    # writes only those of some pages
     python notebooks/pictures/make.py --check    # says whether they still show what would be drawn
 
-A picture that directly follows an example shows the value of its last line, as a notebook would.
+A picture that directly follows an example shows the value of its last line, as a notebook would. Views with
+controls need a browser, so screenshots.py takes those.
 
 Instants move with every change of the library, so `--check` does not compare them: colours must be the same, and nearly
 all words.
@@ -68,11 +69,17 @@ def counterexample():
 SCENES = {"cluster.svg": cluster, "space-time.svg": spacetime, "counterexample.svg": counterexample}
 
 
-def examples(page):
-    """Run a page's examples, and yield the file name and SVG of each picture that directly follows one."""
+def blocks_of(page):
+    """Return a page's examples up to its last picture, each with the file name of its picture or ""."""
     blocks = EXAMPLE.findall(page.read_text(encoding="utf-8"))
     while blocks and not blocks[-1][1]:
         blocks.pop()
+    return blocks
+
+
+def examples(page):
+    """Run a page's examples, and yield the file name and SVG of each picture that directly follows one."""
+    blocks = blocks_of(page)
     names = {"__name__": "__main__"}
     with tempfile.TemporaryDirectory() as folder, chdir(folder), redirect_stdout(io.StringIO()):
         for code, name in blocks:

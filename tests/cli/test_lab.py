@@ -18,7 +18,7 @@ from agentflow.errors import InvalidConfig
 
 def test_the_notebooks_are_laid_out_once_and_what_was_changed_is_kept(tmp_path):
     copied, kept = copy_notebooks(tmp_path / "course")
-    assert {FIRST, "guide/README.md", "pictures/space-time.svg"} <= {*copied}
+    assert {FIRST, "guide/README.md", "pictures/space-time.svg", "pictures/live-cluster.png"} <= {*copied}
     assert kept == []
     mine = tmp_path / "course" / FIRST
     mine.write_text("mine")

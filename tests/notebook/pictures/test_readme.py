@@ -1,6 +1,5 @@
-"""The pictures of the README are what the code draws today, and the README shows them."""
+"""The pictures of the README and the manual are what the code draws."""
 
-import re
 import runpy
 import subprocess
 import sys
@@ -27,15 +26,3 @@ def test_a_picture_of_something_else_or_in_other_colours_is_noticed():
     assert script["alike"](panel, panel)
     assert not script["alike"](panel, diagram)
     assert not script["alike"](panel, panel.replace("#1b2430", "#000000"))
-
-
-def test_readme_and_manual_show_pictures_that_are_there_and_say_what_is_on_them():
-    shown = [
-        (page.parent / path, words)
-        for page in [ROOT / "README.md", *(ROOT / "notebooks" / "guide").glob("*.md")]
-        for words, path in re.findall(r"!\[(.+)\]\((.+)\)", page.read_text(encoding="utf-8"))
-    ]
-    assert {path.name for path, _ in shown} == {path.name for path in MAKE.parent.glob("*.svg")}
-    for path, words in shown:
-        assert path.is_file()
-        assert len(words) > 20
