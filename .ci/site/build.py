@@ -2,8 +2,8 @@
 
     python .ci/site/build.py
 
-The README becomes the first page, each notebook a page with its saved outputs, and `reference.toml` the API reference.
-The navigation follows the lists on the manual's first page.
+The README becomes the first page, each notebook a page with its saved outputs, and each subject of the manual's
+`reference/api.md` a page of docstrings. The navigation follows the headings and lists on the manual's first page.
 """
 
 import html
@@ -13,7 +13,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -25,6 +24,9 @@ ROOT = HERE.parents[1]
 NOTEBOOKS = ROOT / "notebooks"
 OUT = ROOT / ".out" / "docs"
 PUBLIC = "Import only from the [public modules](../guide/architecture.md#public-modules)."
+API_INDEX = "guide/reference/api.md"
+API_NAME = re.compile(r"`(?P<name>[\w.]+)`(?:<!-- (?P<module>[\w.]+) -->)?")
+API_SUBJECT = re.compile(r"^### (?P<title>.+)\n(?P<body>(?:(?!#).*\n)+)", re.MULTILINE)
 
 
 def main() -> None:
@@ -58,7 +60,8 @@ def _pages(outputs: list[str]) -> Iterator[tuple[str, str]]:
         _read(ROOT / ".github/CONTRIBUTING.md").replace("](../notebooks/guide/", "]("),
     )
     for path in (NOTEBOOKS / "guide").rglob("*.md"):
-        yield path.relative_to(NOTEBOOKS).as_posix(), _link_to_pages(_read(path))
+        name, text = path.relative_to(NOTEBOOKS).as_posix(), _link_to_pages(_read(path))
+        yield name, API_SUBJECT.sub(_link_to_docstrings, text) if name == API_INDEX else text
     for path in NOTEBOOKS.glob("*.ipynb"):
         text = _link_to_pages("\n\n".join(_notebook_blocks(path, outputs)))
         yield f"{path.stem}.md", f"{text}\n\n[Download this notebook]({path.name})"
@@ -67,13 +70,23 @@ def _pages(outputs: list[str]) -> Iterator[tuple[str, str]]:
 
 
 def _navigation() -> list[dict[str, Any]]:
-    sections = [{"Home": [{"Overview": "index.md"}, {"Contents and glossary": "guide/README.md"}]}]
-    for section in re.split(r"^## ", _read(NOTEBOOKS / "guide" / "README.md"), flags=re.MULTILINE)[1:]:
-        if links := re.findall(r"^- \[(.+?)\]\((.+?)\)", section, re.MULTILINE):
-            heading = section.partition("\n")[0]
-            sections.append({heading: [{title: _page_of(link)} for title, link in links]})
-    sections[-1]["For contributors"].insert(0, {"Contributing": "guide/contributing.md"})
-    return [*sections, {"API reference": [{title: _reference_page(title)} for title in _reference()]}]
+    tabs = [{"Home": [{"Overview": "index.md"}, {"Contents and glossary": "guide/README.md"}]}]
+    tabs += _entries(_read(NOTEBOOKS / "guide" / "README.md"), "##")
+    (contributors,) = (tab["For contributors"] for tab in tabs if "For contributors" in tab)
+    contributors.insert(0, {"Contributing": "guide/contributing.md"})
+    return [*tabs, {"API": [{title: _reference_page(title)} for title in _reference()]}]
+
+
+def _entries(markdown: str, level: str) -> list[dict[str, Any]]:
+    """Return the pages listed before the first heading of this level, then a group for each heading with pages."""
+    start, *sections = re.split(rf"^{level} ", markdown, flags=re.MULTILINE)
+    links = re.findall(r"^- \[(.+?)\]\((.+?)\)", start, re.MULTILINE)
+    entries: list[dict[str, Any]] = [{title: _page_of(link)} for title, link in links]
+    for section in sections:
+        heading, _, body = section.partition("\n")
+        if group := _entries(body, f"{level}#"):
+            entries.append({heading: group})
+    return entries
 
 
 def _read(path: Path) -> str:
@@ -110,15 +123,37 @@ def _output_html(output: dict[str, Any]) -> str:
 
 
 def _reference() -> dict[str, list[str]]:
-    """Return the names on each page of the API reference."""
-    pages = tomllib.loads(_read(HERE / "reference.toml"))
-    exported = {name: getattr(agentflow, name) for name in agentflow.__all__ if name != "__version__"}
+    """Return the full names on each page of the API reference."""
+    pages = {
+        title: [_full_name(each) for each in API_NAME.finditer(body)]
+        for title, body in API_SUBJECT.findall(_read(NOTEBOOKS / API_INDEX))
+    }
+    exported = {
+        f"agentflow.{name}": getattr(agentflow, name) for name in agentflow.__all__ if name != "__version__"
+    }
     pages["Exceptions"] = [
         name for name, each in exported.items() if isinstance(each, type) and issubclass(each, BaseException)
     ]
     if missing := exported.keys() - {name for names in pages.values() for name in names}:
-        sys.exit(f"reference.toml does not list {', '.join(sorted(missing))}")
+        sys.exit(f"{API_INDEX} does not list {', '.join(sorted(missing))}")
     return pages
+
+
+def _full_name(listed: re.Match[str]) -> str:
+    if listed["module"]:
+        return f"{listed['module']}.{listed['name']}"
+    return re.sub(r"^af\.", "agentflow.", listed["name"])
+
+
+def _link_to_docstrings(subject: re.Match[str]) -> str:
+    """Link a subject's heading to its page, and each of its names to the docstring."""
+    page = f"../../{_reference_page(subject['title'])}"
+
+    def link(listed: re.Match[str]) -> str:
+        found = pkgutil.resolve_name(_full_name(listed))
+        return f"[`{listed['name']}`]({page}#{found.__module__}.{found.__qualname__})"
+
+    return f"### [{subject['title']}]({page})\n{API_NAME.sub(link, subject['body'])}"
 
 
 def _reference_page(title: str) -> str:
@@ -127,7 +162,7 @@ def _reference_page(title: str) -> str:
 
 def _directive(name: str) -> str:
     """Return the mkdocstrings directive for an object, with the members that tab completion offers."""
-    found = pkgutil.resolve_name(f"agentflow.{name}")
+    found = pkgutil.resolve_name(name)
     bases = getattr(found, "__mro__", ())
     hidden = sorted({each for base in bases for each in vars(base).get("_hidden", ())})
     options = {"heading": name.rpartition(".")[2], "filters": ["!^_", *(f"!^{each}$" for each in hidden)]}

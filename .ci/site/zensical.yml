@@ -8,7 +8,7 @@ extra_css: [site.css]
 
 theme:
   font: false  # the site loads nothing from other servers
-  features: [content.code.copy, navigation.footer, navigation.tabs, search.highlight]
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default
