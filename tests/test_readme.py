@@ -26,6 +26,7 @@ MANUAL = {
     for path in sorted(GUIDE.rglob("*.md"))
 }
 PAGES = {ROOT / "README.md": README, **{GUIDE / name: text for name, text in MANUAL.items()}}
+NOTEBOOKS = sorted((ROOT / "notebooks").glob("*.ipynb"))
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 THINGS = {
     "af": af,
@@ -49,13 +50,32 @@ def spans(text):
     return re.findall(r"`([^`\n]+)`", re.sub(r"```.*?```", "", text, flags=re.DOTALL))
 
 
+def prose(path):
+    """Return the Markdown of a page or a notebook, without its blocks of code."""
+    text = path.read_text(encoding="utf-8")
+    if path.suffix == ".ipynb":
+        cells = json.loads(text)["cells"]
+        text = "\n\n".join("".join(each["source"]) for each in cells if each["cell_type"] == "markdown")
+    return re.sub(r"```.*?```", "", text, flags=re.DOTALL)
+
+
 def notebooks():
-    for path in sorted((ROOT / "notebooks").glob("*.ipynb")):
-        cells = json.loads(path.read_text(encoding="utf-8"))["cells"]
-        yield (
-            path.name,
-            "\n\n".join("".join(each["source"]) for each in cells if each["cell_type"] == "markdown"),
-        )
+    return [(path.name, prose(path)) for path in NOTEBOOKS]
+
+
+def anchors(path):
+    """Return the anchors of the headings, as GitHub and the site spell them. They number repeated ones differently."""
+    headings = re.findall(r"^#+ (.+)", re.sub(r"\]\(.*?\)", "", prose(path)), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", each.strip().lower()).replace(" ", "-") for each in headings}
+
+
+def broken_links(path):
+    """Yield the links of a page or a notebook that lead to no file, or to no heading in it."""
+    for link in re.findall(r"\]\((?!https://)([^)]+)\)", prose(path)):
+        name, _, anchor = link.partition("#")
+        target = path.parent / name if name else path
+        if not target.exists() or (anchor and anchor not in anchors(target)):
+            yield link
 
 
 @pytest.mark.parametrize(
@@ -96,8 +116,6 @@ def test_every_page_of_the_manual_is_found_from_its_first():
 )
 def test_what_is_named_is_there(name, text):
     folder = ROOT if name == "README.md" else (ROOT / "notebooks" / name).parent
-    for target in re.findall(r"\]\(([^)#]+)\)", text):
-        assert target.startswith("https://") or (folder / target).exists(), target
     for span in spans(text):
         for path in re.findall(r"(?<![\w\"/.-])(?!agentflow\.)[\w./-]+\.(?:py|ipynb|svg)\b", span):
             found = [
@@ -112,6 +130,24 @@ def test_what_is_named_is_there(name, text):
         thing, attribute = called.groups()
         where = THINGS.get(thing, getattr(af, thing, None) if thing[0].isupper() else None)
         assert where is None or hasattr(where, attribute), span
+
+
+@pytest.mark.parametrize(
+    "path",
+    # A source distribution has no .github.
+    [*PAGES, *NOTEBOOKS, *ROOT.glob(".github/*.md")],
+    ids=lambda path: path.relative_to(ROOT).as_posix(),
+)
+def test_links_lead_to_files_and_headings(path):
+    assert [*broken_links(path)] == []
+
+
+def test_a_link_to_a_missing_file_or_heading_is_noticed(tmp_path):
+    good = ["b.md", "#top", "b.md#a-runs-keep", "https://example.org/#any"]
+    bad = ["c.md", "c.md#top", "#bottom", "b.md#top", "b.md#comment"]
+    (tmp_path / "a.md").write_text("# Top\n" + " ".join(f"[link]({each})" for each in good + bad))
+    (tmp_path / "b.md").write_text("## A [run](a.md)'s `keep=`\n```python\n# comment\n```\n")
+    assert [*broken_links(tmp_path / "a.md")] == bad
 
 
 def test_the_things_to_get_help_on_have_help():
