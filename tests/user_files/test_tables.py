@@ -316,7 +316,7 @@ def exported(tmp_path_factory):
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_an_exported_table_comes_back_after_a_spreadsheet_saved_it(exported, tmp_path, encoding):
-    text = exported.to_csv(sep=";", decimal=",", index=False, lineterminator=";\r\n")
+    text = exported.to_csv(sep=";", decimal=",", index=False, lineterminator="\r\n").replace("\r\n", ";\r\n")
     (tmp_path / "tasks.csv").write_bytes(f"My tasks\r\n{text};;\r\n".encode(encoding))
     (tmp_path / "notes.csv").write_bytes(b"\xff")
     pd.testing.assert_frame_equal(read(tmp_path, "csv")["tasks"], exported, check_column_type=False)
