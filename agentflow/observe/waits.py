@@ -1,4 +1,4 @@
-"""Reads the account of waiting from a backend; see `deploy.waiting`. Call these functions inside `BackendView.read`."""
+"""Reads the account of waiting from a backend; see `backends.waiting`. Call these functions inside `BackendView.read`."""
 
 from __future__ import annotations
 

@@ -80,7 +80,7 @@ class Departed(msgspec.Struct, frozen=True):
 class QueueSample(msgspec.Struct, frozen=True):
     """The unassigned tasks at one instant: their number by priority, the oldest entry time, and the total that ever entered.
 
-    It is all that remains of the waiting of a released run; see `deploy.waiting.depths`.
+    It is all that remains of the waiting of a released run; see `backends.waiting.depths`.
     """
 
     low: int

@@ -129,7 +129,8 @@ class ClusterPlots:
                 "width= does not apply with ax=, because the diagram fills the axis; set the figure's figsize",
                 field="width",
             )
-        from agentflow.notebook.pictures import matplotlib_spacetime  # Matplotlib is optional
+        # Matplotlib is optional.
+        from agentflow.notebook.pictures.on_matplotlib import matplotlib_spacetime
 
         return matplotlib_spacetime.spacetime(build_chart(self._cluster, **options), ax, as_of(self._cluster))
 
@@ -161,7 +162,8 @@ class ClusterPlots:
         run, frame = moment_of(self._cluster, state, edges, at, nodes)
         if ax is None:
             return graphs.still(run, frame, width, as_of(self._cluster))
-        from agentflow.notebook.pictures import matplotlib_topology  # Matplotlib is optional
+        # Matplotlib is optional.
+        from agentflow.notebook.pictures.on_matplotlib import matplotlib_topology
 
         return matplotlib_topology.draw(run, frame, ax, width)
 

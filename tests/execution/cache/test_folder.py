@@ -13,8 +13,8 @@ from polling import SOON
 
 import agentflow as af
 from agentflow._util.system.own_group import is_own_group
-from agentflow.execution import code_origin
 from agentflow.execution.cache import folder
+from agentflow.execution.cache.fingerprints import code_origin
 
 pytestmark = pytest.mark.filterwarnings("ignore:.* is not stored in the cache")
 on_posix = pytest.mark.skipif(sys.platform == "win32", reason="Windows has access lists instead of modes")
