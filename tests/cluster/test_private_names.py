@@ -165,7 +165,7 @@ def test_a_store_by_an_unknown_function_of_dask_is_neither_cached_nor_lost():
 def test_as_dask_says_so_if_it_cannot_read_the_graphs_of_this_version(monkeypatch):
     monkeypatch.delattr("dask.core.convert_legacy_graph")
     for name in ("as_dask", "dask_graph"):
-        monkeypatch.delitem(sys.modules, f"agentflow.cluster.{name}", raising=False)
+        monkeypatch.delitem(sys.modules, f"agentflow.cluster.integrations.{name}", raising=False)
     with pytest.raises(af.Refused, match="does not support this version of Dask"):
         af.Simulation(workers=1, seed=1).as_dask()
 
