@@ -140,7 +140,7 @@ def test_properties_see_the_same_states_as_without_reductions_and_a_path_replays
     ],
 )
 def test_the_comparison_notices_a_wrong_reduction(monkeypatch, name, fault):
-    monkeypatch.setattr(f"agentflow.model_checker.{name}", fault)
+    monkeypatch.setattr(f"agentflow.model_checker.searches.{name}", fault)
     with pytest.raises(AssertionError, match="=="):
         [compare(seed, everything) for seed in range(60)]
 
