@@ -18,7 +18,7 @@ resources, group  enforced by the control plane, with every engine
 resources of the  none                none              `resources=`, or   `resources=`, or    targets of the
 engine                                                  `client.           `RayExecutor(       view
                                                         get_executor()`    num_gpus=1, ...)`
-stdout, stderr    stored with the attempt and not shown elsewhere, if the engine can import agentflow. Output of
+stdout, stderr    stored with the attempt, if the engine can import agentflow. Output of
                   a task's own threads is captured only with processes; that of its subprocesses never is.
                   It is readable while the task runs on Dask and Ray, and wherever this temporary folder is shared
 log records       reach the program's handlers, at its levels: immediately from threads and processes, and
