@@ -378,9 +378,8 @@ class _LargeArguments:
         return None
 
     def _add_argument(self, argument: _Argument) -> None:
-        if (
-            self._load.size_bytes + argument.size > self._load.limit_bytes
-        ):  # its order is left for another job
+        if self._load.size_bytes + argument.size > self._load.limit_bytes:
+            # Its order is left for another job.
             self._load.size_bytes += argument.size
             return
         pieces = self._pieces

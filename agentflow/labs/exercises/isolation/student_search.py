@@ -111,9 +111,8 @@ class StudentSearch:
 
     def audit(self, must_end: bool) -> Findings | None:
         """Audit some more moves; return the findings after the last, or if the time is up."""
-        from agentflow.model_checker.soundness.audit import (
-            Rerun,  # slow to import, and only a finished search needs it
-        )
+        # It is slow to import, and only a finished search needs it.
+        from agentflow.model_checker.soundness.audit import Rerun
 
         self._must_end = must_end
         if self._audit is None:
