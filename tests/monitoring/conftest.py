@@ -12,13 +12,15 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def exporter():
-    """Let this process make spans; a process can be told so only once."""
-    found, provider = InMemorySpanExporter(), TracerProvider()
+    """Trace this process until the end of the file."""
+    found, provider = InMemorySpanExporter(), TracerProvider(shutdown_on_exit=False)
     provider.add_span_processor(SimpleSpanProcessor(found))
-    trace.set_tracer_provider(provider)
-    return found
+    with pytest.MonkeyPatch.context() as patch:
+        # `set_tracer_provider` cannot be undone, and the tasks of every later file would be traced.
+        patch.setattr(trace, "_TRACER_PROVIDER", provider)
+        yield found
 
 
 @pytest.fixture
