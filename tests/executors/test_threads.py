@@ -16,13 +16,13 @@ from agentflow.executors import ThreadRunner
 
 def test_threads_start_as_they_are_needed_and_bear_the_workers_name(runners, ends):
     runner = runners("threads", slots=8)
-    before = threading.active_count()
+    before = set(threading.enumerate())
     for key in range(20):
         runner.start(key, lambda: threading.current_thread().name, ends)
         assert ends.outcome().value == "w1/0"
         while "0 of 8 slots busy" not in repr(runner):  # it reports before it is free again
             time.sleep(0.001)
-    assert threading.active_count() - before == 1
+    assert len(set(threading.enumerate()) - before) == 1
 
 
 def test_work_never_waits_beside_a_free_slot(runners, ends):
