@@ -1,14 +1,13 @@
-"""The plugins in `support` isolate files, retry few tests, notice logged exceptions, and put every file into a CI suite."""
+"""The plugins in `support` isolate files, retry few tests, notice logged exceptions, and select and order the files."""
 
 import os
 import re
+import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
-from retries import OUTSIDE_FILES
-from suites import EXTENDED, ROOT, TESTS, suites_of
+from suites import TESTS
 
 FAILS_ONCE = """
 import pytest
@@ -25,24 +24,12 @@ def test_late(database, number):
 """
 
 
-def run_pytest(folder):
+def run_pytest(folder, *options, plugins=("isolation", "retries", "logged_exceptions", "rerunfailures")):
+    path = os.pathsep.join(str(each / "support") for each in (folder / "tests", TESTS))
     return subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            "pytest",
-            "-q",
-            "-p",
-            "isolation",
-            "-p",
-            "retries",
-            "-p",
-            "logged_exceptions",
-            "-p",
-            "rerunfailures",
-        ],
+        [sys.executable, "-m", "pytest", "-q", *(f"-p{name}" for name in plugins), *options],
         cwd=folder,
-        env={**os.environ, "PYTHONPATH": str(TESTS / "support"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        env={**os.environ, "PYTHONPATH": path, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         capture_output=True,
         text=True,
         check=False,
@@ -123,18 +110,67 @@ def test_a_file_does_not_get_the_path_variables_and_modules_of_an_earlier_one(tm
     assert "2 passed" in output, output
 
 
-def test_the_plugins_name_files_that_exist():
-    assert [name for name in OUTSIDE_FILES if not (ROOT / name).exists()] == []
-    assert [name for name in EXTENDED if not (TESTS / name).exists()] == []
+PASSES = "def test_b(): pass\ndef test_a(): pass\n"
 
 
-def test_the_standard_suite_has_tests_of_every_package():
-    paths = [path.relative_to(ROOT) for path in TESTS.rglob("test_*.py")]
-    covered = {path.parts[1] for path in paths if "standard" in suites_of(path)}
-    packages = {path.parent.name.lstrip("_") for path in (ROOT / "agentflow").glob("*/__init__.py")}
-    assert packages - covered == set()
+def run_suites(folder, files, *options):
+    """Run pytest in a checkout with these test files and a copy of the `suites` plugin."""
+    (folder / "tests/support").mkdir(parents=True, exist_ok=True)
+    shutil.copy(TESTS / "support/suites.py", folder / "tests/support")
+    for name, source in files.items():
+        (folder / "tests" / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / "tests" / name).write_text(source)
+    return run_pytest(folder, "-rp", *options, plugins=("suites", "xdist.plugin"))
 
 
-def test_a_file_in_an_extended_folder_is_not_in_the_standard_suite():
-    assert suites_of(Path("tests/e2e_live/test_views.py")) == {"extended", "full"}
-    assert suites_of(Path("agentflow/core/raft/log.py")) == {"quick", "standard", "full"}
+def passed(done):
+    assert done.returncode == 0, done.stdout + done.stderr
+    return re.findall(r"^PASSED tests/(\S+)", done.stdout, re.M)
+
+
+def test_a_file_that_is_not_listed_is_extended_and_the_standard_suite_imports_nothing_for_it(tmp_path):
+    listed, others = "core/raft/test_log.py", ["core/raft/test_new.py", "new/test_other.py"]
+    files = dict.fromkeys([listed, *others], "def test(): pass")
+    assert passed(run_suites(tmp_path, files, "--suite=extended")) == [f"{name}::test" for name in others]
+    broken = dict.fromkeys([*others, "new/conftest.py"], "import not_installed")
+    assert passed(run_suites(tmp_path, broken, "--suite=standard")) == [f"{listed}::test"]
+
+
+def test_a_seed_shuffles_whole_files_after_the_slowest_and_another_file_does_not_change_their_order(tmp_path):
+    files = dict.fromkeys([*(f"test_{number}.py" for number in range(8)), "test_notebooks.py"], PASSES)
+    done = run_suites(tmp_path / "one", files, "--shuffle=1")
+    assert "--shuffle 1" in done.stdout
+    order = passed(done)
+    names = [each.partition("::")[0] for each in order[::2]]
+    assert order == [f"{name}::{test}" for name in names for test in ("test_b", "test_a")]
+    assert names[0] == "test_notebooks.py"
+    assert sorted(names) == sorted(files)
+    assert passed(run_suites(tmp_path / "one", files, "--shuffle=2")) != order
+    more = passed(run_suites(tmp_path / "two", {**files, "test_00.py": PASSES}, "--shuffle=1", "-n1"))
+    assert [each for each in more if each in order] == order
+
+
+SIZES = """
+import pytest
+
+@pytest.mark.parametrize("size", ["long", pytest.param("large", marks=pytest.mark.long)])
+def test(size): pass
+"""
+
+
+def test_a_case_is_deselected_for_the_mark_long_and_not_for_its_name(tmp_path):
+    files = {"test_sizes.py": SIZES}
+    assert passed(run_suites(tmp_path, files, "--no-skips")) == ["test_sizes.py::test[long]"]
+    assert len(passed(run_suites(tmp_path, files, "--long"))) == 2
+
+
+def test_a_skipped_test_or_file_fails_only_a_run_with_no_skips(tmp_path):
+    files = {
+        "test_one.py": "import pytest\ndef test(): pytest.skip('no database')",
+        "test_whole.py": "import pytest\npytest.importorskip('not_installed')",
+    }
+    assert run_suites(tmp_path, files).returncode == 0
+    done = run_suites(tmp_path, files, "--no-skips", "-n1")
+    assert done.returncode == 1
+    assert "tests/test_one.py::test: Skipped: no database" in done.stdout
+    assert "tests/test_whole.py: Skipped: could not import 'not_installed'" in done.stdout

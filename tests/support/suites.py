@@ -4,6 +4,8 @@
 """
 
 import gc
+import os
+import random
 from pathlib import Path
 
 import pytest
@@ -26,170 +28,191 @@ SLOWEST = (
     "cli/test_fuzz.py",
     "cli/test_commands.py",
     "agents/test_promises.py",
+    "test_readme.py",
+    "cli/test_backups.py",
+    "executors/test_engines.py",
+    "execution/engines/test_future_arguments.py",
+    "external/test_dask_suite.py",
+    "cluster/test_services.py",
+    # The slowest of the standard suite.
+    "cluster/test_locks.py",
+    "cluster/failures/test_faults.py",
 )
 """These run first. At the end of a run, one of them would keep a core busy and leave the others idle."""
 
-EXTENDED = {
-    *SLOWEST,
-    "agents/test_activities.py",
-    "agents/test_audit.py",
-    "agents/test_contract.py",
-    "agents/test_identity.py",
-    "agents/test_nats.py",
-    "agents/test_proxy_owners.py",
-    "agents/test_streams.py",
-    "agents/test_two_processes.py",
-    "backup/test_stopped_homes.py",
-    "check/test_linearizable.py",
-    "cli/test_backups.py",
-    "cli/test_exit_status.py",
-    "cli/test_heavy_work.py",
-    "cli/test_histories.py",
-    "cli/test_home_commands.py",
-    "cli/test_lab.py",
-    "cli/test_lock.py",
-    "cli/test_maelstrom.py",
-    "cli/test_monitoring.py",
-    "cli/test_node_pages.py",
-    "cli/test_replacing_masters.py",
-    "cli/test_several_machines.py",
-    "cli/test_workload.py",
-    "cluster/same_answer/test_items.py",
-    "cluster/same_answer/test_notebook_state.py",
-    "cluster/runs/test_again.py",
-    "cluster/dataframes/test_apply.py",
-    "cluster/integrations/test_as_executor.py",
-    "cluster/integrations/test_as_dask.py",
-    "cluster/integrations/test_as_joblib.py",
-    "cluster/integrations/test_as_joblib_sklearn.py",
-    "cluster/cache/test_cache_kinds.py",
-    "cluster/failures/test_changing_masters.py",
-    "cluster/test_data.py",
-    "cluster/runs/test_edge_cases.py",
-    "cluster/test_executors.py",
+STANDARD = {
+    "agents/test_faults.py",
+    "agents/test_live.py",
+    "agents/test_recorded.py",
+    "agents/test_requests.py",
+    "backends/test_checks.py",
+    "backends/test_engine_shares.py",
+    "backends/test_started.py",
+    "backup/test_taking.py",
+    "check/histories/test_history.py",
+    "check/histories/test_node_history.py",
+    "check/masters/test_masters_tables.py",
+    "check/masters/test_raft_safety.py",
+    "check/masters/test_raft_service.py",
+    "check/test_decisions.py",
+    "check/test_messaging.py",
+    "check/test_property_monitor.py",
+    "check/test_scheduling.py",
+    "check/test_shrink.py",
+    "check/test_verdict.py",
+    "cli/test_certs.py",
     "cluster/failures/test_faults.py",
-    "cluster/failures/test_forks.py",
-    "cluster/failures/test_interrupts.py",
-    "cluster/runs/test_like_futures.py",
+    "cluster/runs/test_completion.py",
+    "cluster/runs/test_rerun.py",
+    "cluster/streams/test_call_window.py",
+    "cluster/submitting/test_jobs.py",
+    "cluster/submitting/test_submit.py",
+    "cluster/test_checking.py",
+    "cluster/test_codec.py",
+    "cluster/test_collaborators.py",
     "cluster/test_locks.py",
-    "cluster/failures/test_machine_limits.py",
-    "cluster/test_membership.py",
-    "cluster/test_objects.py",
-    "cluster/test_private_names.py",
-    "cluster/runs/test_runs.py",
-    "cluster/runs/test_shown_errors.py",
-    "cluster/test_steering.py",
-    "cluster/streams/test_stream.py",
-    "cluster/runs/test_traces.py",
-    "core/control/test_ranks.py",
-    "core/control/test_tables.py",
-    "core/raft/test_chaos.py",
-    "core/scheduling/test_graph.py",
+    "cluster/test_manners.py",
+    "cluster/test_queue.py",
+    "cluster/test_raftnode.py",
+    "core/agents",
+    "core/control/limits/test_caps.py",
+    "core/control/limits/test_gate.py",
+    "core/control/limits/test_rates.py",
+    "core/control/test_batching.py",
+    "core/control/test_lineage.py",
+    "core/control/test_old_formats.py",
+    "core/control/test_plane.py",
+    "core/control/test_priorities.py",
+    "core/control/test_retry.py",
+    "core/control/test_workers.py",
+    "core/custom_nodes/test_callbacks.py",
+    "core/custom_nodes/test_topology.py",
+    "core/nodes/test_backlog.py",
+    "core/nodes/test_client.py",
+    "core/nodes/test_compaction.py",
+    "core/nodes/test_leadership.py",
+    "core/nodes/test_master.py",
+    "core/nodes/test_orders.py",
+    "core/nodes/test_subscription.py",
+    "core/nodes/test_worker.py",
+    "core/raft/test_confchange.py",
+    "core/raft/test_config.py",
+    "core/raft/test_durability.py",
+    "core/raft/test_elections.py",
+    "core/raft/test_log.py",
+    "core/raft/test_membership.py",
+    "core/raft/test_paper.py",
+    "core/raft/test_progress.py",
+    "core/raft/test_quorum.py",
+    "core/raft/test_reads.py",
+    "core/raft/test_replication.py",
+    "core/raft/test_snapshots.py",
+    "core/raft/test_transfer.py",
+    "core/scheduling/formats/test_jsonfile.py",
+    "core/scheduling/test_cron.py",
+    "core/scheduling/test_handles.py",
     "core/scheduling/test_queue.py",
-    "core/scheduling/formats/test_workflow_dict.py",
-    "e2e",
-    "execution/cache/test_fingerprint.py",
-    "execution/cache/test_folder.py",
-    "execution/cache/test_folder_watch.py",
-    "execution/cache/test_keys.py",
-    "execution/cache/test_memos.py",
-    "execution/cache/test_models.py",
-    "execution/cache/test_observing.py",
-    "execution/cache/test_patches.py",
-    "executors/test_contract.py",
-    "execution/engines/test_adapters.py",
-    "executors/test_engines.py",
-    "task_output/test_log_records.py",
-    "executors/test_nesting.py",
-    "executors/test_processes.py",
-    "external/test_dask_suite.py",
-    "external/test_joblib_suite.py",
-    "generated/test_planted_faults.py",
-    "git/test_commits.py",
-    "git/test_service.py",
-    "git/test_workflows.py",
-    "labs/algorithms/test_textbook.py",
-    "labs/exercises/test_course.py",
-    "labs/exercises/test_glomers.py",
-    "labs/exercises/test_graded_as_it_runs.py",
-    "labs/exercises/test_grading.py",
-    "labs/exercises/test_labs.py",
-    "labs/exercises/test_nbgrader.py",
-    "labs/exercises/isolation/test_student_notebook.py",
-    "labs/programs/test_run.py",
-    "locks/test_autorenew.py",
-    "locks/test_blocking.py",
-    "locks/test_contract.py",
-    "locks/test_errors.py",
-    "locks/test_fenced.py",
-    "locks/test_fenced_table.py",
-    "locks/test_formats.py",
-    "locks/test_notebook.py",
-    "locks/test_permits.py",
-    "locks/test_pgbouncer.py",
-    "locks/test_retries.py",
-    "locks/test_settings.py",
-    "manifests/test_composed.py",
-    "manifests/test_control_plane.py",
-    "manifests/test_pods.py",
-    "manifests/test_sandboxed.py",
-    "manifests/test_schemas.py",
-    "model_checker/test_against_the_simulator.py",
-    "model_checker/test_explore.py",
-    "model_checker/test_stages.py",
-    "model_checker/test_system_models.py",
-    "monitoring/test_alerts.py",
-    "monitoring/test_traces.py",
-    "notebook/live/test_home.py",
-    "notebook/live/runs/test_run.py",
-    "notebook/pictures/test_details.py",
-    "notebook/pictures/runs/test_graphs.py",
-    "notebook/pictures/test_pictures.py",
-    "notebook/pictures/test_readme.py",
-    "notebook/pictures/test_shown.py",
-    "notebook/test_bundles.py",
-    "objects/test_files.py",
-    "objects/test_remote_files.py",
-    "objects/test_url_files.py",
-    "observe/explaining/test_causes.py",
-    "observe/explaining/test_without_a_leader.py",
-    "observe/tables/test_export.py",
-    "observe/tables/test_frames.py",
-    "observe/test_inside_tasks.py",
-    "remote/homes/test_home_cluster.py",
-    "remote/homes/test_home_repair.py",
-    "remote/test_large_tables.py",
-    "remote/test_lost_values.py",
-    "remote/test_shared_nodes.py",
-    "remote/test_starting_over.py",
-    "server/test_copied_disks.py",
-    "server/test_guard.py",
-    "server/test_launcher.py",
-    "server/test_projects.py",
-    "server/test_survival_machine.py",
-    "server/test_task_programs.py",
-    "simulation/test_acts.py",
-    "simulation/test_callback_guard.py",
-    "simulation/test_check.py",
-    "simulation/replaying/test_determinism.py",
-    "simulation/test_fuzzing.py",
-    "simulation/test_in_a_browser.py",
-    "simulation/test_manual_control.py",
-    "simulation/test_own_nodes.py",
-    "simulation/test_patience.py",
-    "simulation/replaying/test_rewind.py",
-    "simulation/test_trimmed.py",
-    "storage/test_contract.py",
-    "test_architecture.py",
-    "test_guides.py",
-    "test_readme.py",
-    "test_surface.py",
-    "transport/tcp/test_guards.py",
-    "transport/test_codec_fuzz.py",
-    "introspection/test_cells.py",
-    "web/test_secrets.py",
+    "core/scheduling/test_registry.py",
+    "core/scheduling/test_signatures.py",
+    "core/scheduling/test_tasks.py",
+    "core/scheduling/test_traps.py",
+    "core/scheduling/test_workflow.py",
+    "errors/test_tracebacks.py",
+    "execution/admission/test_widths.py",
+    "execution/cache/test_clock.py",
+    "execution/cache/test_unchanged.py",
+    "execution/processes/test_process_batch.py",
+    "execution/submission/test_stored_flow.py",
+    "execution/task_context/test_initializer.py",
+    "execution/worker/test_batch_run.py",
+    "execution/worker/test_launcher.py",
+    "executors/test_base.py",
+    "executors/test_threads.py",
+    "generated/test_sample.py",
+    "git/test_addresses.py",
+    "git/test_journal.py",
+    "git/test_ledger.py",
+    "git/test_settings.py",
+    "introspection/test_bytecode.py",
+    "introspection/test_reach.py",
+    "labs/algorithms/test_bellman_ford.py",
+    "labs/algorithms/test_clock_sync.py",
+    "labs/algorithms/test_two_generals.py",
+    "labs/exercises/test_exercise.py",
+    "labs/programs/test_lines.py",
+    "labs/workloads/test_services.py",
+    "locks/test_file_names.py",
+    "locks/test_model.py",
+    "manifests/test_files.py",
+    "mit_labs/test_3a_elections.py",
+    "model_checker/searches/test_search.py",
+    "model_checker/test_scope.py",
+    "model_checker/test_topology.py",
+    "monitoring/test_master_log.py",
+    "monitoring/test_metrics_counts.py",
+    "monitoring/test_metrics_text.py",
+    "notebook/live/runs/test_task_graph.py",
+    "notebook/live/test_line.py",
+    "notebook/live/test_panel.py",
+    "notebook/pictures/test_labels.py",
+    "notebook/pictures/test_logs.py",
+    "notebook/pictures/test_snapshots.py",
+    "notebook/pictures/test_timeline.py",
+    "notebook/test_magics.py",
+    "notebook/test_verdicts.py",
+    "objects/test_copying.py",
+    "objects/test_memory.py",
+    "objects/test_parcels.py",
+    "objects/test_small_values.py",
+    "observe/status/test_clusters.py",
+    "observe/status/test_narration.py",
+    "observe/status/test_work.py",
+    "observe/tables/test_mail.py",
+    "observe/waiting/test_wait_status.py",
+    "remote/test_merged_trace.py",
+    "remote/test_mirrors.py",
+    "remote/test_record_codec.py",
+    "remote/test_values.py",
+    "runtime/test_host.py",
+    "runtime/test_stable.py",
+    "runtime/test_virtual.py",
+    "runtime/test_wait.py",
+    "serialization/test_pickling.py",
+    "server/test_endpoints.py",
+    "server/test_packed_trace.py",
+    "server/test_readiness.py",
+    "server/test_standalone.py",
+    "simulation/test_faults.py",
+    "simulation/test_locks.py",
+    "simulation/test_properties.py",
+    "simulation/test_scene.py",
+    "simulation/test_timeouts.py",
+    "storage/test_base.py",
+    "storage/test_faulty.py",
+    "storage/test_memory.py",
+    "storage/test_sqlite.py",
+    "task_output/test_captured_output.py",
+    "task_output/test_live_output.py",
+    "test_compat.py",
+    "test_public_modules.py",
+    "test_suites.py",
+    "transport/tcp/test_connections.py",
+    "transport/tcp/test_frames.py",
+    "transport/tcp/test_requests.py",
+    "transport/test_certificates.py",
+    "transport/test_codec.py",
+    "transport/test_network.py",
+    "user_files/test_saved_again.py",
+    "util/test_names.py",
+    "util/test_numeric.py",
+    "util/test_text.py",
+    "util/test_validate.py",
+    "web/test_page.py",
 }
-"""Files and folders that are slow, or need a program or a package that the `dev` extra does not install."""
+"""The files and folders of the standard suite, which also has the doctests. Every other file is in the extended suite.
+
+They need only the `dev` extra and git, skip nothing on Linux, and together take under three minutes on two cores.
+"""
 
 PURE = {"check", "core", "labs", "mit_labs", "model_checker", "simulation"}
 """The packages, and their test folders, that run in virtual time."""
@@ -208,6 +231,8 @@ def pytest_addoption(parser):
         action="store_true",
         help="skip property tests and all but the first parameters of pure code",
     )
+    parser.addoption("--shuffle", type=int, metavar="SEED", help="run the files in the order of this seed")
+    parser.addoption("--no-skips", action="store_true", help="fail the run if a test or a file is skipped")
 
 
 def pytest_configure(config):
@@ -231,19 +256,35 @@ def pytest_configure(config):
 
 def pytest_ignore_collect(collection_path, config):
     """Skip the files of other suites without importing them: their packages may not be installed."""
-    # A folder may hold files of several suites, unless it is extended as a whole. Then its conftest must not be imported.
-    is_whole = collection_path.is_file() or collection_path in {TESTS / name for name in EXTENDED}
-    if is_whole and collection_path.is_relative_to(ROOT):
-        # False would also override pytest's own reasons to ignore a file.
-        return config.getoption("--suite") not in suites_of(collection_path.relative_to(ROOT)) or None
-    return None
+    if not collection_path.is_relative_to(ROOT):
+        return None
+    path, suite = collection_path.relative_to(ROOT), config.getoption("--suite")
+    if collection_path.is_file():
+        is_wanted = suite in suites_of(path)
+    else:
+        # Entering a folder imports its conftest.
+        is_wanted = suite in ("extended", "full") or has_standard_files(path)
+    # False would also override pytest's own reasons to ignore a file.
+    return None if is_wanted else True
 
 
 def suites_of(path):
     """Return the suites that contain a file, given by its path in the checkout."""
-    if {each.as_posix() for each in (path, *path.parents)} & {f"tests/{name}" for name in EXTENDED}:
+    if not is_standard(path):
         return {"extended", "full"}
     return {"quick", "standard", "full"} if is_pure(path) else {"standard", "full"}
+
+
+def is_standard(path):
+    if not path.is_relative_to("tests"):
+        return True
+    name = path.relative_to("tests")
+    return any(each.as_posix() in STANDARD for each in (name, *name.parents))
+
+
+def has_standard_files(folder):
+    prefix = f"{folder.as_posix()}/"
+    return is_standard(folder) or any(f"tests/{name}".startswith(prefix) for name in STANDARD)
 
 
 def is_pure(path):
@@ -260,15 +301,38 @@ def rare_collections(request):
     gc.set_threshold(*before)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Collect no garbage while the tests are imported. There is little, and looking for it takes a quarter of the time."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
+
+
 def pytest_collection_modifyitems(config, items):
-    ranks = {TESTS / name: rank for rank, name in enumerate(SLOWEST)}
-    items.sort(key=lambda item: ranks.get(item.path, ranks.get(item.path.parent, len(SLOWEST))))
+    seed = config.getoption("--shuffle")
+    positions = {path: position_of(path, seed) for path in {item.path for item in items}}
+    items.sort(key=lambda item: positions[item.path])
     if config.getoption("--brief") or config.getoption("--suite") == "quick":
         items[:] = sample(items)
     if not config.getoption("--long"):
-        for item in items:
-            if "long" in item.keywords:
-                item.add_marker(pytest.mark.skip(reason="CI runs fewer or smaller cases; run with --long"))
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("long")])
+        items[:] = [item for item in items if not item.get_closest_marker("long")]
+
+
+def position_of(path, seed):
+    """Return a file's sort key: the slowest come first, and a seed shuffles the others.
+
+    It depends only on the seed and the file's name in the checkout. So every worker and every machine has the same order,
+    and any selection of files keeps it.
+    """
+    name = Path(os.path.relpath(path, TESTS)).as_posix()
+    rank = next(
+        (rank for rank, slow in enumerate(SLOWEST) if f"{name}/".startswith(f"{slow}/")), len(SLOWEST)
+    )
+    return rank, 0 if seed is None else random.Random(f"{seed} {name}").random()
 
 
 def sample(items):
@@ -280,6 +344,26 @@ def sample(items):
         elif not is_hypothesis_test(getattr(item, "obj", None)):
             kept.setdefault(item.nodeid.partition("[")[0], item)
     return list(kept.values())
+
+
+def forbidden_skips(config):
+    """Return the reports of what was skipped in spite of `--no-skips`."""
+    reporter = config.pluginmanager.get_plugin("terminalreporter")
+    return reporter.stats.get("skipped", []) if reporter and config.getoption("--no-skips") else []
+
+
+def pytest_sessionfinish(session):
+    if forbidden_skips(session.config) and session.exitstatus == pytest.ExitCode.OK:
+        session.exitstatus = pytest.ExitCode.TESTS_FAILED
+
+
+def pytest_terminal_summary(terminalreporter, config):
+    for report in forbidden_skips(config):
+        _file, _line, reason = report.longrepr
+        terminalreporter.write_line(f"--no-skips fails the run: {report.nodeid}: {reason}", red=True)
+    # Here and not in the header, which -q hides.
+    if (seed := config.getoption("--shuffle")) is not None:
+        terminalreporter.write_line(f"the files ran in the order of --shuffle {seed}")
 
 
 @pytest.hookimpl(optionalhook=True)
