@@ -315,10 +315,6 @@ class Host:
             self.driver.wake()
         return token
 
-    def forget(self, token: int) -> None:
-        """Stop calling the callback of a request."""
-        self.requests.forget(token)
-
     def loaded(self, node_id: NodeId, incarnation: int, stored: Any) -> None:
         """Start a node's machine from the contents of its disk. `stored` is an exception if reading failed."""
         node = self.hosted.get(node_id)

@@ -208,10 +208,6 @@ class PendingRequests:
         """Register the callback of a request."""
         self._open[token] = (node_id, callback)
 
-    def forget(self, token: int) -> None:
-        """Unregister a request."""
-        self._open.pop(token, None)
-
     def answer(self, token: int, result: Any, final: bool = True) -> None:
         """Pass a reply to the request's callback, if it is still registered."""
         request = self._open.pop(token, None) if final else self._open.get(token)

@@ -25,7 +25,6 @@ from typing import Any, Protocol, TypeVar
 from agentflow._util import validate
 from agentflow._util.speed_changes import SpeedChange
 from agentflow._util.system.forks import ForkGuard, free_in_children
-from agentflow.core.machine import Event
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
@@ -163,10 +162,6 @@ class RealtimeDriver:
         self.call(change)
 
     # --- from any thread --------------------------------------------------------------------------------
-
-    def post(self, node_id: NodeId, event: Event) -> None:
-        """Queue an event for a node."""
-        self.host.post(node_id, event)
 
     def ask(self, node_id: NodeId, request: Any, callback: Callable[[Any, bool], None]) -> int:
         """Send a request to a node; see `Host.ask`.

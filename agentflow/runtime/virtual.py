@@ -13,7 +13,7 @@ import random
 import sys
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
-from typing import Any, NamedTuple, Protocol, TypeAlias, runtime_checkable
+from typing import Any, NamedTuple, TypeAlias
 
 from agentflow._util.numeric import number
 from agentflow.core.record import Record
@@ -23,7 +23,7 @@ from agentflow.runtime.host import Host
 from agentflow.runtime.ports import Disk, ReportEnds, load
 from agentflow.runtime.runaway import ChainDetector, FloodDetector
 
-__all__ = ["BatchOutcome", "Pattern", "VirtualDriver", "Work"]
+__all__ = ["BatchOutcome", "Pattern", "VirtualDriver"]
 
 Pattern: TypeAlias = tuple[NodeId, NodeId, str]
 """The source, destination and type of messages to match. An empty string matches anything."""
@@ -34,19 +34,6 @@ _NO_LIMIT = sys.maxsize
 
 CHECK_STEPS = 20_000
 """The number of steps between two checks for runaway messages."""
-
-
-@runtime_checkable
-class Work(Protocol):
-    """Work that the driver can run in virtual time by itself.
-
-    Its optional `duration` attribute is the number of seconds that it takes. It is called when that time
-    has passed. If it raises, the exception is the outcome.
-    """
-
-    def __call__(self) -> Any:
-        """Do the work and return its outcome."""
-        ...
 
 
 class BatchOutcome(NamedTuple):
@@ -61,7 +48,8 @@ class VirtualDriver:
     Parameters
     ----------
     host : Host
-        The host to drive. If it has no launcher, the driver becomes its launcher and runs `Work` inline.
+        The host to drive. If it has no launcher, the driver becomes its launcher and calls each piece of work
+        when its duration has passed. If that raises, the exception is the outcome.
     seed : int or str
         Determines all random choices.
     disk_ms : float or (float, float)

@@ -373,13 +373,6 @@ def test_a_crash_answers_what_was_asked(stage):
     assert answers == [(PeerDown, "a")]
 
 
-def test_a_forgotten_question_hears_nothing(stage):
-    answers = []
-    stage.host.forget(stage.host.ask("a", "hello", lambda *result: answers.append(result)))
-    stage.host.crash("a")
-    assert answers == []
-
-
 def test_closing_stops_all_and_answers_all(kit, stage):
     answers = []
     stage.host.ask("a", "hello", lambda result, final: answers.append(type(result)))

@@ -99,7 +99,7 @@ def test_posts_of_many_threads_all_arrive_in_each_ones_order(kit, live):
 
     def post(name):
         for number in range(500):
-            driver.post("sink", Received(name, kit.Ping(number)))
+            driver.host.post("sink", Received(name, kit.Ping(number)))
 
     threads = [threading.Thread(target=post, args=(f"t{number}",)) for number in range(6)]
     for thread in threads:
@@ -144,7 +144,7 @@ def test_a_burst_of_posts_is_one_wake_up(kit, live):
 
     def burst():
         for number in range(100):
-            driver.post("sink", Received("x", kit.Ping(number)))
+            driver.host.post("sink", Received("x", kit.Ping(number)))
 
     driver.call(burst)
     sink = driver.host.machine("sink")
@@ -396,7 +396,7 @@ def test_after_close_calls_run_here_and_questions_are_answered(kit, live):
     assert open_question == [(Closed, True)]
     assert driver.call(threading.get_ident) == threading.get_ident()
     assert isinstance(answered(driver, "a", "more"), Closed)
-    driver.post("a", Woken())
+    driver.host.post("a", Woken())
     with pytest.raises(Closed):
         driver.call(driver.host.restart, "a")
 

@@ -188,6 +188,3 @@ class Outbox(msgspec.Struct, frozen=True, gc=False):
     """A batch of one-way messages from a handle, in order."""
 
     items: tuple[OneWay, ...]
-
-
-Request: TypeAlias = Outbox | Post | Ask | Attend | Inject

@@ -75,7 +75,6 @@ class ProcessBatch:
         self._reports = ReportReader(work, self._adopt)
         self._files: list[TemporaryValue] = []
         """The files that the process may still read: its inputs, and the results that it has reported."""
-        self._settings: CallerSettings | None = None
         """Keeps the file of their initializer."""
         self._prefix = ""
         self._lock = threading.Lock()
@@ -100,7 +99,7 @@ class ProcessBatch:
             self._is_whole = True
             return calls.attempt_of(orders[0], context, pickled=True)
         self._files = shipment.files
-        self._settings = settings = table.settings
+        settings = table.settings
         with contextlib.suppress(OSError):  # without a temporary folder, all results go through the pipe
             self._prefix = calls.objects.scratch.new_path()
             if settings.initializer:

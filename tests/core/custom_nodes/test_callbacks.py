@@ -21,10 +21,9 @@ from agentflow.core.machine import (
 )
 from agentflow.errors import InvalidConfig, PeerDown
 from agentflow.runtime.host import Host
-from agentflow.runtime.stable import StableDisk
+from agentflow.runtime.stable import StableMemory
 from agentflow.runtime.trace import Trace
 from agentflow.runtime.virtual import VirtualDriver
-from agentflow.storage import MemoryDisk
 from agentflow.transport.network import Network
 
 
@@ -324,7 +323,7 @@ def classroom(seed):
     driver = VirtualDriver(host, seed, disk_ms=2)
     names = ["a", "b", "c"]
     for name in names:
-        host.add(name, callbacks(Gossip, names, seed), StableDisk(MemoryDisk()))
+        host.add(name, callbacks(Gossip, names, seed), StableMemory())
     driver.at(2.0, host.crash, "a")
     driver.at(3.0, host.restart, "a")
     return driver
