@@ -23,12 +23,13 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
 from agentflow.core.scheduling.argument_search import ATOMS
+from agentflow.core.values.value_copies import library_of
 from agentflow.execution.cache.fingerprints.cache_key import positional_names, without_ignored
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash, variables_named
 from agentflow.execution.cache.fingerprints.code_origin import installed_name, is_local
 from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget, is_code
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable, TooLarge, library_of
+from agentflow.execution.cache.fingerprints.value_parts import Incomparable, TooLarge
 from agentflow.introspection.bytecode import unknown_opcodes
 
 __all__ = ["Fingerprint", "Fingerprinter", "Mark", "code_digest"]

@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import MapHandle, TaskHandle
+from agentflow.core.values.value_copies import library_of
 from agentflow.execution.cache.fingerprints.code_origin import installed_name, is_local
 from agentflow.execution.cache.fingerprints.configuration import client_parts, login_cookies, named_class
 from agentflow.execution.cache.fingerprints.files import File
@@ -34,7 +35,6 @@ from agentflow.execution.cache.fingerprints.value_parts import (
     TooLarge,
     has_identity,
     least_bytes,
-    library_of,
     parts_of,
 )
 from agentflow.introspection.lookup import is_a

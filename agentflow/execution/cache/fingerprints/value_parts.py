@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.live_handles import USES_HANDLE, LiveHandle
 from agentflow._util.text import a_kind
+from agentflow.core.values.value_copies import library_of
 from agentflow.execution.cache.fingerprints.cache_key import how_to_ignore
 from agentflow.execution.cache.fingerprints.code_origin import is_local, version_of
 from agentflow.execution.cache.fingerprints.configuration import configuration_of
@@ -42,7 +43,6 @@ __all__ = [
     "TooLarge",
     "has_identity",
     "least_bytes",
-    "library_of",
     "parts_of",
 ]
 
@@ -119,11 +119,6 @@ class Place(NamedTuple):
 
     storage: Any
     offset_bytes: int
-
-
-def library_of(kind: type) -> str:
-    """Return the top-level package of a class."""
-    return str(kind.__module__).partition(".")[0]
 
 
 def has_identity(value: Any) -> bool:
