@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable, Collection, Generator
+from collections.abc import Callable, Generator
 from types import FunctionType
 from typing import Any, Final, ParamSpec, TypeVar
 
@@ -71,22 +71,12 @@ def _fits(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str,
     return True
 
 
-def errors_end_at_caller(*, but: Collection[str] = ()) -> Callable[[Class], Class]:
-    """Apply `ends_at_caller` to the public methods of a class, inherited ones included.
-
-    Parameters
-    ----------
-    but : collection of str
-        Methods to leave as they are, because they count the frames above them to warn at the caller's line.
-    """
-
-    def decorate(cls: Class) -> Class:
-        for name, found in inspect.getmembers_static(cls):
-            if not name.startswith("_") and name not in but and (short := _shortened(found)) is not None:
-                setattr(cls, name, short)
-        return cls
-
-    return decorate
+def errors_end_at_caller(cls: Class) -> Class:
+    """Apply `ends_at_caller` to the public methods of a class, inherited ones included."""
+    for name, found in inspect.getmembers_static(cls):
+        if not name.startswith("_") and (short := _shortened(found)) is not None:
+            setattr(cls, name, short)
+    return cls
 
 
 def _shortened(found: Any) -> Any:

@@ -82,7 +82,7 @@ class HttpServer(Protocol):
         """Stop the server. The cluster keeps running."""
 
 
-@errors_end_at_caller()
+@errors_end_at_caller
 class Cluster(ClusterAPI, metaclass=OnePerCell):
     """A cluster of masters and workers that runs in real time. The constructor returns once a leader is elected.
 

@@ -148,16 +148,6 @@ class VirtualDriver:
 
     # --- moving time ----------------------------------------------------------------------------------
 
-    def step(self) -> bool:
-        """Process the next event: a message, a write, the end of a task, a scheduled call or a timer.
-
-        Returns
-        -------
-        bool
-            False if no event was left.
-        """
-        return self._run(math.inf, self.steps + 1)
-
     def run_steps(self, step: int) -> None:
         """Process events until the step count reaches `step`, or none is left."""
         self._run(math.inf, step)

@@ -82,7 +82,7 @@ def _recorded(
     return call
 
 
-@errors_end_at_caller()
+@errors_end_at_caller
 class Simulation(ClusterAPI):
     """A cluster in virtual time. A seed determines the whole run, which can be rewound, branched and replayed.
 

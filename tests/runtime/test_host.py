@@ -83,7 +83,7 @@ def test_what_a_turn_queues_is_the_next_ones(kit):
     stage.host.post("a", Woken())
     stage.host.turn(0.0)
     assert stage.seen("a") == [Woken()]
-    stage.driver.step()
+    stage.driver.run_steps(stage.driver.steps + 1)
     assert stage.seen("a") == [Woken(), Received("a", kit.Ping(0))]
 
 

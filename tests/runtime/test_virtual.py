@@ -144,8 +144,9 @@ def test_another_seed_gives_another_trace(kit):
 def test_steps_and_long_runs_give_the_same_trace(kit):
     stepped, run = busy(kit, 3), busy(kit, 3)
     run.run_for(2)
-    while stepped.steps < run.steps:
-        assert stepped.step()
+    for step in range(stepped.steps + 1, run.steps + 1):
+        stepped.run_steps(step)
+        assert stepped.steps == step
     assert stepped.host.trace.digest() == run.host.trace.digest()
 
 

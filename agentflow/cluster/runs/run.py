@@ -110,7 +110,7 @@ class _Manager(ResultSource, Runs, Protocol):
     def local_call(self, run: RunProgress, at: int) -> Callable[[], Any]: ...
 
 
-@errors_end_at_caller()
+@errors_end_at_caller
 class Run(HasOutput, Watchable, SuggestsNames, Generic[Result_co]):
     """One execution of a workflow, as returned by `Cluster.submit` and `Cluster.map`.
 

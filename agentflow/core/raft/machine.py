@@ -30,7 +30,7 @@ from agentflow.core.raft.config import RaftConfig
 from agentflow.core.raft.events import CANDIDATE, FOLLOWER, LEADER, Started
 from agentflow.core.raft.inputs import RaftInput
 from agentflow.core.raft.log import RaftLog
-from agentflow.core.raft.messages import NORMAL, ConfState, HardState, Snapshot, Stored
+from agentflow.core.raft.messages import NORMAL, ConfState, Snapshot, Stored
 from agentflow.core.raft.readqueue import ReadQueue
 from agentflow.core.raft.ready import take_ready
 from agentflow.core.raft.state import RaftState, SoftState, comparable, copy_state
@@ -193,11 +193,6 @@ class RaftMachine(RaftState):
     def conf(self) -> ConfState:
         """The configuration in effect on this node."""
         return self.tracker.conf
-
-    @property
-    def hard_state(self) -> HardState:
-        """The current term, vote and commit index, whether or not they are on disk."""
-        return HardState(self.term, self.vote, self.log.commit)
 
     @property
     def is_settled(self) -> bool:

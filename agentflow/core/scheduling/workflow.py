@@ -95,7 +95,7 @@ _FIXED = ATOMS | {TaskHandle, MapHandle}
 """Argument types that cannot gain handles later."""
 
 
-@errors_end_at_caller()
+@errors_end_at_caller
 class Workflow(Viewable, SuggestsNames):
     """A named graph of tasks.
 

@@ -126,7 +126,7 @@ class Node:
         self.apply_work: list[Message] = []
         self.history = [snapshot]
         self.prev_soft = SoftState(machine.leader, machine.role)
-        self.prev_hard = machine.hard_state
+        self.prev_hard = hard_state_of(machine)
         self.has_dropped = False
         self.note()
 
@@ -162,7 +162,7 @@ class Node:
     @property
     def has_ready(self) -> bool:
         machine, log = self.machine, self.machine.log
-        hard = machine.hard_state
+        hard = hard_state_of(machine)
         return bool(
             self.soft != self.prev_soft
             or (hard != HardState() and hard != self.prev_hard)
@@ -177,7 +177,7 @@ class Node:
     def process_ready(self) -> None:
         """Take one Ready, show it, and do what it asks, at once or by way of the storage threads."""
         machine = self.machine
-        soft, hard, promises = self.soft, machine.hard_state, tuple(machine.after)
+        soft, hard, promises = self.soft, hard_state_of(machine), tuple(machine.after)
         machine.touched = True
         ready = machine.ready() or Ready()
         write = ready.persist.write if ready.persist else None
@@ -380,3 +380,8 @@ class Node:
     def propose(self, data: bytes, kind: EntryKind = EntryKind.NORMAL) -> None:
         """Propose as etcd does: what comes at the wrong time is dropped, or emptied."""
         self.step(Message(_T.PROP, self.id, self.id, entries=(Entry(0, 0, data, kind),)))
+
+
+def hard_state_of(machine):
+    """Return the current term, vote and commit index, whether or not they are on disk."""
+    return HardState(machine.term, machine.vote, machine.log.commit)
