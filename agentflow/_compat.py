@@ -34,6 +34,7 @@ MOVED_AFTER_0_5: Final[dict[str, str]] = {
     "agentflow.cluster.submit": "agentflow.cluster.submitting.submit",
     "agentflow.core.callbacks": "agentflow.core.custom_nodes.callbacks",
     "agentflow.core.context": "agentflow.core.custom_nodes.context",
+    "agentflow.core.scheduling.workflow_dict": "agentflow.core.scheduling.formats.workflow_dict",
     "agentflow.core.snapshots": "agentflow.core.values.snapshots",
     "agentflow.core.stable": "agentflow.core.custom_nodes.stable",
     "agentflow.core.system_model": "agentflow.core.custom_nodes.system_model",
