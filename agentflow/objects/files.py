@@ -98,7 +98,7 @@ class FileStore(ObjectStore):
         self.scratch = Scratch()
         self._lock = free_in_children(threading.Lock())
         self._known: dict[Key, tuple[int, int]] = {}
-        self._bytes = self._puts = self._gets = self._deletes = self._lost = 0
+        self._bytes = self._gets = self._lost = 0
 
     def __repr__(self) -> str:
         return f"<FileStore {self.url}: {len(self._known)} values, {self._bytes:,} bytes>"
@@ -113,7 +113,6 @@ class FileStore(ObjectStore):
         with self._lock:
             self._bytes += len(data) - self._known.get(key, (0, 0))[0]
             self._known[key] = (len(data), zlib.crc32(data))
-            self._puts += 1
         return len(data)
 
     def get(self, key: Key) -> Any:
@@ -155,7 +154,6 @@ class FileStore(ObjectStore):
             if known is None:
                 return False
             self._bytes -= known[0]
-            self._deletes += 1
         self._files.remove(self._path(key))
         return True
 
@@ -171,9 +169,7 @@ class FileStore(ObjectStore):
             return StoreStats(
                 count=len(self._known),
                 bytes=self._bytes,
-                puts=self._puts,
                 gets=self._gets,
-                deletes=self._deletes,
                 lost=self._lost,
             )
 
@@ -321,7 +317,7 @@ class RemoteFiles(ObjectStore):
         self.scratch = Scratch()
         self._cache: ReadCache[Key, tuple[StoredValue, object]] = ReadCache(CACHE_BYTES)
         self._lock = free_in_children(threading.Lock())
-        self._counts = {"puts": 0, "gets": 0, "deletes": 0, "lost": 0}
+        self._counts = {"gets": 0, "lost": 0}
 
     def __repr__(self) -> str:
         return f"<RemoteFiles {self.url}>"
@@ -348,7 +344,6 @@ class RemoteFiles(ObjectStore):
         data = b"".join(pack_value(*pickle_value(plain_value(value), self._dumps)))
         self._files.write(self._path(key), data, is_durable=is_irreplaceable(key))
         self._cache.forget(key)
-        self._count("puts")
         return len(data)
 
     def get(self, key: Key) -> Any:
@@ -395,10 +390,7 @@ class RemoteFiles(ObjectStore):
         A bucket does not report that, and yields True.
         """
         self._cache.forget(key)
-        if not self._files.remove(self._path(key)):
-            return False
-        self._count("deletes")
-        return True
+        return self._files.remove(self._path(key))
 
     @property
     def local_folder(self) -> str | None:
@@ -437,7 +429,7 @@ class RemoteFiles(ObjectStore):
         self._files.retry(upload)
 
     def stats(self) -> StoreStats:
-        """Return the contents of the store, and this process's operation counts."""
+        """Return the contents of the store, and this process's counts of reads."""
         files = self._files
         listed = files.retry(functools.partial(files.fs.find, files.root, detail=True))
         found = [each for path, each in listed.items() if not path.endswith(GITIGNORE)]

@@ -116,7 +116,7 @@ class MemoryStore(ObjectStore):
         self._derived: dict[Key, dict[object, Any]] = {}
         self._spillable_bytes = self._unchecked_bytes = 0
         self._check_at = 0.0
-        self._bytes = self._puts = self._gets = self._deletes = self._lost = 0
+        self._bytes = self._gets = self._lost = 0
 
     def __repr__(self) -> str:
         return f"<MemoryStore: {len(self)} values, {self._bytes + self._small.size_bytes:,} bytes>"
@@ -165,7 +165,6 @@ class MemoryStore(ObjectStore):
             before = self._pop(key) if self._small.count or key in self._values else None
             self._values[key] = (value, size)
             self._bytes += size
-            self._puts += 1
             if is_spillable:
                 self._spillable[key] = size
                 self._spillable_bytes += size
@@ -188,7 +187,6 @@ class MemoryStore(ObjectStore):
             with self._lock:
                 if self._values.keys().isdisjoint(zip(repeat("value"), attempts)):
                     self._small.put(attempts[0], values, sizes)
-                    self._puts += len(attempts)
                     return sizes
         return None
 
@@ -289,17 +287,14 @@ class MemoryStore(ObjectStore):
         """Remove a value, and return whether it existed."""
         with self._lock:
             before = self._pop(key)
-            self._deletes += before is not None
         self._trim_if_due()
         return before is not None
 
     def delete_results(self, attempts: Collection[int]) -> None:
         """Remove those results of distinct attempts that exist."""
         with self._lock:
-            before = self._small.count
             self._small.remove(attempts)
             others = list(compress(attempts, map(self._values.__contains__, zip(repeat("value"), attempts))))
-            self._deletes += before - self._small.count
         super().delete_results(others)
 
     def forget(self, key: Key) -> None:
@@ -321,9 +316,7 @@ class MemoryStore(ObjectStore):
             return StoreStats(
                 count=len(self),
                 bytes=self._bytes + self._small.size_bytes,
-                puts=self._puts,
                 gets=self._gets,
-                deletes=self._deletes,
                 lost=self._lost,
             )
 

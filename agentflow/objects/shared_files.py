@@ -141,7 +141,7 @@ class SharedFiles(ObjectStore):
         self._is_replaced = is_replaced
         self._lock = free_in_children(threading.Lock())
         self._cache: ReadCache[Key, _CacheEntry] = ReadCache(remembered_bytes)
-        self._puts = self._gets = self._deletes = self._lost = 0
+        self._gets = self._lost = 0
 
     def __repr__(self) -> str:
         return f"<SharedFiles {self.folder}>"
@@ -182,8 +182,6 @@ class SharedFiles(ObjectStore):
         except OSError as error:
             check_folder(str(self.folder))
             raise write_failed(str(self.folder), error) from error
-        with self._lock:
-            self._puts += 1
         self._cache.forget(key)
         return length
 
@@ -204,8 +202,6 @@ class SharedFiles(ObjectStore):
             lengths = self._small.put_all(attempts, pickles)
         except OSError as error:
             raise write_failed(str(self.folder), error) from error
-        with self._lock:
-            self._puts += len(lengths)
         return lengths
 
     def get_small(self, attempts: Sequence[int]) -> list[Any]:
@@ -296,8 +292,6 @@ class SharedFiles(ObjectStore):
                 retry_in_use(os.unlink, self._path(key))
             except FileNotFoundError:
                 return False
-        with self._lock:
-            self._deletes += 1
         return True
 
     def open_packed(self, key: Key) -> IO[bytes]:
@@ -316,7 +310,7 @@ class SharedFiles(ObjectStore):
             )
 
     def stats(self) -> StoreStats:
-        """Return the contents of the folder, and this process's operation counts."""
+        """Return the contents of the folder, and this process's counts of reads."""
         sizes = self._small.sizes()
         with os.scandir(self.folder) as files:
             for each in files:
@@ -327,9 +321,7 @@ class SharedFiles(ObjectStore):
             return StoreStats(
                 count=len(sizes),
                 bytes=sum(sizes),
-                puts=self._puts,
                 gets=self._gets,
-                deletes=self._deletes,
                 lost=self._lost,
             )
 

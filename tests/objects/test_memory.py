@@ -109,15 +109,13 @@ def test_a_series_is_protected_and_its_data_are_not_copied(store):
 
 @given(st.lists(st.tuples(st.sampled_from("pdg"), st.sampled_from("abc"), st.integers(0, 100))))
 def test_the_counts_are_those_of_a_dict(steps):
-    store, model, seen = MemoryStore(), {}, {"p": 0, "g": 0, "d": 0, "lost": 0}
+    store, model, seen = MemoryStore(), {}, {"g": 0, "lost": 0}
     for verb, key, size in steps:
         if verb == "p":
             store.put(key, size, size=size)
             model[key] = size
-            seen["p"] += 1
         elif verb == "d":
             assert store.delete(key) == (model.pop(key, None) is not None)
-            seen["d"] = store.stats().deletes
         elif key in model:
             assert store.get(key) == model[key]
             seen["g"] += 1
@@ -125,7 +123,7 @@ def test_the_counts_are_those_of_a_dict(steps):
             with pytest.raises(ObjectLost):
                 store.get(key)
             seen["lost"] += 1
-    expected = StoreStats(len(model), sum(model.values()), seen["p"], seen["g"], seen["d"], seen["lost"])
+    expected = StoreStats(len(model), sum(model.values()), seen["g"], seen["lost"])
     assert store.stats() == expected
     assert len(store) == len(model)
 
@@ -150,5 +148,5 @@ def test_many_threads_leave_the_sums_right(store):
     finally:
         sys.setswitchinterval(old)
     stats = store.stats()
-    assert stats.puts == stats.gets == 2000
+    assert stats.gets == 2000
     assert stats.bytes == sum(store.size((n, i)) for n in range(4) for i in range(7) if (n, i) in store)
