@@ -110,6 +110,32 @@ writer.on("task_request")(lambda message: f"A draft on {message.content}")
 editor.request("writer", "leases").result()
 """
 
+COURSE = """
+from agentflow.labs import algorithms, exercises
+
+class LamportClock:
+    time = 0
+
+    def on_local(self, to, ctx):
+        self.time += 1
+        if to:
+            ctx.send(to, {"time": self.time})
+        ctx.reply(self.time)
+
+    def on_message(self, msg, source, ctx):
+        self.time += 1
+
+class Echo:
+    def on_echo(self, msg, source, ctx):
+        ctx.reply({**msg, "type": "echo_ok"})
+
+sim = af.Simulation(masters=3, seed=7).run_for(4)
+other = sim.branch()
+other.kill(other.leader)
+for each in (sim, other):
+    each.run_for(1)
+"""
+
 # Closing reports the unfinished calls and the unread error, which are there on purpose.
 CLEAN_UP = """%%capture
 if "cluster" in globals():
@@ -125,6 +151,10 @@ def widget(book, output):
 
 def still(book, output):
     return output.locator(".agentflow").first
+
+
+def whole(book, output):
+    return output.locator(".jp-OutputArea-output").last
 
 
 def card(book, output):
@@ -192,6 +222,10 @@ SHOTS = {
     "cell-verdict.png": Shot(RAFT, "sim.check()", "No violations", still),
     "live-nodes.png": Shot(NODES, "sim.watch(state='depth', edges='parent')", "JOIN"),
     "cell-agent.png": Shot(MAILBOX, "writer", "as a table", still),
+    "cell-algorithm.png": Shot(COURSE, "algorithms.chang_roberts", "Roberts", whole, height_max=520),
+    "cell-grades.png": Shot(COURSE, "exercises.check('lamport_clock', LamportClock)", "hint", whole, height_max=620),
+    "cell-difference.png": Shot(COURSE, "af.diff(sim, other)", "master", whole),
+    "cell-workload.png": Shot(COURSE, "af.workload('echo', Echo, seed=1)", "echo", whole),
     "live-programs.png": Shot(
         PROGRAMS,
         "af.workload('broadcast', command, nodes=3, seconds=40, rate=4, latency=400)",
