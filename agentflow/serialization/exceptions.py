@@ -31,9 +31,9 @@ MAX_CHAINED = 50
 """The maximum number of chained exceptions that are sent. The earliest causes are dropped."""
 
 PACKED: Final = re.compile(
-    rb"\x80[\x04\x05]\x95.{8}]\x94\(?\x8c\x1eagentflow\.executors\.exceptions\x94\x8c\x05_Sent", re.DOTALL
+    rb"\x80[\x04\x05]\x95.{8}]\x94\(?\x8c.agentflow\.[a-z_.]{1,50}\x94\x8c\x05_Sent", re.DOTALL
 )
-"""Matches the beginning of the output of `pack_exception`."""
+"""Matches the beginning of the output of `pack_exception`, whatever this module was called in its release."""
 
 OUTCOMES: Final = "_agentflow_outcomes"
 """The attribute in which the exception of a chunk carries the results of its other items."""
