@@ -102,13 +102,13 @@ from .runtime.loops import allow_nested_loops as allow_nested_loops
 from .runtime.loops import run_sync as run_sync
 from .runtime.nemesis import Fault as Fault
 from .runtime.nemesis import Nemesis as Nemesis
-from .simulation.loads.workloads import KeyValueLoad as KeyValueLoad
-from .simulation.loads.workloads import LastWords as LastWords
-from .simulation.loads.workloads import MembershipLoad as MembershipLoad
-from .simulation.loads.workloads import WorkflowLoad as WorkflowLoad
 from .simulation.replaying.determinism import diff as diff
 from .simulation.simulation import Simulation as Simulation
 from .simulation.sweep import sweep as sweep
+from .simulation.workloads import KeyValueLoad as KeyValueLoad
+from .simulation.workloads import LastWords as LastWords
+from .simulation.workloads import MembershipLoad as MembershipLoad
+from .simulation.workloads import WorkflowLoad as WorkflowLoad
 from .transport.network import Network as Network
 
 __version__: str

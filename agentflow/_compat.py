@@ -68,7 +68,6 @@ MOVED_AFTER_0_5: Final[dict[str, str]] = {
     "agentflow.simulation.recipe": "agentflow.simulation.replaying.recipe",
     "agentflow.simulation.reproduce": "agentflow.simulation.replaying.reproduce",
     "agentflow.simulation.script": "agentflow.simulation.replaying.script",
-    "agentflow.simulation.workloads": "agentflow.simulation.loads.workloads",
 }
 """The moved modules that release 0.5 documented or could store. The keys of the cache still have their old names."""
 

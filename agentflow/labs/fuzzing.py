@@ -17,12 +17,12 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
 from agentflow.runtime.nemesis import KINDS, Nemesis
-from agentflow.simulation.loads.data_load import DataLoad
-from agentflow.simulation.loads.lock_load import LockLoad
-from agentflow.simulation.loads.operator_load import OperatorLoad
-from agentflow.simulation.loads.workloads import KeyValueLoad, LastWords, MembershipLoad, WorkflowLoad
+from agentflow.simulation.data_load import DataLoad
+from agentflow.simulation.lock_load import LockLoad
+from agentflow.simulation.operator_load import OperatorLoad
 from agentflow.simulation.simulation import Simulation, recorder_of
 from agentflow.simulation.sweep import Trial
+from agentflow.simulation.workloads import KeyValueLoad, LastWords, MembershipLoad, WorkflowLoad
 from agentflow.transport.network import Network
 
 __all__ = ["ENOUGH_SECONDS", "Fuzz", "Totals", "check_seconds", "fuzzed", "quiet_seconds"]

@@ -24,8 +24,8 @@ The modules:
 - Agents: `agents` (their bus) and `agent_loop` (asyncio in virtual time).
 - Locks: `locks` (leases in virtual time) and `lock_handles` (`sim.lock`).
 - The package `replaying` records the user's actions, and rewinds and repeats a run.
-- Driving a run: `manual_control` (single messages and timers), `fault_plan`, and the package `loads`. `sweep` runs many
-  seeds, in parallel through `in_processes`.
+- Driving a run: `manual_control` (single messages and timers), `fault_plan`, `workloads`, and the fuzzer's `data_load`,
+  `lock_load` and `operator_load`. `sweep` runs many seeds, in parallel through `in_processes`.
 - Checking: `checker` applies `agentflow.check`, and `states` evaluates the user's properties after each event.
 - For views: `story` (commentary on a scenario) and `node_states` (the attributes of custom nodes over time).
 """

@@ -29,8 +29,8 @@ from agentflow.cluster.checking import STEPS, located
 from agentflow.core.control.snapshot import save
 from agentflow.core.record import Record, without_messages
 from agentflow.ids import NodeId
-from agentflow.simulation.loads.data_load import DataLoad
-from agentflow.simulation.loads.lock_load import LockLoad
+from agentflow.simulation.data_load import DataLoad
+from agentflow.simulation.lock_load import LockLoad
 from agentflow.simulation.world import World
 
 FAULT_ACTIONS = frozenset(

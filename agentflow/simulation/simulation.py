@@ -919,7 +919,7 @@ class Simulation(ClusterAPI):
 
         Examples
         --------
-        >>> from agentflow.simulation.loads.workloads import KeyValueLoad
+        >>> from agentflow.simulation.workloads import KeyValueLoad
         >>> sim = Simulation(masters=3, seed=7)
         >>> sim.load(KeyValueLoad(clients=2, until=8))
         >>> len(sim.run_for(10).history()) > 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from catalogue import SUBTLE, mutant
 
-FUZZER = ["tests/simulation/loads/test_data_load.py::test_every_run_ends_with_the_values_of_a_plain_loop"]
+FUZZER = ["tests/simulation/test_data_load.py::test_every_run_ends_with_the_values_of_a_plain_loop"]
 
 mutant(
     SUBTLE,

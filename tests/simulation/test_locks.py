@@ -6,7 +6,7 @@ import time
 import pytest
 
 import agentflow as af
-from agentflow.simulation.loads.lock_load import LockLoad
+from agentflow.simulation.lock_load import LockLoad
 from agentflow.simulation.locks import VirtualLocks
 
 

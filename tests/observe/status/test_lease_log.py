@@ -9,7 +9,7 @@ from agentflow.core.leases import Holder, LeaseEvent
 from agentflow.core.record import Record
 from agentflow.observe.status import lease_log
 from agentflow.observe.status.lease_log import LeaseLog
-from agentflow.simulation.loads.lock_load import KEYS, LockLoad
+from agentflow.simulation.lock_load import KEYS, LockLoad
 
 
 def record(time, change, key="etl", token=1, **secs):

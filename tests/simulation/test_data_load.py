@@ -8,8 +8,8 @@ import agentflow as af
 from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.control.commands import AttemptState, TaskKind
 from agentflow.labs.fuzzing import HEALTH, fuzzed
-from agentflow.simulation.loads import data_load
-from agentflow.simulation.loads.data_load import DataLoad
+from agentflow.simulation import data_load
+from agentflow.simulation.data_load import DataLoad
 
 
 def under_faults(seed, seconds=15):
