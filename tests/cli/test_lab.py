@@ -100,8 +100,8 @@ def test_the_server_trusts_the_quickstart_renders_the_manual_and_takes_jupyterla
             with browser() as chromium:
                 page = chromium.new_page()
                 page.goto(f"http://127.0.0.1:{port}/lab/tree/guide", timeout=SOON_MS)
-                page.locator(".jp-DirListing-item", has_text="agents.md").dblclick(timeout=SOON_MS)
-                expect(page.locator(".jp-MarkdownViewer h1")).to_contain_text("Agents")
+                page.locator(".jp-DirListing-item", has_text="architecture.md").dblclick(timeout=SOON_MS)
+                expect(page.locator(".jp-MarkdownViewer h1")).to_contain_text("Architecture")
         finally:
             process.terminate()
             process.wait(60)

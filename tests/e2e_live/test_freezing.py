@@ -128,7 +128,7 @@ def test_a_view_that_cannot_be_drawn_says_so_until_it_can(sheet, pictures, dark)
 
 def test_a_view_that_can_never_be_drawn_is_not_empty(sheet, pictures):
     book = sheet(
-        BREAK.format(module="player", scene="PlayerScene"),
+        BREAK.format(module="players.player", scene="PlayerScene"),
         "import agentflow as af\nsim = af.Simulation(masters=3, seed=1)\nsim",
     )
     assert book.run()
