@@ -140,7 +140,8 @@ def test_maps_over_a_late_map_of_large_values_stream(kind, tmp_path_factory):
         run = cluster.submit(flow, keep=False).wait(SOON)
         assert run.result(totals) == list(range(1, 41))
         ended = [run.tasks[row.task] for row in history(cluster, run)]
-    assert ended.index("totals[0]") < ended.index("arrays[39]")
+    # Item 0 need not be the first: its process may be the last to start.
+    assert min(ended.index(f"totals[{at}]") for at in range(40)) < ended.index("arrays[39]")
 
 
 def meet_at_20(array, folder, passed):
