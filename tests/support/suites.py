@@ -48,6 +48,7 @@ STANDARD = {
     "backends/test_checks.py",
     "backends/test_engine_shares.py",
     "backends/test_started.py",
+    "backup/test_stripping.py",
     "backup/test_taking.py",
     "check/histories/test_history.py",
     "check/histories/test_node_history.py",
