@@ -109,6 +109,9 @@ class KernelNodes(Nodes):
             self.load.end(0.0)
         self.cluster.close()
         left = set(threading.enumerate()) - self.threads
+        for thread in left:
+            if thread.name == "agentflow-unpatch":  # closing tells it to end, and does not wait for it
+                thread.join(10)
         return [f"thread {thread.name}" for thread in left if thread.is_alive()]
 
 
