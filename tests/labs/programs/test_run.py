@@ -141,6 +141,8 @@ def test_a_misbehaving_program_stops_the_run_with_its_stderr(behaviour, text, tm
         monkeypatch.setattr(node, "PATIENCE_SECS", 0.3)
     if behaviour.startswith("flood"):
         monkeypatch.setattr(lines, "BURST_SECS", 0.05)  # so that a busy machine gets there too
+        # A flood of stdout is one of messages too, and either limit could be reached first.
+        monkeypatch.setattr(supervisor, "MAX_MESSAGES_PER_S", 10**9)
     result = af.workload("echo", program(behaviour, tmp_path), nodes=1, seconds=100, timeout=0.2)
     assert result.verdict.outcome == "unknown"
     assert result.verdict.explanation.startswith("n1 ")
