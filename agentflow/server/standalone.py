@@ -9,13 +9,13 @@ import asyncio
 import contextlib
 import dataclasses
 import logging
+import os
 import secrets
 import signal
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final
 
 from agentflow._util.system.git_ignore import ignore_in_git
 from agentflow.backends.worker_spec import WorkerSpec
@@ -230,8 +230,9 @@ def run_worker(
     began = began_at(credentials.cluster)
     if locks is not None:
         ClusterLocks(locks)  # fail now rather than at the first lock
-    # Process 1 of a container ignores signals for which it has no handler.
-    signal.signal(signal.SIGTERM, _exit)
+    # Process 1 of a container ignores signals for which it has no handler. The worker has nothing to close yet, and
+    # Python would drop a `SystemExit` that is raised during a finalizer, which every import runs.
+    signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     url = checked_url(objects, waits=wait_secs > 0)
     found, here = asyncio.run(_first_masters(credentials, masters, wait_secs))
     log_to_stderr(name, json=log_json)
@@ -301,10 +302,6 @@ async def _first_masters(
             if not time.monotonic() < limit:
                 raise
         await asyncio.sleep(RETRY_SECS)
-
-
-def _exit(*_: object) -> NoReturn:
-    sys.exit(0)
 
 
 def _serve_http(node: NodeProcess, listen: str | None) -> str | None:

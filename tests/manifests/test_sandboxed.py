@@ -69,8 +69,7 @@ class Sandboxes(Containers):
         """Send the signal to the first process inside, as Kubernetes does."""
         (inside,) = psutil.Process(self.running[name].pid).children()
         inside.send_signal(number)
-        with self.running.pop(name) as process:
-            return process.wait(SOON)
+        return self.wait(name)
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -118,9 +118,16 @@ class Containers:
 
     def end(self, name, number=signal.SIGTERM):
         """Send a signal to a container's process, wait for it, and return its exit status."""
+        self.running[name].send_signal(number)
+        return self.wait(name)
+
+    def wait(self, name):
+        """Return the exit status of a container. One that does not end in time is killed, and the test fails."""
         with self.running.pop(name) as process:
-            process.send_signal(number)
-            return process.wait(SOON)
+            try:
+                return process.wait(SOON)
+            finally:
+                process.kill()
 
     def connect(self, tls, **options):
         """Connect as a client that knows the masters' addresses."""
