@@ -55,13 +55,13 @@ def test_results_whose_keys_hold_whole_clients_are_found_and_then_outlast_anothe
     with book.cluster() as cluster:
         with monkeypatch.context() as released:
             released.setattr(value_hash, "client_parts", lambda *_: None)
-            expected = cluster.submit(book.restart(WITH_CLIENT)["flow"]).result("many")
+            expected = cluster.submit(book.restart(WITH_CLIENT)["flow"]).wait(SOON).result("many")
         assert len(book.calls()) == 7
         count = len(cluster.cache.entries())
         for seconds in (7, 60):
             flow = book.restart(WITH_CLIENT, SECONDS=f"SECONDS = {seconds}")["flow"]
             assert not reasons(cluster, flow)
-            run = cluster.submit(flow, keep=True)
+            run = cluster.submit(flow, keep=True).wait(SOON)
             assert (run.result("many"), len(run.result("fetch")[1])) == (expected, 50_000)
             assert (book.calls(), len(cluster.cache.entries())) == ([], count)
 
