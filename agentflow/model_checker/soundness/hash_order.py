@@ -107,7 +107,10 @@ def _is_numeric(value: Any) -> bool:
 
 def may_depend_on_hashes(code: CodeType) -> bool:
     """Return whether code that cannot be instrumented calls `hash`, or both makes a set and iterates over something."""
+    if code.co_name == "__hash__":
+        return False
     names = {name for each in nested_code(code) for name in each.co_names}
+    if "hash" in names:
+        return True
     makes_a_set = not names.isdisjoint({"set", "frozenset"}) or builds_a_set(code)
-    iterates = not names.isdisjoint(_CONSUMERS | {"pop"}) or loops_or_unpacks(code)
-    return code.co_name != "__hash__" and ("hash" in names or (makes_a_set and iterates))
+    return makes_a_set and (not names.isdisjoint(_CONSUMERS | {"pop"}) or loops_or_unpacks(code))
