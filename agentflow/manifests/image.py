@@ -48,7 +48,7 @@ def image_files(plan: Plan, *, python: tuple[int, int], wheel: str | None = None
     """
     if wheel is not None and not _WHEEL.fullmatch(wheel):
         raise InvalidConfig(
-            f"{wheel!r} is not a wheel of agentflow; `python -m build --wheel` in a checkout makes one",
+            f"{wheel!r} is not a wheel of agentflow; `pip wheel --no-deps .` in a checkout makes one",
             field="wheel",
         )
     package = f"./{wheel or DEFAULT_WHEEL}[files]"
