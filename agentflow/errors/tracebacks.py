@@ -15,7 +15,7 @@ from functools import lru_cache
 from types import CodeType, FrameType, TracebackType
 from typing import Any, Final, NamedTuple
 
-from agentflow.errors.user_code import is_library, is_ours
+from agentflow.errors.user_code import is_library, is_ours, module_of
 
 _SYNTHETIC: Final = "a frame made by agentflow"
 """The last constant in the code of the frames that are created here."""
@@ -72,7 +72,7 @@ def level_of_caller() -> int:
     """Return the `stacklevel` with which a warning points at the first caller outside agentflow."""
     frame: FrameType | None = sys._getframe(1)
     level = 1
-    while frame is not None and str(frame.f_globals.get("__name__")).startswith("agentflow."):
+    while frame is not None and module_of(frame).startswith("agentflow."):
         frame, level = frame.f_back, level + 1
     return level
 

@@ -6,11 +6,31 @@ import functools
 import os
 import site
 import sys
+from types import FrameType
 from typing import Final
 
-__all__ = ["is_installed", "is_library", "is_library_module", "is_ours", "is_user_source", "is_users"]
+__all__ = [
+    "is_installed",
+    "is_library",
+    "is_library_module",
+    "is_ours",
+    "is_user_source",
+    "is_users",
+    "module_of",
+    "our_path",
+]
 
 _OURS: Final = os.path.join(os.path.dirname(os.path.dirname(__file__)), "")
+
+
+def module_of(frame: FrameType) -> str:
+    """Return the name of a frame's module."""
+    return str(frame.f_globals.get("__name__"))
+
+
+def our_path(*parts: str) -> str:
+    """Return a path inside agentflow's package."""
+    return os.path.join(_OURS, *parts)
 
 
 def is_ours(file: str) -> bool:

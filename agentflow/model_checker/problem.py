@@ -20,6 +20,7 @@ from agentflow._util.system.garbage import gc_paused
 from agentflow.check.properties import Property
 from agentflow.core.custom_nodes.system_model import ASYNCHRONOUS, SystemModel
 from agentflow.core.custom_nodes.topology import Topology
+from agentflow.errors.user_code import module_of
 from agentflow.ids import NodeId
 from agentflow.model_checker.off import Off
 
@@ -185,7 +186,7 @@ def user_location() -> str:
     """Return the innermost function and line on the stack outside agentflow and the standard library."""
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
-        module = str(frame.f_globals.get("__name__"))
+        module = module_of(frame)
         is_ours = module.startswith("agentflow.") and not module.startswith("agentflow.labs.")
         if not is_ours and module.partition(".")[0] not in sys.stdlib_module_names:
             return f"{frame.f_code.co_name} (line {frame.f_lineno})"

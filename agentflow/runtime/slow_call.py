@@ -20,7 +20,7 @@ from agentflow._util.numeric import seconds
 from agentflow._util.text import short_repr
 from agentflow.core.custom_nodes.context import Context
 from agentflow.errors.tracebacks import Place, places_of
-from agentflow.errors.user_code import is_library, is_ours
+from agentflow.errors.user_code import is_library, is_ours, module_of
 from agentflow.runtime.node_code import waits_in
 from agentflow.runtime.watchdog import variables_in
 
@@ -115,7 +115,7 @@ class SlowCall:
         before, self._clocks = self._clocks, (self._cpu(), monotonic())
         computed, passed = (now - then for now, then in zip(self._clocks, before, strict=True))
         self._samples += 1
-        if any(_module_of(frame).partition(".")[0] in _DEBUGGERS for frame in stack):
+        if any(module_of(frame).partition(".")[0] in _DEBUGGERS for frame in stack):
             self.own, self.wait, self._entered = [], "", {}
             return
         self.own = [frame for frame in stack if _is_users(frame, stack[0])]
@@ -168,10 +168,6 @@ def _event_of(function: object, args: Sequence[object]) -> str:
     return f"{getattr(function, '__qualname__', '')}({', '.join(parts)})"
 
 
-def _module_of(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__"))
-
-
 def _line_of(frame: FrameType) -> int:
     return frame.f_lineno or frame.f_code.co_firstlineno
 
@@ -183,8 +179,8 @@ def _is_users(frame: FrameType, callback: FrameType) -> bool:
 
 def _wait_of(frame: FrameType, variables: Mapping[str, Any]) -> str:
     """Return the name of the call in which a frame is blocked. `input` is exempt: a user may take any time."""
-    if (_module_of(frame), frame.f_code.co_name) in _BLOCKING:
-        return f"{_module_of(frame)}.{frame.f_code.co_qualname}"
+    if (module_of(frame), frame.f_code.co_name) in _BLOCKING:
+        return f"{module_of(frame)}.{frame.f_code.co_qualname}"
     call = waits_in(frame.f_code, frame.f_globals, variables).get(_line_of(frame), "")
     return "" if call == "input" else call
 

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from agentflow._util.suggestions import suggestion_table
 from agentflow.core.custom_nodes.context import Context
-from agentflow.errors.user_code import is_library, is_ours
+from agentflow.errors.user_code import is_library, is_ours, our_path
 
 __all__ = ["ErrorReport", "attach_report", "report_error"]
 
@@ -25,10 +25,10 @@ Keys: `error` (type and message), `traceback`, `doing` (the event that was being
 `line` (the user's line that raised).
 """
 
-_LABS: Final = "labs".join(__file__[: __file__.rindex("custom_nodes")].rsplit("core", 1))
+_LABS: Final = our_path("labs", "")
 """The directory of the library's algorithms and exercises, which are nodes like the user's."""
 
-_STUDENT_PROCESS: Final = f"{_LABS}exercises{_LABS[-1]}isolation{_LABS[-1]}student_"
+_STUDENT_PROCESS: Final = our_path("labs", "exercises", "isolation", "student_")
 """The modules in there that run a student's nodes."""
 
 

@@ -16,6 +16,7 @@ from types import CodeType, FrameType, ModuleType
 from typing import Any, Final
 
 from agentflow.check.shared_state import SHARING, SharedState, sharing_message
+from agentflow.errors.user_code import module_of
 from agentflow.execution.global_state import python_generator
 from agentflow.introspection.global_generators import global_generator
 from agentflow.model_checker.local_states import Action, Findings, LocalStates, Move
@@ -247,7 +248,7 @@ class Rerun:
 def _is_node_code(frame: FrameType | None) -> bool:
     """Return whether a call was made for a node's own code, and not for agentflow, logging or printing."""
     while frame is not None:
-        module = str(frame.f_globals.get("__name__"))
+        module = module_of(frame)
         package = module.partition(".")[0]
         if package in _IGNORED_PACKAGES or (package == "agentflow" and ".algorithms." not in module):
             return False

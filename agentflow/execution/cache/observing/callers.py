@@ -7,7 +7,7 @@ import sys
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.errors.user_code import is_users
+from agentflow.errors.user_code import is_users, module_of
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.memoized import MEMOIZED
 
@@ -18,7 +18,6 @@ __all__ = [
     "caller",
     "definition_of",
     "memo_name",
-    "module_of",
     "name_of_code",
 ]
 
@@ -97,11 +96,6 @@ def caller(skipped: int = 0) -> Caller:
             between.append(frame)
         frame = frame.f_back
     return Caller(between, user, False, memos)
-
-
-def module_of(frame: FrameType) -> str:
-    """Return the name of a frame's module."""
-    return str(frame.f_globals.get("__name__"))
 
 
 def definition_of(code: CodeType) -> Definition:

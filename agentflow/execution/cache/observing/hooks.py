@@ -14,7 +14,8 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, Protocol
 
-from agentflow.execution.cache.observing.callers import Caller, caller, module_of
+from agentflow.errors.user_code import module_of
+from agentflow.execution.cache.observing.callers import Caller, caller
 from agentflow.execution.cache.observing.catalogs import Catalogs
 from agentflow.execution.cache.observing.facts import Aspect, shown
 from agentflow.execution.cache.observing.file_log import FileLog, file_names

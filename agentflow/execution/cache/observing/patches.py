@@ -21,7 +21,7 @@ from typing import Any, Final, TypeAlias
 
 from agentflow._util.live_handles import USES_HANDLE
 from agentflow._util.patching import Patches
-from agentflow.errors.user_code import is_installed
+from agentflow.errors.user_code import is_installed, module_of
 from agentflow.execution.global_state.threads import follow_threads, inherited
 from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 
@@ -295,7 +295,7 @@ class Proxy:
             return call(*args, **kwargs)
         # A query may name a DataFrame of the calling frame, so it is made from a frame with the same variables.
         frame = sys._getframe(1)
-        while frame.f_back and str(frame.f_globals.get("__name__")).split(".")[0] == _READS_CALLERS_VARIABLES:
+        while frame.f_back and module_of(frame).split(".")[0] == _READS_CALLERS_VARIABLES:
             frame = frame.f_back
         code = _filled(_CALL_PLACEHOLDER, functools.partial(call, *args, **kwargs))
         return eval(code, frame.f_globals, dict(frame.f_locals))

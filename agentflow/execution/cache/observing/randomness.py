@@ -19,7 +19,8 @@ from collections.abc import Container, Iterable
 from typing import Any, Final
 
 from agentflow._util.patching import Patches
-from agentflow.execution.cache.observing.callers import Caller, caller, module_of
+from agentflow.errors.user_code import module_of
+from agentflow.execution.cache.observing.callers import Caller, caller
 from agentflow.execution.cache.observing.patches import listener
 from agentflow.execution.cache.observing.torch_draws import TorchDraws
 from agentflow.execution.global_state.numpy_generator import NUMPY, Router, follow_numpy, numpy_state
