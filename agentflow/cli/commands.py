@@ -37,7 +37,7 @@ _OPERATE = "Commands to operate a cluster"
 _BACK_UP = "Commands to back up and recover"
 _AUTOMATE = "Commands to automate jobs"
 
-_JSON = typer.Option("--json", help="Print one JSON object.")
+_JSON = typer.Option("--json", help="Print JSON.")
 _LOG_JSON = typer.Option(
     "--log-json", help="Log one JSON object per line, including the log records of tasks."
 )
