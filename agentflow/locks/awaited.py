@@ -9,10 +9,13 @@ from __future__ import annotations
 import asyncio.coroutines
 import functools
 import inspect
+import sys
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import Any, NoReturn, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
+
+from agentflow.errors.user_code import module_of
 
 __all__ = ["may_enter", "must_await"]
 
@@ -30,7 +33,10 @@ class _Awaited(Coroutine[Any, Any, T]):
         self._inner = inner
         self._name = name
 
-    def __bool__(self) -> NoReturn:
+    def __bool__(self) -> bool:
+        # Newer Pythons test a task's coroutine when they print the task, which must not close it.
+        if module_of(sys._getframe(1)) == "asyncio.base_tasks":
+            return True
         self._inner.close()
         raise TypeError(
             f"nothing was done: {self._name}(...) must be awaited. In code that is not async, "
