@@ -69,7 +69,10 @@ MOVED_AFTER_0_5: Final[dict[str, str]] = {
     "agentflow.simulation.reproduce": "agentflow.simulation.replaying.reproduce",
     "agentflow.simulation.script": "agentflow.simulation.replaying.script",
 }
-"""The moved modules that release 0.5 documented or could store. The keys of the cache still have their old names."""
+"""The moved modules that release 0.5 documented or could store. The keys of the cache still have their old names.
+
+If one of them moves again, update its value here, so that its keys stay the same, and add its second name to `MOVED`.
+"""
 
 MOVED: Final[dict[str, str | dict[str, str]]] = {
     **MOVED_AFTER_0_5,
