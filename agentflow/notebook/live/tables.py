@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final
 
 from agentflow._util.speed_changes import real_secs
-from agentflow._util.text import distinguished, local_time
+from agentflow._util.text import distinguished, local_time, plural
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.core.control.runs import StateCode
 from agentflow.core.leases import Holder
@@ -334,7 +334,7 @@ class RefusedScene(TableScene):
         found = [(each, node) for node, tallies in reading.cluster.refusals().items() for each in tallies]
         found.sort(key=lambda pair: -pair[0].time)
         now = time.time()
-        return f"{sum(each.count for each, _ in found):,} connections", [
+        return plural(sum(each.count for each, _ in found), "connection"), [
             (
                 *(short(node), each.reason, each.count, short(", ".join(each.peers)), each.address),
                 *(max(0, round(now - each.time)), short(each.detail)),

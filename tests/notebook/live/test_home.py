@@ -35,6 +35,12 @@ def shown(view):
     return json.loads(view.snapshot or b"{}")
 
 
+def test_one_refused_connection_is_counted_in_the_singular(cluster):
+    until(lambda: not cluster.frames.refused().empty)
+    reading = cluster.read(lambda: ClusterReading(cluster, Tail()))
+    assert TABLES["refused"](cluster).rows(reading)[0] == "1 connection"
+
+
 def test_a_click_kills_a_process_and_another_starts_it(cluster):
     view, said = cluster.watch(), []
     view.send = lambda content, buffers=None: said.append(content)
