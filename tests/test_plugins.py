@@ -174,3 +174,10 @@ def test_a_skipped_test_or_file_fails_only_a_run_with_no_skips(tmp_path):
     assert done.returncode == 1
     assert "tests/test_one.py::test: Skipped: no database" in done.stdout
     assert "tests/test_whole.py: Skipped: could not import 'not_installed'" in done.stdout
+
+
+def test_a_library_that_is_imported_during_collection_finds_the_garbage_collector_enabled(tmp_path):
+    source = (
+        "import gc\nwas_enabled = gc.isenabled()\ndef test(): assert was_enabled and gc.get_threshold()[0]"
+    )
+    assert passed(run_suites(tmp_path, {"test_one.py": source})) == ["test_one.py::test"]

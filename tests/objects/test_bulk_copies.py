@@ -237,7 +237,7 @@ def test_a_pause_of_the_collector_that_overlaps_the_end_of_another_leaves_it_ena
     first = gc_paused()
     first.__enter__()
     with monkeypatch.context() as patch:
-        patch.setattr(gc, "isenabled", lambda: bool(first.__exit__(None, None, None)))
+        patch.setattr(gc, "get_threshold", lambda: first.__exit__(None, None, None) or (0, 10, 10))
         with gc_paused():
             pass
-    assert gc.isenabled()
+    assert gc.get_threshold()[0]

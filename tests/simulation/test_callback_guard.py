@@ -396,7 +396,7 @@ while time.process_time() < end:
     callback_guard.CallbackGuard().call(work, ())
 while callback_guard.WATCHDOG._is_running:
     time.sleep(0.01)
-print(gc.isenabled())
+print(gc.isenabled() and gc.get_threshold()[0] == 1)
 """
 
 

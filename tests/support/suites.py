@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
+from agentflow._util.system.garbage import gc_paused
+
 ROOT = Path(__file__).resolve().parents[2]
 TESTS = ROOT / "tests"
 
@@ -305,11 +307,8 @@ def rare_collections(request):
 @pytest.hookimpl(wrapper=True)
 def pytest_collection():
     """Collect no garbage while the tests are imported. There is little, and looking for it takes a quarter of the time."""
-    gc.disable()
-    try:
+    with gc_paused():
         return (yield)
-    finally:
-        gc.enable()
 
 
 def pytest_collection_modifyitems(config, items):

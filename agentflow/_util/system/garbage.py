@@ -51,23 +51,25 @@ class CyclicGarbage:
 
 @contextmanager
 def gc_paused() -> Iterator[None]:
-    """Disable automatic garbage collection in a block, then restore the previous setting.
+    """Pause automatic garbage collection in a block, by a threshold of zero.
+
+    `gc.disable` could outlast the block: `dask.array` remembers that setting at its import, and restores it after each slice.
 
     Examples
     --------
     >>> with gc_paused():
-    ...     gc.isenabled()
-    False
+    ...     gc.get_threshold()[0]
+    0
     """
-    was_enabled = gc.isenabled()
+    threshold = gc.get_threshold()[0]
     try:
         # Without this test, another thread's pause could end just before this line, and ours never would.
-        if was_enabled:
-            gc.disable()
+        if threshold:
+            gc.set_threshold(0)
         yield
     finally:
-        if was_enabled:
-            gc.enable()
+        if threshold:
+            gc.set_threshold(threshold)
 
 
 class CollectionWatcher:

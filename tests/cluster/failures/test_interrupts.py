@@ -197,5 +197,6 @@ def test_the_cluster_works_after_an_interrupt_at_any_place(cluster, scenario, mo
             was_interrupted = interrupt_at_a_new_place(call, seen)
         assert cluster.submit(abs, -2).result(timeout=SOON) == 2
         assert gc.isenabled()
+        until(lambda: gc.get_threshold()[0])  # another thread may be in a pause
     assert len(seen) > 20
     assert ignored <= {KeyboardInterrupt}, "Python drops an interrupt that comes during a finalizer"

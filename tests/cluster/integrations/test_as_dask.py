@@ -176,3 +176,19 @@ def test_without_dask_the_error_names_the_extra():
     code = "import sys, agentflow; sys.modules['dask'] = None; agentflow.Simulation().as_dask()"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
     assert "the extra 'dask', needs the package 'dask': pip install" in done.stderr
+
+
+SLICES_AN_ARGUMENT = """
+import gc, agentflow as af, dask.array as da, numpy as np
+
+def head(array):
+    return array[:3].size, gc.isenabled()
+
+with af.Cluster(masters=1, workers=1, executor="processes") as cluster:
+    print(cluster.submit(head, da.from_array(np.arange(20_000), chunks=2000)).result())
+"""
+
+
+def test_a_worker_that_imports_dask_while_it_loads_a_large_argument_keeps_collecting_garbage():
+    output = subprocess.check_output([sys.executable, "-c", SLICES_AN_ARGUMENT], text=True, timeout=2 * SOON)
+    assert output == "(3, True)\n"
