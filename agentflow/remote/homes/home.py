@@ -27,8 +27,8 @@ from agentflow.remote.homes import node_lock
 
 __all__ = ["CLIENT_FILE", "VALUE_FILES", "Home", "HomeSettings", "NodeFile", "WorkerSettings"]
 
-FORMAT: Final = 7
-"""The format of `cluster.json` and of the folder. Formats 1 to 6 have older disks, and no dedicated workers."""
+FORMAT: Final = 8
+"""The format of `cluster.json` and of the folder. Formats 1 to 7 have older disks, and 1 to 6 no dedicated workers."""
 
 
 CLIENT_FILE: Final = f"user.{HEX_DIGIT * 8}"

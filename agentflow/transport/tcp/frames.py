@@ -36,7 +36,7 @@ __all__ = [
 HEAD: Final = 4
 """The size of the length prefix."""
 
-PROTOCOL: Final = 7
+PROTOCOL: Final = 8
 """The version of this protocol; both ends must have the same.
 
 It also covers the algorithm by which tasks are placed. Masters and clients derive placements from the log, and would

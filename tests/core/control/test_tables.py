@@ -25,7 +25,7 @@ from agentflow.core.control.commands import (
     WorkerLost,
 )
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.rules import Rules
+from agentflow.core.control.rules import RULES, Rules
 from agentflow.core.control.snapshot import load, save
 from agentflow.core.control.tables import Tables
 from agentflow.core.control.task_life import finish_attempt
@@ -134,6 +134,9 @@ def test_a_batch_leaves_the_plane_as_one_completion_after_the_other_would(data):
 
 
 class ReportByReport(OneByOneTables):
+    def assign_batch(self, first, tasks, lane, worker):
+        super().assign_batch(first, list(tasks), lane, worker)
+
     def complete_range(self, worker, completed, numbers):
         return False
 
@@ -181,7 +184,9 @@ def row_by_row(plane):
     return image
 
 
-def test_the_items_of_maps_leave_the_plane_as_any_other_tasks_would():
+@pytest.mark.parametrize("range_tasks", [0, 3, 20])
+def test_the_items_of_maps_leave_the_plane_as_any_other_tasks_would(range_tasks):
+    """The second plane is restored from its snapshot after each entry, and the third handles tasks one by one."""
     in_ranges = 0
     for seed in range(30):
         rng, planes = random.Random(seed), [Plane(), Plane(), Plane(ReportByReport())]
@@ -194,7 +199,13 @@ def test_the_items_of_maps_leave_the_plane_as_any_other_tasks_would():
                 resources=rng.choice([(), (), (("cpu", 0.5),)]),
             )
             run = SubmitRun(
-                "", "map", ids, ((),) * len(ids), (options,), budget=rng.choice([-1, 900, 1 << 30])
+                "",
+                "map",
+                ids,
+                ((),) * len(ids),
+                (options,),
+                budget=rng.choice([-1, 900, 1 << 30]),
+                rules=Rules(range_tasks=range_tasks),
             )
             ops.append(ClientOp("c", number, 1, run))
         for at in range(20):
@@ -259,3 +270,24 @@ def test_a_batch_that_is_cut_short_keeps_its_ranges_unless_its_priorities_differ
         assert next(iter(plane.live.values())).task == task
     else:
         assert [len(lane.tasks) for lane in plane.queue.lanes()] == [3]
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_the_long_batches_after_a_cut_are_ranges(is_restored):
+    plane, ids = Plane(), tuple(map(str, range(8000)))
+    run = SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(),), rules=RULES)
+    plane.apply(Batch(0.0, (RegisterWorker("w", 1, slots=2, takes_batches=True), ClientOp("c", 1, 1, run))))
+    cuts = 0
+    while plane.live:
+        worker = plane.workers["w"]
+        first = min(worker.running)
+        count, returned = worker.batches.get(first, 1), []
+        if count > 500 and cuts < 2:
+            returned = [Completion(first + at, Settlement.RETURNED, 0.0, 0.0) for at in range(400, count)]
+            count, cuts = 400, cuts + 1
+            if is_restored:
+                plane = load(save(plane))
+        ends = CompletedRange.of(first, *[[0] * count] * 4), *returned
+        plane.apply(Batch(0.0, (Report.of("w", 1, ends),)))
+        assert len(plane.take_effects()[0]) < RULES.range_tasks
+    assert (cuts, plane.runs["run-1"].done) == (2, True)
