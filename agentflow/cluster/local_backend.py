@@ -300,7 +300,7 @@ class LocalBackend(RealtimeBackend):
         def is_on_workers() -> bool:
             machines = map(self._deployment.host.machine, self._deployment.worker_specs)
             workers = [machine for machine in machines if isinstance(machine, Worker)]
-            return any(order.run == run for worker in workers for order in worker.running.values())
+            return any(order.run == run for worker in workers for order in worker.running.stored_values())
 
         # The cancellation may reach the workers after its reply has reached this client.
         self.wait(None, lambda: not self.read(is_on_workers), 2.0)

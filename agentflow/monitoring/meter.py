@@ -197,7 +197,7 @@ def _registered(plane: Plane) -> Iterator[Sample]:
 def _worker_samples(worker: Worker, unstarted: Collection[AttemptId]) -> Iterator[Sample]:
     """Yield whether a worker is registered, and how many attempts it is running."""
     yield Sample("worker_registered", (worker.id,), float(worker.leader is not None))
-    works = {order.batch or order.attempt for order in worker.running.values()}
+    works = {order.batch or order.attempt for order in worker.running.stored_values()}
     yield Sample("attempts_running", (worker.id,), len(works.difference(unstarted)))
 
 

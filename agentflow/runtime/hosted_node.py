@@ -14,9 +14,10 @@ from heapq import heappop, heappush
 from typing import Any
 
 from agentflow._util.system.forks import free_in_children
+from agentflow.core.control.ranges import RangeMap
 from agentflow.core.machine import Machine, Send
 from agentflow.errors import Closed, NoSuchNode, PeerDown
-from agentflow.ids import AttemptId, NodeId
+from agentflow.ids import NodeId
 from agentflow.runtime.ports import Disk, Factory
 
 __all__ = ["HostedNode", "PendingRequests", "TimerHeap", "down", "no_such_node"]
@@ -80,7 +81,7 @@ class HostedNode:
         self.inbox: list[Any] = []
         self.held: deque[tuple[Send, int]] = deque()
         self.durable = -1
-        self.running: dict[AttemptId, None] = {}
+        self.running: RangeMap[None] = RangeMap()
 
     @property
     def state(self) -> str:

@@ -12,6 +12,7 @@ import traceback
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
+from itertools import chain
 from typing import Any, ClassVar, Protocol
 
 import msgspec
@@ -223,13 +224,17 @@ class Performer:
     # --- work -----------------------------------------------------------------------------------------
 
     def _execute(self, node: HostedNode, effect: Execute, cause: int, now: float) -> None:
-        attempts = (*[attempt for attempt, _ in effect.works], *effect.along)
-        self._host.trace.append(now, node.id, "execute", cause, payload=attempts)
+        firsts = [attempt for attempt, _ in effect.works]
+        self._host.trace.append(now, node.id, "execute", cause, payload=tuple(chain(firsts, *effect.along)))
         launcher, node_id, incarnation, running = self._host.launcher, node.id, node.incarnation, node.running
         if launcher is None:
             self.fail(node, Refused(f"{node_id} executes but the host has no launcher; give it one"), cause)
             return
-        running.update(dict.fromkeys(attempts))
+        for attempts in (firsts, *effect.along):
+            if type(attempts) is range:
+                running.ranges[attempts] = None
+            else:
+                running.singles.update(dict.fromkeys(attempts))
         # A partial instead of a closure, so that in a deep copy of the host it reports to the copy.
         done = functools.partial(self._host.finished, node_id, incarnation)
         for attempt, work in effect.works:

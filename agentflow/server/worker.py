@@ -182,7 +182,7 @@ class WorkerProcess(NodeProcess):
             report,
             worker=WorkerReport(
                 running=tuple(
-                    {each.batch or each.attempt: each for each in machine.running.values()}.values()
+                    {each.batch or each.attempt: each for each in machine.running.stored_values()}.values()
                 ),
                 asking=activity.asking,
                 overdue=activity.overdue,

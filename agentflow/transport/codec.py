@@ -17,7 +17,7 @@ from agentflow.core.nodes import messages
 from agentflow.core.raft.messages import Message
 from agentflow.errors import Refused
 
-VERSION: Final = 2
+VERSION: Final = 3
 
 PLAIN: Final = 0
 """The type byte of plain data: dictionaries, lists, numbers, strings."""

@@ -5,6 +5,7 @@ import math
 
 import pytest
 
+from agentflow.core.control.commands import CompletedRange
 from agentflow.core.machine import (
     Abandon,
     Answer,
@@ -448,6 +449,30 @@ def test_ends_that_come_together_are_one_event_a_node(kit):
     assert stage.seen("b")[-1] == Finished(((4, "4 is done"),))
     assert [record.payload for record in kit.kinds(stage.host, "execute")] == [(1, 2, 3), (4,)]
     assert [record.payload for record in kit.kinds(stage.host, "finish")] == [(2, 1), (4,), (3,)]
+
+
+def test_each_attempt_of_a_range_is_traced_and_abandoned_unless_it_has_ended(kit):
+    abandoned = []
+
+    def react(machine, event, now):
+        if isinstance(event, Local):
+            machine.effects.append(Execute(((1, "work"),), (range(2, 6),)))
+
+    class ThreeOfFive:
+        def launch(self, node_id, incarnation, attempt, work, end):
+            end([(1, CompletedRange.of(1, *[[0] * 3] * 4))])
+
+        def abandon(self, node_id, incarnation, attempt):
+            abandoned.append(attempt)
+
+    stage = Stage(kit, react)
+    stage.host.launcher = ThreeOfFive()
+    stage.host.ask("a", None, lambda *_: None)
+    stage.driver.run_for(0)
+    stage.host.crash("a")
+    assert [record.payload for record in kit.kinds(stage.host, "execute")] == [(1, 2, 3, 4, 5)]
+    assert [record.payload for record in kit.kinds(stage.host, "finish")] == [(1, 2, 3)]
+    assert abandoned == [4, 5]
 
 
 def test_a_launcher_that_takes_no_more_fails_the_attempt_not_the_node(kit, caplog):

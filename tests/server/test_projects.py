@@ -44,6 +44,9 @@ def talk(stop):
     print({name!r})
     meet(stop + {name!r}, stop)
 
+def label(number):
+    return {name!r} + str(number)
+
 def pids():
     return os.getpid(), os.getppid()
 
@@ -152,6 +155,20 @@ def test_a_call_that_holds_the_gil_of_a_guest_process_times_out(projects, tmp_pa
         assert "TimedOut" in guest(f"result(call('freeze', {str(pipe)!r}, timeout=0.1, group='default'))")
     finally:
         os.close(os.open(pipe, os.O_RDWR))
+        stop.touch()
+    assert ann(f"result({busy!r}).whose()") == "ann"
+
+
+def test_a_guest_process_runs_the_batches_of_a_map_with_a_timeout(projects, tmp_path):
+    _, ann, bob = projects
+    stop = tmp_path / "stop"
+    busy = ann(f"call('meet', {str(tmp_path / 'began')!r}, {str(stop)!r}, group='default')")
+    until((tmp_path / "began").exists)
+    labels = "cluster.map(__import__('utils').label, range(1500), timeout=60, group='default').result()"
+    try:
+        for project, name in ((ann, "ann"), (bob, "bob")):  # one of them is a guest
+            assert project(labels) == [f"{name}{number}" for number in range(1500)]
+    finally:
         stop.touch()
     assert ann(f"result({busy!r}).whose()") == "ann"
 

@@ -1,8 +1,19 @@
 """What a leader proposes for the messages of its workers."""
 
-from agentflow.core.control.commands import Batch, Completion, RegisterWorker, Report, Settlement
+from agentflow.core.control.commands import (
+    Batch,
+    ClientOp,
+    Completion,
+    RegisterWorker,
+    Report,
+    Settlement,
+    SubmitRun,
+    TaskOptions,
+)
 from agentflow.core.control.plane import Plane
+from agentflow.core.machine import Send
 from agentflow.core.nodes.leadership import Leadership
+from agentflow.core.nodes.messages import Pulse
 
 
 def test_a_large_report_is_not_proposed_again_while_it_is_being_committed():
@@ -17,3 +28,25 @@ def test_a_large_report_is_not_proposed_again_while_it_is_being_committed():
     assert [report(100), report(100), report(130)] == [[100], [100], [100, 30]]
     lead.acknowledge(Batch(0.0, (ops[0],)), [])
     assert report(130) == [100, 30, 100], "the acknowledgement may be lost, and must then be repeated"
+
+
+def test_a_heartbeat_with_ranges_stops_what_is_unwanted_and_draws_what_is_missing():
+    plane, lead, ids = Plane(), Leadership(1), tuple(map(str, range(500)))
+    run = SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(),))
+    plane.apply(Batch(0.0, (RegisterWorker("w", 1, slots=1, takes_batches=True), ClientOp("c", 1, 1, run))))
+    while not plane.live.ranges:
+        ends = tuple(Completion(each, Settlement.COMPLETED, 0.0, 0.0) for each in plane.live)
+        plane.apply(Batch(0.0, (Report("w", 1, ends),)))
+    plane.take_effects()
+    first, count = min(plane.live), len(plane.live)
+
+    def started_and_stopped(attempts, *ranges):
+        effects = []
+        lead.receive(plane, "w", Pulse(1, attempts, ranges=ranges), [], effects, now=0.0, sent_before=0.0)
+        lead.dispatch(plane, 0.0, effects)
+        orders = [each.message for each in effects if type(each) is Send][-1]
+        return [(each.attempt, 1 + len(each.more)) for each in orders.start], orders.stop
+
+    assert started_and_stopped((first + 20,), (first + 21, count - 21), (first, 20)) == ([], ())
+    assert started_and_stopped((), (first - 1, count + 2)) == ([], (first - 1, first + count))
+    assert started_and_stopped(()) == ([(first, count)], ())

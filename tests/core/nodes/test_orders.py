@@ -16,6 +16,7 @@ from agentflow.core.control.rules import RULES
 from agentflow.core.machine import Send
 from agentflow.core.nodes.leadership import Leadership
 from agentflow.core.nodes.messages import Pulse
+from agentflow.core.nodes.order_range import unpacked
 from agentflow.core.nodes.orders import orders_for
 
 
@@ -48,7 +49,7 @@ def test_one_order_for_many_items_unpacks_to_the_orders_of_each():
     while some := plane.take_effects()[0]:
         starts = [each for start in some for each in start.unpacked()]
         short = orders_for(some, some[0].attempt)
-        assert [each for order in short for each in order.unpacked()] == orders_for(starts, some[0].attempt)
+        assert list(unpacked(short)) == orders_for(starts, some[0].attempt)
         packed += len(short[0].more)
         ends = [Completion(each.attempt, Settlement(30 < each.attempt < 60), 1.0, 1.0) for each in starts]
         plane.apply(Batch(2.0, (Report("w", 1, tuple(ends)),)))
