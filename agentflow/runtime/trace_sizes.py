@@ -26,7 +26,7 @@ def payload_bytes(records: Iterable[Record]) -> int:
 def _of_ask(ask: Ask) -> int:
     command = ask.command
     if type(command) is SubmitRun:
-        return 100 * len(command.ids) + 16 * sum(map(len, command.dependencies))
+        return 100 * len(command.dependencies) + 16 * sum(map(len, filter(None, command.dependencies)))
     if isinstance(command, KeySet | KeyCas) and isinstance(command.value, str | bytes):
         return len(command.value)
     return 0

@@ -411,7 +411,7 @@ class RunManager:
             command = msgspec.structs.replace(command, level=level)
         if tick is not None:
             command = msgspec.structs.replace(command, tick=tick)
-        check_readable(command)
+        check_readable(command.packed())
         return command
 
     def _are_calls_stale(self, key: str) -> bool:

@@ -240,7 +240,8 @@ class Client:
         self._schedule_retry(pending, now + self.retry)
         while self._floor not in self._pending:
             self._floor += 1
-        ask = Ask(number, self._floor, pending.command, pending.follow, sending)
+        command = pending.command.packed() if type(pending.command) is SubmitRun else pending.command
+        ask = Ask(number, self._floor, command, pending.follow, sending)
         if pending.is_small:
             self._small.setdefault(self.leader, []).append(ask)
         else:

@@ -28,6 +28,7 @@ from agentflow._util.short_tracebacks import errors_end_at_caller
 from agentflow._util.suggestions import SuggestsNames
 from agentflow._util.system.garbage import gc_paused
 from agentflow._util.views import Viewable
+from agentflow.core.control.ranges import numbered_ids
 from agentflow.core.origin import Origin
 from agentflow.core.scheduling.argument_search import ATOMS, ArgumentSearch
 from agentflow.core.scheduling.call_columns import CallColumns
@@ -825,7 +826,7 @@ class Workflow(Viewable, SuggestsNames):
             shared = msgspec.structs.replace(shared, fn=inner, is_async=inspect_function(inner).is_async)
         rows = CallColumns(shared, columns, rows.names, len(rows))
         stem = self._free_id(fn, options)
-        ids = tuple([f"{stem}[{i}]" for i in range(len(rows))])
+        ids = numbered_ids(stem, len(rows))
         if not ids:
             options.node(stem, common)
         if self._nodes and not self._nodes.keys().isdisjoint(ids):

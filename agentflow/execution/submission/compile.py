@@ -552,6 +552,7 @@ def compile_flow(
     passes_values = any(parts.dependencies) and any(
         call is not None and call.has_handles for call in table.calls
     )
+    is_one_map = type(calls_in(flow)) is CallColumns and len(parts.ends) == len(parts.ids)
     submission = SubmitRun(
         key=key,
         name=flow.name,
@@ -572,6 +573,7 @@ def compile_flow(
         function_names=parts.function_names,
         rules=RULES,
         uncached=parts.uncached,
+        stem=parts.ids[0].removesuffix("[0]") if is_one_map else "",
     )
     return submission, table
 

@@ -1,10 +1,16 @@
-"""A `RangeMap` answers as a dict would."""
+"""Ranges of attempts and of tasks answer as their single members would."""
 
 import random
 
 import pytest
+from msgspec.structs import replace
 
-from agentflow.core.control.ranges import RangeMap
+import agentflow as af
+from agentflow.core.control.commands import Batch, ClientOp, decode, encode
+from agentflow.core.control.plane import Plane
+from agentflow.core.control.ranges import RangeMap, numbered_ids
+from agentflow.core.control.snapshot import save
+from agentflow.execution.submission.compile import compile_flow
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -41,3 +47,29 @@ def test_scattered_removals_leave_one_range_to_search():
         del attempts[each]
         attempts.discard(range(each + 80, each + 90))
     assert (len(attempts), len(attempts.ranges)) == (10_000 - 90 * 11, 1)
+
+
+@pytest.mark.parametrize("count", [0, 1, 99, 100, 101, 200, 10_001])
+def test_items_are_numbered_from_zero(count):
+    assert numbered_ids("f", count) == tuple(f"f[{at}]" for at in range(count))
+
+
+@pytest.mark.parametrize("keep", [None, False, True])
+@pytest.mark.parametrize("shape", ["one map", "ordered items", "further task"])
+def test_a_packed_submission_starts_the_same_run(shape, keep):
+    flow = af.Workflow()
+    items = flow.map(abs, range(500), retries=1)
+    if shape == "ordered items":
+        items[0] >> items[1]
+    elif shape == "further task":
+        flow.add(abs, 1)
+    command, _ = compile_flow(flow, key="k", payload="k", keep=keep)
+    entries = [
+        encode(Batch(0.0, (ClientOp("c", 1, 1, each),)))
+        for each in (command.packed(), replace(command, stem=""))
+    ]
+    planes = Plane(), Plane()
+    for plane, entry in zip(planes, entries, strict=True):
+        plane.apply(decode(entry))
+    assert save(planes[0]) == save(planes[1])
+    assert (len(entries[0]) < 1000) == (shape == "one map")
