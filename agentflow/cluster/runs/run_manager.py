@@ -54,6 +54,7 @@ from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.tasks import TaskPriority
+from agentflow.core.scheduling.workflow import nodes_in, settings_in
 from agentflow.errors import (
     AgentflowError,
     InvalidConfig,
@@ -540,8 +541,10 @@ class RunManager:
     def task_names(self, run_id: RunId) -> Mapping[TaskId, str]:
         """Return the names of those tasks of a run whose names differ from their ids."""
         run = self.registry.progress(run_id)
-        nodes = () if run is None else (node for _, node in run.flow.parts()[2])
-        return {node.id: node.name for node in nodes if node.name != node.id}
+        if run is None or all(node.name == node.id for node in nodes_in(run.flow)):
+            return {}
+        ids = list(run.flow)
+        return {ids[at]: node.name for at, node in settings_in(run.flow).items() if node.name != node.id}
 
     # --- Changing runs --------------------------------------------------------------------------------------
 

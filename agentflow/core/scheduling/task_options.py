@@ -60,6 +60,10 @@ _OF_GRAPH: Final = frozenset({"id", "after"})
 """Options that determine a task's place in the graph rather than how it runs."""
 
 
+SHARED = "<each item>"
+"""The id and the default name of a node that the items of a map share. Stored workflows contain it."""
+
+
 class GivenOptions:
     """The keywords of a call to `Workflow.add` or `Workflow.map`, split into options and function arguments.
 
@@ -117,18 +121,13 @@ class GivenOptions:
     def entries(
         self, tasks: Sequence[TaskId], dependencies: tuple[TaskId, ...]
     ) -> list[TaskNode | tuple[TaskId, ...]]:
-        """Return the `entry` of each of these tasks, of which there is at least one. The options are validated once."""
-        first = self.entry(tasks[0], dependencies)
-        if isinstance(first, tuple):
-            return [first] * len(tasks)
-        nodes: list[TaskNode | tuple[TaskId, ...]] = []
-        name = first.name if self.given.get("name") else ""
-        for task in tasks:
-            node = copy.copy(first)
-            node.id, node.name = task, name or task
-            node.resources, node.requires, node.metadata = first.resources.copy(), first.requires.copy(), {}
-            nodes.append(node)
-        return nodes
+        """Return the `entry` of each item of a map, of which there is at least one. The options are validated once."""
+        shared = self.entry(tasks[0], dependencies)
+        if isinstance(shared, TaskNode):
+            shared.id, shared.name = SHARED, shared.name if self.given.get("name") else SHARED
+            if shared.task_seed is not None:  # seeds are collected by the ids of the nodes
+                return [_own_copy(shared, task) for task in tasks]
+        return [shared] * len(tasks)
 
     def node(self, task: TaskId, dependencies: tuple[TaskId, ...]) -> TaskNode:
         """Create a `TaskNode` with these options."""
@@ -153,6 +152,13 @@ class GivenOptions:
             raise InvalidConfig(with_alias(error, word), **vars(error)) from None
 
 
+def _own_copy(shared: TaskNode, task: TaskId) -> TaskNode:
+    node = copy.copy(shared)
+    node.id, node.name = task, task if shared.name == SHARED else shared.name
+    node.resources, node.requires, node.metadata = shared.resources.copy(), shared.requires.copy(), {}
+    return node
+
+
 def _goes_to(fn: Any, word: str, kwargs: Any) -> bool:
     """Return whether a yielding option is an argument of the function, which `kwargs=` does not already give it."""
     return fn is not None and not (isinstance(kwargs, Mapping) and word in kwargs) and takes_keyword(fn, word)
@@ -162,7 +168,8 @@ class Tasks(Mapping[TaskId, TaskNode]):
     """A workflow's tasks by id, in order of submission.
 
     A task with default settings is stored as a tuple of dependencies and becomes a `TaskNode` on first
-    access, so a graph of a million such tasks does not need a million nodes.
+    access, so a graph of a million such tasks does not need a million nodes. Likewise, the items of a map
+    share one node until they are accessed.
     """
 
     __slots__ = ("_nodes", "_search", "_settle")
@@ -183,6 +190,8 @@ class Tasks(Mapping[TaskId, TaskNode]):
         node = self._nodes[task]
         if isinstance(node, tuple):
             node = self._nodes[task] = TaskNode(task, dependencies=node)
+        elif node.id == SHARED != task:
+            node = self._nodes[task] = _own_copy(node, task)
         return node
 
     def __iter__(self) -> Iterator[TaskId]:

@@ -17,7 +17,8 @@ import inspect
 import sys
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Mapping
 from datetime import timedelta
-from itertools import chain
+from itertools import chain, islice
+from operator import countOf
 from types import FunctionType, MappingProxyType
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
@@ -515,9 +516,9 @@ class Workflow(Viewable, SuggestsNames):
     def parts(self) -> tuple[list[TaskId], list[tuple[TaskId, ...]], Iterator[tuple[int, TaskNode]]]:
         """Return the task ids, their dependencies, and the position and node of each task that is stored as a node."""
         self._refresh_dependencies()
-        entries = self._nodes.values() if self._has_nodes() else ()
-        nodes = ((at, node) for at, node in enumerate(entries) if isinstance(node, TaskNode))
-        return list(self._nodes), self._dependencies(), nodes
+        ids, entries = list(self._nodes), enumerate(self._nodes.values())
+        nodes = ((at, self.tasks[ids[at]]) for at, node in entries if type(node) is not tuple)
+        return ids, self._dependencies(), nodes
 
     def ends(self) -> list[TaskId | MapHandle]:
         """Return the tasks that no other task depends on. A map with no dependents is listed once, as its handle.
@@ -772,11 +773,17 @@ class Workflow(Viewable, SuggestsNames):
 
     # --- checking and storing tasks -------------------------------------------------------------------------
 
-    def _has_nodes(self) -> bool:
-        return not {tuple}.issuperset(map(type, self._nodes.values()))
+    def _has_one_entry(self) -> bool:
+        """Return whether all tasks have the same dependencies and settings, as the items of a map do."""
+        entries = self._nodes.values()
+        return self._unlisted is not None and countOf(entries, next(iter(entries))) == len(entries)
 
     def _dependencies(self) -> list[tuple[TaskId, ...]]:
-        return [node if isinstance(node, tuple) else node.dependencies for node in self._nodes.values()]
+        entries: Iterable[TaskNode | tuple[TaskId, ...]] = self._nodes.values()
+        repeats = 1
+        if self._has_one_entry():
+            entries, repeats = islice(entries, 1), len(self)
+        return [node if isinstance(node, tuple) else node.dependencies for node in entries] * repeats
 
     def _put_all(self, tasks: Iterable[TaskSpec]) -> None:
         nodes = self._nodes
@@ -1087,8 +1094,15 @@ def calls_in(flow: Workflow) -> Collection[Call]:
 
 
 def nodes_in(flow: Workflow) -> list[TaskNode]:
-    """List the tasks that are stored as nodes. All others have the default settings."""
-    return [each for each in flow._nodes.values() if isinstance(each, TaskNode)] if flow._has_nodes() else []
+    """List the stored nodes, among which the items of a map may share one. All other tasks have the default settings."""
+    entries = islice(flow._nodes.values(), 1 if flow._has_one_entry() else None)
+    return [each for each in entries if isinstance(each, TaskNode)]
+
+
+def settings_in(flow: Workflow) -> dict[int, TaskNode]:
+    """Return the same nodes by the positions of their tasks. They must not be modified."""
+    entries = flow._nodes.values() if nodes_in(flow) else ()
+    return {at: node for at, node in enumerate(entries) if isinstance(node, TaskNode)}
 
 
 def has_uniform_arguments(flow: Workflow) -> bool:

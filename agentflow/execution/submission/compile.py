@@ -15,6 +15,7 @@ import math
 import operator
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -31,7 +32,7 @@ from agentflow.core.scheduling.handles import HasOutput, find_handles, item_ids
 from agentflow.core.scheduling.memory_order import memory_order
 from agentflow.core.scheduling.task_options import ids_of, name_of
 from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
-from agentflow.core.scheduling.workflow import calls_in, waits_for_whole_source
+from agentflow.core.scheduling.workflow import calls_in, settings_in, waits_for_whole_source
 from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
 from agentflow.execution.cache.keys import RunKeys
 from agentflow.execution.cache.observing.hints import Hints
@@ -396,10 +397,10 @@ def _tasks_of(
     flow: Workflow,
 ) -> tuple[list[TaskId], list[tuple[TaskId, ...]], Sequence[Call | None], dict[int, TaskNode]]:
     """Return the ids, dependencies and calls of a valid workflow's tasks, and by position the nodes with settings."""
-    names, waits, others = flow.parts()
+    names, waits, _ = flow.parts()
     if any(waits):
         link(names, waits)
-    with_settings = dict(others)
+    with_settings = settings_in(flow)
     if type(columns := calls_in(flow)) is CallColumns:
         return names, waits, columns, with_settings
     if not flow.expansions:
@@ -445,7 +446,7 @@ def split_workflow(flow: Workflow) -> tuple[Parts, CallTable]:
     ends: dict[TaskId, TaskId | list[TaskId]] = {
         task_id_of(end): list(item_ids(end)) if isinstance(end, MapHandle) else end for end in flow.ends()
     }
-    last = [each for end in ends.values() for each in (end if isinstance(end, list) else [end])]
+    last = list(chain.from_iterable(end if isinstance(end, list) else [end] for end in ends.values()))
     functions = function_numbers(calls)
     parts = Parts(
         ids=tuple(ids),
@@ -617,9 +618,8 @@ def _kept(
     """Return the positions of the results that are always retained, and the budget in bytes for the others."""
     if keep is None:
         # The chunks of a final map are results to the user, although one more task joins them.
-        joins = [
-            end for end in parts.ends if parts.dependencies[end] and parts.ids[end].endswith(JOINED_SUFFIX)
-        ]
+        ends = parts.ends if any(parts.dependencies) else ()
+        joins = [end for end in ends if parts.dependencies[end] and parts.ids[end].endswith(JOINED_SUFFIX)]
         chunks = tuple(each for end in joins for each in parts.dependencies[end])
         return parts.ends + chunks, max(1, int(min(ALLOWANCE_BYTES, ALLOWANCE_SHARE * memory_bytes)))
     if isinstance(keep, bool):
@@ -663,6 +663,8 @@ def _share(
     """
     if not nodes:
         return (_PLAIN,), ()
+    if type(calls) is CallColumns and operator.countOf(nodes.values(), nodes.get(0)) == len(calls):
+        return (options_of(nodes[0], calls[0]),), ()
     seen: dict[TaskOptions, int] = {}
     option_of: list[int] = []
     settings, fn, number = None, None, 0
