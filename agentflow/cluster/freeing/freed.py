@@ -109,9 +109,8 @@ def stored_attempts(state: RunState) -> set[AttemptId]:
     if state.needed and state.reopened:  # a retry may have replaced a freed value
         freed |= made.difference(state.value)
     may_be_outdated = set(state.value) - {-1} if freed and state.budget else set()
-    return made.union(
-        id_of(state.id, each) for each in freed | may_be_outdated for id_of in (restored_id, lent_id)
-    )
+    made.update(id_of(state.id, each) for each in freed | may_be_outdated for id_of in (restored_id, lent_id))
+    return made
 
 
 def with_restored(order: Order, restored: Collection[AttemptId]) -> Order:

@@ -503,7 +503,8 @@ class Retention:
     def _attempts_of(self, run_id: RunId) -> set[AttemptId]:
         state = self._tables.get(run_id)
         own = set() if state is None else stored_attempts(state)
-        return own.union(self._cached.get(run_id, ((), 0))[0])
+        own.update(self._cached.get(run_id, ((), 0))[0])
+        return own
 
     def _values_size(self, state: RunState) -> int:
         if state.id in self._freed:  # it was attached and dropped again
@@ -523,7 +524,8 @@ class Retention:
         taken = {attempt for attempt in self._borrowers.keys() & own if self._borrowers[attempt]}
         self._orphans |= taken  # first, or `is_freed` on another thread would report them
         self._freed[run_id] = max(filter(FIRST_RESTORED.__gt__, own), default=-1)
-        self._delete(own - taken)
+        own -= taken
+        self._delete(own)
         self._return_taken_values(run)
         if (state := self._tables.get(run_id)) is not None:
             # Deleted without checking that they exist: this runs on the loop, and a query would block during a store outage.
@@ -577,7 +579,7 @@ def exclusive_attempts(plane: Plane, runs: Sequence[RunState]) -> list[set[Attem
     ids = {run.id for run in runs}
     made = list(map(stored_attempts, runs))
     own = set[AttemptId]().union(*made)
-    taken = {value for run in runs for value in run.value if value >= 0} - own
+    taken = {value for run in runs for value in run.value if value not in own and value >= 0}
     for other in plane.tables.sharers(ids):
         if other.id not in ids:
             own.difference_update(other.value)
@@ -589,6 +591,8 @@ def exclusive_attempts(plane: Plane, runs: Sequence[RunState]) -> list[set[Attem
         if other.id not in ids:
             taken.difference_update(other.value, other.finished_attempts())
     own |= taken
+    if len(runs) == 1:
+        return [own]
     return [own & attempts.union(run.value) for run, attempts in zip(runs, made, strict=True)]
 
 
@@ -599,8 +603,8 @@ def delete_stored(
     # Another program may have submitted the run with a cache.
     has_receipts = has_cache or any(("receipt", each) in objects for each in islice(attempts, 8))
     has_facts = ("facts", state.payload) in objects
-    for attempt in attempts:
-        objects.delete(("value", attempt))
+    objects.delete_results(attempts)
+    for attempt in attempts if has_facts or has_receipts else ():
         if has_facts:
             objects.delete(("facts", attempt))
         if has_receipts:
