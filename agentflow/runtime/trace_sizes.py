@@ -65,7 +65,7 @@ _SIZES: Final[dict[type, Callable[[Any], int]]] = {
     Ask: _of_ask,
     Asks: lambda bundle: sum(map(_of_ask, bundle.asks)),
     Orders: _of_orders,
-    Pulse: lambda pulse: 8 * len(pulse.attempts) + 120 * len(pulse.ranges),
+    Pulse: lambda pulse: 8 * len(pulse.attempts) + 120 * len(pulse.ranges + pulse.finished_ranges),
     Report: _of_report,
     Progress: _of_progress,
     Updates: lambda bundle: sum(map(_of_progress, bundle.runs)),

@@ -40,9 +40,17 @@ def test_a_heartbeat_with_ranges_stops_what_is_unwanted_and_draws_what_is_missin
     plane.take_effects()
     first, count = min(plane.live), len(plane.live)
 
-    def started_and_stopped(attempts, *ranges):
+    def started_and_stopped(attempts, *ranges, finished=()):
         effects = []
-        lead.receive(plane, "w", Pulse(1, attempts, ranges=ranges), [], effects, now=0.0, sent_before=0.0)
+        lead.receive(
+            plane,
+            "w",
+            Pulse(1, attempts, ranges=ranges, finished_ranges=finished),
+            [],
+            effects,
+            now=0.0,
+            sent_before=0.0,
+        )
         lead.dispatch(plane, 0.0, effects)
         orders = [each.message for each in effects if type(each) is Send][-1]
         return [(each.attempt, 1 + len(each.more)) for each in orders.start], orders.stop
@@ -50,3 +58,4 @@ def test_a_heartbeat_with_ranges_stops_what_is_unwanted_and_draws_what_is_missin
     assert started_and_stopped((first + 20,), (first + 21, count - 21), (first, 20)) == ([], ())
     assert started_and_stopped((), (first - 1, count + 2)) == ([], (first - 1, first + count))
     assert started_and_stopped(()) == ([(first, count)], ())
+    assert started_and_stopped((), finished=((first - 5, 5), (first, count))) == ([], ())
