@@ -10,7 +10,6 @@ from __future__ import annotations
 import functools
 import hashlib
 import math
-import operator
 import os
 import stat
 import threading
@@ -26,7 +25,7 @@ import msgspec
 from agentflow._util.system.forks import free_in_children
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash, bindings_of
+from agentflow.execution.cache.fingerprints.code_hash import Bindings, CodeHash
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.fingerprints.files import File, path_now
 from agentflow.execution.cache.fingerprints.value_hash import Budget, NumberTemplate
@@ -89,7 +88,7 @@ class Survey(CodeHash):
 
     @property
     def is_frozen(self) -> bool:
-        """Whether it has met only functions and immutable values, so that `bindings_of` shows any change."""
+        """Whether it has met only functions and immutable values, so that its `Bindings` show any change."""
         return not (self._has_objects or self.files or self.scopes) and len(self.seen) == len(self.functions)
 
     @property
@@ -322,7 +321,7 @@ class Watch:
         self._folder, self._parts, self._functions = survey.folder, survey.parts, survey.functions
         self.is_frozen = survey.is_frozen
         self._written, self._memos = survey.written, survey.memos
-        self._bound, self._bound_in_memory = self._bindings(), self._bindings_in_memory()
+        self._bound = Bindings(self._functions)
         self._change = self.effect = ""
         self._cost, self._next_check = time.thread_time() - survey.began_cpu_secs, 0.0
         self._is_checking = False
@@ -344,13 +343,14 @@ class Watch:
         """
         if ended >= self._checked_at:
             began = time.monotonic()
-            self._check(task_secs, has_same_bindings=_are_same(self._bindings(), self._bound))
+            are_same = self._bound.are_same(self._functions) and self._bound.are_files_same()
+            self._check(task_secs, has_same_bindings=are_same)
             self._checked_at = max(began, self._checked_at)
         return self._change
 
     def glance(self, task_secs: float) -> None:
         """Check between two calls of a batch, since the next may undo a change. Edits of files are left to `change`."""
-        self._check(task_secs, has_same_bindings=_are_same(self._bindings_in_memory(), self._bound_in_memory))
+        self._check(task_secs, has_same_bindings=self._bound.are_same(self._functions))
 
     def _check(self, task_secs: float, *, has_same_bindings: bool) -> None:
         is_due = not self.is_frozen and (
@@ -373,7 +373,9 @@ class Watch:
             return
         self._is_checking = True
         began, survey, digest = time.monotonic(), Survey(Budget(math.inf), self._folder), b""
-        bound = self._bindings(), self._bindings_in_memory()
+        bound = self._bound
+        if not (bound.are_same(self._functions) and bound.are_files_same()):
+            bound = Bindings(self._functions)
         try:
             digest = survey.digest_of(self._code)
         except Incomparable as error:  # it was comparable before, so it has changed
@@ -385,7 +387,7 @@ class Watch:
         elif not self._change:
             self._confirmed_at = max(began, self._confirmed_at)
         self._note_effect()
-        self._bound, self._bound_in_memory = bound
+        self._bound = bound
         self._functions, self._cost = survey.functions, time.monotonic() - began
         self._checked_at = max(began, self._checked_at)
         self._next_check = began + 10 * self._cost
@@ -413,16 +415,6 @@ class Watch:
                 assert self._folder is not None, "only a cache has entries to guard"
                 self._folder.remove(*[key for key, _ in self._unconfirmed])
                 self._unconfirmed = []
-
-    def _bindings(self) -> list[Any]:
-        return [each for fn in self._functions for each in bindings_of(fn)]
-
-    def _bindings_in_memory(self) -> list[Any]:
-        return [each for fn in self._functions for each in bindings_of(fn, lambda _: None)]
-
-
-def _are_same(now: list[Any], before: list[Any]) -> bool:
-    return len(now) == len(before) and all(map(operator.is_, now, before))
 
 
 def file_digest(path: bytes, folder: CacheFolder) -> bytes:

@@ -12,6 +12,7 @@ import enum
 import functools
 import inspect
 import itertools
+import operator
 import os
 import re
 import sys
@@ -36,9 +37,9 @@ from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.introspection.code_reading import Use, reading_of
 from agentflow.introspection.lookup import is_a
-from agentflow.introspection.reach import ABSENT, cells_of, imported_name, members_along, value_of
+from agentflow.introspection.reach import ABSENT, cells_of, content_of, imported_name, members_along, value_of
 
-__all__ = ["CodeHash", "Scope", "bindings_of", "only_writes", "variables_named"]
+__all__ = ["Bindings", "CodeHash", "Scope", "only_writes", "variables_named"]
 
 _LOOKUPS: Final = {
     "builtins": {"eval", "exec", "globals", "__import__"},
@@ -442,35 +443,66 @@ class CodeHash(ValueHash):
             self._add_generator(value)
 
 
-def bindings_of(
-    fn: types.FunctionType, edit_of: Callable[[dict[str, Any]], object] = unloaded_edit
-) -> list[Any]:
-    """List the objects that `CodeHash` finds directly in a function, whatever they contain.
+class Bindings:
+    """The objects that `CodeHash` finds directly in some functions, and how to read each again. It never changes.
 
-    While they stay the same objects, only a change inside one of them can change the function's digest.
+    While they stay the same objects, only a change inside one of them can change the digests of the functions.
     """
-    cells = cells_of(fn)
-    found = [
-        fn.__code__,
-        fn.__name__,
-        fn.__doc__,
-        fn.__defaults__,
-        edit_of(fn.__globals__),
-        *cells.values(),
-    ]
-    found += itertools.chain(*(fn.__kwdefaults__ or {}).items(), *vars(fn).items())
-    for use in reading_of(fn.__code__).uses:
-        try:
-            value = _resolve(use, fn, cells)
-        except Incomparable:
-            value = ABSENT
+
+    def __init__(self, functions: list[types.FunctionType]) -> None:
+        self._functions = functions
+        self._readers: list[Callable[[], Any]] = []
+        self._objects: list[Any] = []
+        self._namespaces: dict[int, dict[str, Any]] = {}
+        for fn in functions:
+            self._namespaces[id(fn.__globals__)] = fn.__globals__
+            for name in ("__name__", "__doc__", "__defaults__"):
+                self._note(getattr, fn, name)
+            for cell in fn.__closure__ or ():
+                self._note(content_of, cell)
+            for values in (self._note(getattr, fn, "__kwdefaults__") or {}, self._note(vars, fn)):
+                self._note(len, values)
+                for name in list(values):
+                    self._note(values.get, name, ABSENT)
+            for use in reading_of(self._note(getattr, fn, "__code__")).uses:
+                self._note_use(use, fn)
+        self._edits = list(map(unloaded_edit, self._namespaces.values()))
+
+    def are_same(self, functions: list[types.FunctionType]) -> bool:
+        """Return whether these are the functions, and nothing else has been assigned. It needs no system call."""
+        now = map(operator.call, self._readers)
+        return functions == self._functions and all(map(operator.is_, now, self._objects))
+
+    def are_files_same(self) -> bool:
+        """Return whether no file of the functions, or of the user's modules that they read, has been edited."""
+        return list(map(unloaded_edit, self._namespaces.values())) == self._edits
+
+    def _note_use(self, use: Use, fn: types.FunctionType) -> None:
+        if use.scope != "global" or use.is_store:
+            value = self._note(_bound_to, use, fn)
+        elif (value := self._note(fn.__globals__.get, use.name, ABSENT)) is ABSENT:
+            value = self._note(fn.__builtins__.get, use.name, ABSENT)  # type: ignore[attr-defined, unused-ignore]
         if _reads_one_variable(use, value):
-            text = os.environ.get(use.literal or "")
-            found.append(text and sys.intern(text))
-        found.append(type(value) if use.is_store and type(value) in _RECORDS else value)
-        for module, member in members_along(value, use.path or ()):
-            found += (edit_of(vars(module)) if is_local(module.__name__) else None, member)
-    return found
+            self._note(lambda: (text := os.environ.get(use.literal or "")) and sys.intern(text))
+        for name in use.path or ():
+            if type(value) is not types.ModuleType:
+                break
+            if is_local(value.__name__):
+                self._namespaces[id(vars(value))] = vars(value)
+            value = self._note(vars(value).get, name, ABSENT)
+
+    def _note(self, read: Callable[..., Any], *args: Any) -> Any:
+        self._readers.append(functools.partial(read, *args))
+        self._objects.append(read(*args))
+        return self._objects[-1]
+
+
+def _bound_to(use: Use, fn: types.FunctionType) -> Any:
+    try:
+        value = _resolve(use, fn, cells_of(fn))
+    except Incomparable:
+        return ABSENT
+    return type(value) if use.is_store and type(value) in _RECORDS else value
 
 
 class _NotImported(NamedTuple):
