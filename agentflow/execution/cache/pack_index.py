@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import itertools
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from agentflow.execution.cache.packs import prefix_of
@@ -17,6 +17,9 @@ __all__ = ["PackIndex", "Summary"]
 
 GROWTH: Final = 8
 """Each sorted array is at least this many times as long as the next."""
+
+MANY_KEYS: Final = 32
+"""NumPy searches for this many keys at once. For fewer, `bisect` is faster, and it keeps the GIL."""
 
 _PLACE_BITS: Final = 32
 
@@ -41,14 +44,12 @@ class _Sorted:
         numbers <<= np.uint64(_PLACE_BITS)
         numbers |= np.arange(len(numbers), dtype=np.uint32)
         numbers.sort()
-        # For few keys `bisect` is much faster than NumPy, and it keeps the GIL.
         self.numbers: Sequence[int] = numbers.data
 
-    def rows_with(self, prefixes: Iterable[int]) -> Iterator[tuple[str, list[int]]]:
+    def rows_with(self, prefixes: Collection[int]) -> Iterator[tuple[str, list[int]]]:
         numbers, count, places = self.numbers, len(self.numbers), []
-        for prefix in prefixes:
+        for prefix, at in self._search(prefixes):
             least = prefix << _PLACE_BITS
-            at = bisect_left(numbers, least)
             while at < count and numbers[at] >> _PLACE_BITS == prefix:
                 places.append(numbers[at] - least)
                 at += 1
@@ -59,6 +60,21 @@ class _Sorted:
             first, done = done, bisect_left(places, self._starts[pack + 1], done)
             start = self._starts[pack]
             yield self.names[pack], [place - start for place in places[first:done]]
+
+    def _search(self, prefixes: Collection[int]) -> Iterable[tuple[int, int]]:
+        """Return the prefixes that may be here, each with the position at which its numbers would begin."""
+        if len(prefixes) < MANY_KEYS or not self.numbers:
+            return [(each, bisect_left(self.numbers, each << _PLACE_BITS)) for each in prefixes]
+        import numpy as np
+
+        numbers, wanted, shift = (
+            np.asarray(self.numbers),
+            np.fromiter(prefixes, np.uint64),
+            np.uint64(_PLACE_BITS),
+        )
+        starts = numbers.searchsorted(wanted << shift)
+        is_here = numbers.take(starts, mode="clip") >> shift == wanted
+        return zip(wanted[is_here].tolist(), starts[is_here].tolist(), strict=True)
 
 
 class PackIndex:
@@ -87,15 +103,6 @@ class PackIndex:
     def size_bytes(self) -> int:
         """The size of the packs and their values, including erased entries."""
         return sum(each.size + each.outside for each in self.packs.values())
-
-    def may_hold(self, key: bytes) -> bool:
-        """Return False if no row holds this key."""
-        prefix = prefix_of(key)
-        for each in self._sorted:
-            at = bisect_left(each.numbers, prefix << _PLACE_BITS)
-            if at < len(each.numbers) and each.numbers[at] >> _PLACE_BITS == prefix:
-                return True
-        return False
 
     def rows_with(self, keys: Iterable[bytes]) -> dict[str, list[int]]:
         """Return the rows that may hold these keys, in ascending order, by the name of their pack."""

@@ -97,7 +97,7 @@ class PackSet:
 
     def may_hold(self, key: bytes) -> bool:
         """Return False if no pack had a record of this key at the last `refresh`."""
-        return self._index.may_hold(key)
+        return bool(self._index.rows_with([key]))
 
     def ids_of(self, keys: Collection[bytes]) -> set[int]:
         """Return the ids of all records of some keys."""
