@@ -294,7 +294,7 @@ class _Restoration:
         table = self._calls.table(order)
         if required or table.cache is None:
             return False
-        if (hit := Serving(objects, order, table).find_result_of(attempt)) is not None:
+        if (hit := Serving(objects, [order], table).find_result_of(attempt)) is not None:
             self._store(attempt, hit)
             # The keys of other runs' tasks need the receipt.
             objects.put(("receipt", restored_id(self._run.id, attempt)), hit.receipt)

@@ -65,14 +65,13 @@ class FarFolder(msgspec.Struct, frozen=True):
             with reading_inputs(in_use):
                 classes = unpack(self.classes)
             known = {id(cls): digest for digest, cls in classes.items()}
-            data, code = Surveyor(folder).of_value(value)
+            data, code, _ = Surveyor(folder).of_value(value)
             # Other code and files have their digests in the program only.
             if not data or not all(id(each) in known for each in code):
                 return None
             entry = Entry(key, combined([data, *(known[id(each)] for each in code)]), new_token())
-            packed = pack(value, known) if key else Packed([], (), ())
-            return Written(
-                entry, packed._replace(parts=[]), folder.write_value(entry, packed.parts) if key else 0
-            )
+            packed = pack(value, known) if key else Packed([])
+            size = folder.write_value(entry, packed.parts) if key else 0
+            return Written(entry, Packed([], packed.versions, packed.classes), size)
         except Exception:  # a class's own code may raise anything; the program tries again, and reports it
             return None

@@ -234,15 +234,13 @@ class CacheFolder:
         self, entry: Entry, value: Sequence[bytes | memoryview], max_bytes: int | None
     ) -> Record | None:
         """Return the record to `publish`, or None if the entry alone exceeds the limit. A large value is written now."""
-        is_inline = sum(map(len, value)) <= INLINE_BYTES
-        file = () if is_inline else entry_file(entry, value)
-        record = Record.of(
-            entry,
-            b"".join(value) if is_inline else None,
-            record_id=_id_of(entry),
-            outside=sum(map(len, file)),
-            used=time.time_ns(),
-        )
+        file, packed, outside = None, None, 0
+        if sum(map(len, value)) <= INLINE_BYTES:
+            packed = b"".join(value)
+        else:
+            file = entry_file(entry, value)
+            outside = sum(map(len, file))
+        record = Record.of(entry, packed, record_id=_id_of(entry), outside=outside, used=time.time_ns())
         if max_bytes is not None and record.size > max_bytes:
             return None
         if file:

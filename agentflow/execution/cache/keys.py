@@ -28,7 +28,9 @@ import msgspec
 
 from agentflow._util.text import seconds
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
+from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.ambient import Ambient
 from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, code_digest
 from agentflow.execution.cache.fingerprints.code_origin import version_of
@@ -275,11 +277,6 @@ class RunKeys(msgspec.Struct, dict=True):
         """Return and forget why `find` has rejected an entry, or "". After the call, a missing output could not be seen."""
         return _flaws.pop((self.run, key), "")
 
-    @functools.cached_property
-    def checks(self) -> dict[int, Checks]:
-        """The checks that have been made from the `reaches` of `calls`, by their `id`."""
-        return self._shared("checks", {})
-
     def note_completed(self, tasks: Iterable[TaskId]) -> None:
         """Finish the watches that no other task of the run still needs."""
         for task in tasks if self._watched else ():
@@ -293,10 +290,11 @@ class RunKeys(msgspec.Struct, dict=True):
     def _watched(self) -> dict[Watch, set[TaskId]]:
         """The tasks that have not completed, for each watch that has entries to confirm."""
         found: dict[Watch, set[TaskId]] = {}
-        for task, call in self.calls.items():
-            for watch in () if task in self.served else call.watches:
+        for _, group in itertools.groupby(self.calls, lambda task: id(self.calls[task].reaches)):
+            tasks = list(group)
+            for watch in self.calls[tasks[0]].watches:
                 if not watch.is_frozen:
-                    found.setdefault(watch, set()).add(task)
+                    found.setdefault(watch, set()).update(set(tasks) - self.served)
         return self._shared("_watched", found)
 
     def _shared(self, name: str, value: _T) -> _T:
@@ -330,7 +328,7 @@ class RunKeys(msgspec.Struct, dict=True):
         """Return the entries with these keys, valid or not. One with a former key is moved if it `is_used`."""
         found = self.folder.find_all(keys, is_used=is_used, lists=False)
         known = self._former_keys
-        current = {known[key][0]: key for key in keys if key in known and key not in found}
+        current = {known[key][0]: key for key in filter(known.__contains__, keys) if key not in found}
         if not current:
             return found
         moves = []
@@ -346,9 +344,7 @@ class RunKeys(msgspec.Struct, dict=True):
 
     def find(self, key: bytes, *, is_used: bool = True) -> CachedValue | None:
         """Return a reference to the result with this key, if the folder had a valid one at its last `refresh`."""
-        if not key or not (self.folder.may_hold(key) or key in self._former_keys):
-            return None
-        return self.find_all((key,), is_used=is_used).get(key)
+        return self.find_all((key,), is_used=is_used).get(key) if key else None
 
     def find_all(self, keys: Collection[bytes], *, is_used: bool = True) -> dict[bytes, CachedValue]:
         """Do what `find` does for many keys."""
@@ -505,25 +501,34 @@ class KeyMaker:
         doubts = {node.id: "it has cache=False" for _, node in nodes if not node.cache}
         calls: dict[TaskId, CallKey] = {}
         numbering, seeds = CallDigests(salt, repeats), seeds_of(flow)
-        # The calls of a map share these, in memory and in the run's pickle.
-        shared: dict[tuple[int, ...], tuple[str, tuple[Reach, ...]]] = {}
-        find_call = flow.calls.get
-        for task, before in zip(ids, dependencies, strict=True):
-            if (call := find_call(task)) is None:
+        sources = {task: source.id for task, source in flow.expansions.items()}
+        given = calls_in(flow)  # reading `flow.calls` would dissolve the columns of a map
+        listed = given if type(given) is CallColumns else map(flow.calls.get, ids)
+        tasks = []
+        for task, before, call in zip(ids, dependencies, listed, strict=True):
+            if call is None:
                 continue
             if task in doubts or doubt:
                 surveyor.reach(call.fn)  # the results of later tasks may hold instances of its classes
                 calls[task] = CallKey(doubt=doubts.get(task, doubt))
                 continue
-            source = flow.expansions[task].id if task in flow.expansions else None
-            call, takes = anonymous(call, is_map=source is not None) if call.has_handles else (call, ())
-            fingerprint, digests, code = surveyor.thorough(call)
-            if (known := shared.get(key := (id(call.fn), *map(id, code)))) is None:
-                known = shared[key] = name_of(call.fn), (common, *map(surveyor.reach, code))
+            call, takes = anonymous(call, is_map=task in sources) if call.has_handles else (call, ())
+            tasks.append((call, task, takes, before))
+        # The calls of a map share these, in memory and in the run's pickle.
+        shared: dict[tuple[int, ...], tuple[str, tuple[Reach, ...]]] = {}
+        found, fn, known_code = surveyor.thorough([each[0] for each in tasks]), None, None
+        for (call, task, takes, before), (fingerprint, digests, code) in zip(tasks, found, strict=True):
+            if call.fn is not fn or code is not known_code:
+                fn, known_code = call.fn, code
+                if (key := (id(fn), *map(id, code))) not in shared:
+                    shared[key] = name_of(fn), (common, *map(surveyor.reach, code))
+                function, reaches = shared[key]
             if fingerprint.doubt:
                 calls[task] = CallKey(doubt=fingerprint.doubt)
                 continue
-            whole = surveyor.former.thorough(call)[0] if surveyor.has_filtered_client(call, code) else None
+            whole = None
+            if surveyor.has_filtered_client(call, code):
+                whole, _, _ = next(surveyor.former.thorough([call]))
             if (
                 whole
                 and not whole.doubt
@@ -534,9 +539,9 @@ class KeyMaker:
             if task in seeds:
                 seed, whole = seeds[task].label, None  # no former key has a seed
                 checksums[_SEED] = zlib.crc32(seed)
-            digest, after = numbering.add(task, fingerprint, takes, before, source, seed)
+            digest, after = numbering.add(task, fingerprint, takes, before, sources.get(task), seed)
             former = numbering.former_digest(task, whole) if whole else b""
-            calls[task] = CallKey(digest, "", takes, after, known[0], checksums, known[1], former)
+            calls[task] = CallKey(digest, "", takes, after, function, checksums, reaches, former)
         rc_params = digest_of(settings.rc_params).hex() if settings.rc_params else ""
         return RunKeys(
             self._path,
@@ -552,6 +557,8 @@ class KeyMaker:
 
 def _checksums(call: Call, digests: Sequence[bytes]) -> dict[int | str, int]:
     """Return the `arguments` of a `CallKey`, given the digests of the function and the arguments."""
+    if not call.kwargs and len(digests) > 1:
+        return dict(enumerate(map(zlib.crc32, digests)))
     names: tuple[int | str, ...] = (*range(len(call.args) + 1), *call.kwargs)
     # Arguments that share a mutable part have only one digest, which then counts for each.
     return dict(zip(names, map(zlib.crc32, itertools.cycle(digests)), strict=False))

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import Any, NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 import msgspec
 
@@ -24,7 +25,7 @@ from agentflow.objects.base import ObjectStore
 __all__ = ["PendingEntries", "Staged", "why_unwritten"]
 
 
-class Staged(NamedTuple):
+class Staged(msgspec.Struct, frozen=True, gc=False):
     """A record, and what is needed to take it back: the `Receipt` that promises it, its function and its watches."""
 
     record: Record
@@ -60,14 +61,12 @@ class PendingEntries:
         """Note that calls have ended, so that one check of their code serves them all."""
         self.ended = time.monotonic()
 
-    def add(self, keys: RunKeys, key: bytes, staged: Staged | None, completed: TaskId | None) -> None:
-        """Add the outcome of an attempt: its entry if it has one, and the task if that needs no further attempt."""
+    def add(self, keys: RunKeys, staged: Mapping[bytes, Staged], completed: Iterable[TaskId]) -> None:
+        """Add the outcomes of attempts: their entries by key, and the tasks that need no further attempt."""
         with self._lock:
             self._keys = keys
-            if staged is not None:
-                self._staged[key] = staged
-            if completed is not None:
-                self._completed.append(completed)
+            self._staged.update(staged)
+            self._completed += completed
 
     def warn(self, keys: RunKeys, attempt: AttemptId, fn: Any, reason: str) -> None:
         """Add the warning that a function's result was not stored, if one is due."""

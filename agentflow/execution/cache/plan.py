@@ -60,7 +60,7 @@ def plan_flow(maker: KeyMaker, flow: Workflow, settings: CallerSettings, repeats
             found = keys.find_all(set(wanted.values()))
             plan.wanted.update(wanted)
             plan.hits.update({task: found[key] for task, key in wanted.items() if key in found})
-    if len(plan.hits) < len(flow.calls):
+    if len(plan.hits) < len(keys.calls):
         keys.folder.prepare()  # it may have been deleted, which is a way to clear it
     keys.served = frozenset(plan.hits)
     return plan
@@ -68,6 +68,9 @@ def plan_flow(maker: KeyMaker, flow: Workflow, settings: CallerSettings, repeats
 
 def _by_depth(flow: Workflow, keys: RunKeys) -> list[list[TaskId]]:
     """Group the tasks to look up, so that each group depends only on earlier ones."""
+    _, dependencies, nodes = flow.parts()
+    if not any(dependencies) and not any(node.when in AFTER_FAILURE for _, node in nodes):
+        return [list(keys.calls)]  # a large map is not walked
     depths: dict[TaskId, int] = {}
     groups: dict[int, list[TaskId]] = {}
     for task, before, rule in in_order(flow):

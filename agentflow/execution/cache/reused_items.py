@@ -45,7 +45,7 @@ def item_keys(items: Iterable[Any]) -> list[bytes]:
     """Return a key for each item, empty if it is incomparable. Equal items are numbered, as in the cache."""
     fingerprinter, repeats, keys = Fingerprinter(is_thorough=True), Repeats(), []
     for item in items:
-        data, code = fingerprinter.of_value(item)
+        data, code, _ = fingerprinter.of_value(item)
         # What the code in an item read during the earlier run was not recorded. A `File` has its stamp of that time.
         files = [ascii((each, each.stamp)).encode() if type(each) is File else b"" for each in code]
         digest = combined([data, *files])

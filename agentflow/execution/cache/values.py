@@ -7,11 +7,12 @@ that digest, so it passes `isinstance` after a restart.
 from __future__ import annotations
 
 import functools
+import pickle
 import random
 import sys
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
@@ -130,12 +131,9 @@ def new_token() -> bytes:
 
 def put_hit(objects: ObjectStore, attempt: AttemptId, hit: CachedValue) -> int:
     """Store a reference as the value of an attempt, and return its size in the store."""
-    size = sum(
-        [
-            _REFERENCE_BYTES + len(each.packed or b"") + _size_of(each.receipt)
-            for each in (hit, *(hit.parts or ()))
-        ]
-    )
+    size = 0
+    for each in (hit, *(hit.parts or ())):
+        size += _REFERENCE_BYTES + len(each.packed or b"") + _size_of(each.receipt)
     return objects.put(("value", attempt), StoredValue(hit), size)
 
 
@@ -198,16 +196,18 @@ class Loader:
         self._recent.forget_where(lambda *_: True)
 
 
-class Packed(NamedTuple):
+class Packed(msgspec.Struct, frozen=True, gc=False):
     """The parts of a value's file, and the `versions` and `classes` of its `Entry`."""
 
     parts: list[bytes | memoryview]
-    versions: tuple[str, ...]
-    classes: tuple[bytes, ...]
+    versions: tuple[str, ...] = ()
+    classes: tuple[bytes, ...] = ()
 
 
-def pack(value: Any, digests: Mapping[int, bytes]) -> Packed:
+def pack(value: Any, digests: Mapping[int, bytes], *, is_built_in: bool = False) -> Packed:
     """Pickle a value. `digests` has those of the run's classes, by `id`. A class's own code may raise anything."""
+    if is_built_in:  # creating our pickler takes longer than pickling a small value
+        return Packed(pack_value(pickle.dumps(value, protocol=5), []))
     packages: set[str] = set()
     classes: list[bytes] = []
 

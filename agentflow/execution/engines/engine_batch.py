@@ -140,8 +140,7 @@ class EngineBatch(EngineCall):
             self._return_after(max(packer.count, 1))
         orders = work.orders
         if cache is not None:
-            keys = {each.attempt: Serving(calls.objects, each, table).key for each in orders}
-            cache = msgspec.structs.replace(cache, keys=keys)
+            cache = msgspec.structs.replace(cache, keys=Serving(calls.objects, orders, table).keys())
         job = EngineJob(
             orders=msgspec.msgpack.encode(orders),
             calls=packer.pack(self._context()),

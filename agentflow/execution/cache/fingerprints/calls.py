@@ -24,11 +24,15 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
 from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.core.values.value_copies import library_of
-from agentflow.execution.cache.fingerprints.cache_key import positional_names, without_ignored
+from agentflow.execution.cache.fingerprints.cache_key import (
+    ignored_by_task,
+    positional_names,
+    without_ignored,
+)
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash, variables_named
 from agentflow.execution.cache.fingerprints.code_origin import installed_name, is_local
 from agentflow.execution.cache.fingerprints.files import File
-from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget, is_code
+from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget, flat_digest, is_code
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable, TooLarge
 from agentflow.introspection.bytecode import unknown_opcodes
 
@@ -69,6 +73,9 @@ of its code.
 In a list, the first mark covers the globals that query strings in the arguments refer to. The others
 correspond to the result of `_find_code`.
 """
+
+
+_Thorough: TypeAlias = tuple[Fingerprint, Sequence[bytes], tuple[Any, ...]]
 
 
 def code_digest(code: Any) -> bytes:
@@ -147,8 +154,55 @@ class Fingerprinter:
                 self._postponed[key] = known
         return known
 
-    def thorough(self, call: Call) -> tuple[Fingerprint, Sequence[bytes], tuple[Any, ...]]:
-        """Return a call's fingerprint at once, the digests of its function and arguments, and the code that was hashed."""
+    def thorough(self, calls: Iterable[Call]) -> Iterator[_Thorough]:
+        """Yield each call's whole fingerprint, the digests of its function and arguments, and the code that was hashed.
+
+        Consecutive calls that differ only in flat data, as those of most maps do, take all else from the first.
+        """
+        for _, group in itertools.groupby(calls, lambda call: (id(call.fn), len(call.args), *call.kwargs)):
+            first, *others = group
+            yield (found := self._examine(first))
+            (_, code, doubt), _, hashed = found
+            if doubt or not others or not (columns := self._digest_columns([first, *others])):
+                yield from map(self._examine, others)
+                continue
+            shape = _shape(len(first.args), *without_ignored(first).kwargs)
+            for call, digests in zip(others, zip(*columns, strict=False), strict=False):
+                if all(digests):
+                    yield Fingerprint(_data_digest(shape, digests), code, ""), digests, hashed
+                else:
+                    yield self._examine(call)
+
+    def _digest_columns(self, calls: list[Call]) -> list[Iterable[bytes]]:
+        """Return the digests of the function and of each argument in the calls after the first, which is comparable.
+
+        A digest is empty if its call has to be examined alone. There are no columns if all have to be.
+        """
+        _, hashes, digests = self._hash_data(calls[0])
+        if ignored_by_task(calls[0].fn):
+            calls = list(map(without_ignored, calls))
+        shares_parts = len(digests) < len(_parts(calls[0]))
+        if shares_parts or self._queried(_code_in(hashes), calls[0]) is not None:
+            return []
+        columns: list[Iterable[bytes]] = []
+        mutable_columns, has_mutable_constant = 0, False
+        for values, hashed, digest in zip(
+            zip(*map(_parts, calls), strict=True), hashes, digests, strict=True
+        ):
+            distinct = dict(zip(map(id, values), values, strict=True))
+            if len(distinct) == 1:
+                columns.append(itertools.repeat(digest))
+                has_mutable_constant |= bool(hashed.seen)
+            elif hashed.code:  # the other calls may not reach it
+                return []
+            else:
+                by_id = dict(zip(distinct, map(flat_digest, distinct.values()), strict=True))
+                columns.append(map(by_id.__getitem__, map(id, values[1:])))
+                mutable_columns += not {list, dict}.isdisjoint(map(type, values))
+        may_share_parts = mutable_columns + has_mutable_constant > 1
+        return [] if may_share_parts else columns
+
+    def _examine(self, call: Call) -> _Thorough:
         try:
             data, hashes, digests = self._hash_data(call)
         except Incomparable as error:
@@ -169,15 +223,17 @@ class Fingerprinter:
             return False
         return any(each.has_filtered_client for each in (*map(self.hash_of, code), *self._hash_data(call)[1]))
 
-    def of_value(self, value: Any) -> tuple[bytes, list[Any]]:
-        """Return the digest of the data in a value, empty if it is incomparable, and the code found in it."""
+    def of_value(self, value: Any) -> tuple[bytes, list[Any], bool]:
+        """Return the digest of the data in a value, empty if it is incomparable, the code in it, and if it `is_built_in`."""
+        if digest := flat_digest(value):
+            return digest, [], True
         hashed = ArgumentHash(self._budget)
         hashed.has_whole_clients = True  # the cookies of a session may be all that a task has produced
         try:
             digest = hashed.digest_of(value)
         except Incomparable:
             digest = b""
-        return digest, _code_in([hashed])
+        return digest, _code_in([hashed]), bool(digest) and hashed.is_built_in
 
     def is_shared(self, mark: Mark) -> bool:
         """Return whether a mark is also valid for the same code with any other plain arguments."""
@@ -252,8 +308,7 @@ class Fingerprinter:
         if len(mutable) > 1 and _overlap(mutable):
             digest, hashed = self._hash_argument(values)
             digests, hashes = [digest], [hashed]
-        data = _shape(len(call.args), *call.kwargs) + b"".join(digests)
-        return hashlib.sha256(data).digest(), hashes, digests
+        return _data_digest(_shape(len(call.args), *call.kwargs), digests), hashes, digests
 
     def _incomparable_in(self, call: Call) -> str:
         """Return the name of the argument on which `_hash_data` has failed, if it has one."""
@@ -321,6 +376,10 @@ def _parts(call: Call) -> tuple[Any, ...]:
 @functools.lru_cache(256)
 def _shape(*count_and_keywords: int | str) -> bytes:
     return ascii(count_and_keywords).encode()
+
+
+def _data_digest(shape: bytes, digests: Iterable[bytes]) -> bytes:
+    return hashlib.sha256(shape + b"".join(digests)).digest()
 
 
 def _code_in(hashes: Iterable[ArgumentHash]) -> list[Any]:

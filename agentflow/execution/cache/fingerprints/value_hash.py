@@ -40,12 +40,13 @@ from agentflow.execution.cache.fingerprints.value_parts import (
 from agentflow.introspection.lookup import is_a
 from agentflow.objects.copying import CopyContext
 
-__all__ = ["ArgumentHash", "Budget", "NumberTemplate", "ValueHash", "is_code"]
+__all__ = ["ArgumentHash", "Budget", "NumberTemplate", "ValueHash", "flat_digest", "is_code"]
 
 _SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 _HANDLES: Final = (TaskHandle, MapHandle)
 _TEXTS: Final = frozenset({str, bytes})
-_CONTAINERS: Final = frozenset({list, tuple, dict, set, frozenset})
+_ROWS: Final = frozenset({list, tuple, dict})
+_CONTAINERS: Final = _ROWS | {set, frozenset}
 
 _OBJECT_BYTES: Final = 64
 """The cost that is charged to a budget for each object that Python code visits."""
@@ -93,8 +94,11 @@ class ValueHash:
         Whether all parts of a client count, and not only its `client_parts`. Set it before hashing.
     has_filtered_client : bool
         Whether `has_whole_clients` would have changed the digest.
+    is_built_in : bool
+        Whether it has met only scalars and built-in containers.
     """
 
+    is_built_in = True
     has_whole_clients = has_filtered_client = False
 
     def __init__(self, budget: Budget) -> None:
@@ -136,7 +140,9 @@ class ValueHash:
             self._budget.require(len(value) * _ITEM_BYTES)
             if kind in (tuple, frozenset) or self.is_new(value):
                 self._add_container(value)
-        elif kind in _templates:
+            return
+        self.is_built_in = False
+        if kind in _templates:
             self.write_number(_templates[kind], _number_bytes(value))
         elif kind is ArrayData:
             self._add_array(value.array)
@@ -200,17 +206,17 @@ class ValueHash:
                 self.add(item)
 
     def _are_scalars(self, items: Collection[Any]) -> bool:
-        kinds = set(map(type, items))
-        if not kinds <= _SCALARS:
+        if not _SCALARS.issuperset(map(type, items)):
             return False
-        if not kinds.isdisjoint(_TEXTS):  # check the budget before `marshal` copies them
+        # Check the budget before `marshal` copies the texts.
+        if self._budget.left < math.inf and not _TEXTS.isdisjoint(map(type, items)):
             self._budget.require(sum(map(operator.length_hint, items)))
         return True
 
     def _take_rows(self, rows: Collection[Any]) -> bool:
         """Number the rows and return True if all are flat and unshared, so that `marshal` can write them."""
         kinds = set(map(type, rows))
-        if kinds not in ({tuple}, {list}, {dict}):
+        if len(kinds) != 1 or kinds.isdisjoint(_ROWS):
             return False
         self._budget.require(sum(map(len, rows)) * _ITEM_BYTES)
         cells = itertools.chain(rows, map(dict.values, rows)) if dict in kinds else rows
@@ -278,6 +284,40 @@ class ValueHash:
                 logins = login_cookies(value) if isinstance(self, ArgumentHash) else ()
                 parts, self.has_filtered_client = (*filtered, *logins), True
             self.add(parts)
+
+
+def flat_digest(value: Any) -> bytes:
+    """Return the digest of a scalar, or of a tuple, list or dict of scalars; empty bytes for any other value.
+
+    Such a value has no code and no shared parts, so it needs none of the state of a `ValueHash`.
+
+    Examples
+    --------
+    >>> flat_digest({"a": 1}) == ArgumentHash(Budget(100)).digest_of({"a": 1}), flat_digest([[1]])
+    (True, b'')
+    """
+    kind, head = type(value), b""
+    try:
+        if kind in _ROWS:
+            head = _head_of(kind.__name__, len(value))
+            if kind is dict:
+                value = [*value, *value.values()]
+            if not _SCALARS.issuperset(map(type, value)):
+                return b""
+        elif kind not in _SCALARS:
+            return b""
+        data = marshal.dumps(value, _MARSHAL_VERSION)
+    except Exception:  # as for a text of 2 GB; a `ValueHash` gives the reason
+        return b""
+    hashed = hashlib.sha256(head + _LABEL % (b"plain", len(data)))
+    hashed.update(data)
+    return hashed.digest()
+
+
+@functools.lru_cache(256)
+def _head_of(container: str, length: int) -> bytes:
+    digits = b"%d" % length
+    return _LABEL % (container.encode(), len(digits)) + digits
 
 
 def _is_numpy_number(value: Any) -> bool:
