@@ -95,6 +95,8 @@ def is_deserved(warning, source):
     """Return whether a program has given the cause for a warning."""
     if "it uses an agent or the key-value store" in str(warning.message):
         return "cluster.agent(" in source
+    if str(warning.message).startswith("<warned "):
+        return True
     match warning.category.__name__:
         case "FreedResult":
             return thresholds.ALLOWANCE in source
@@ -104,7 +106,11 @@ def is_deserved(warning, source):
         case "ComputedAgain":
             return "which connection() reads" in str(warning.message)
         case "LeftRunning":
-            return any(cause in source for cause in ("wait_for", ".cancel()", ".kill(", ".mark_unhealthy("))
+            return any(
+                cause in source for cause in ("wait_for", "/gate-", ".cancel()", ".kill(", ".mark_unhealthy(")
+            )
+        case "DeprecationWarning":
+            return "os.fork()" in source and "fork()" in str(warning.message)
         case "ResourceWarning":
             return "interrupt(" in source
     return False

@@ -1,6 +1,7 @@
 """Runs generated programs on a real cluster, and compares them with sequential Python.
 
     python tests/generated/run.py --on threads --seeds 0:1000 --jobs 2
+    python tests/generated/run.py --maps --on processes --seeds 0:100
     python tests/generated/run.py --on home --seeds 7 --print > program.py
     python tests/generated/run.py --as ipython program.py
 
@@ -8,6 +9,7 @@ A seed fixes a program, but not its timing. A program that fails is shrunk and p
 
 To cover a feature, add a scene to scenes.py, or a trait or an option to writer.py, and give it its meaning as a plain
 loop in sequential.py. List a new threshold in thresholds.py. The checks are in probes.py, journal.py, accounting.py and interpreter.py.
+For what an item in a batch may do, add a trait to map_programs.py. Its model is map_model.py, and its checks are in map_probes.py.
 """
 
 import argparse
@@ -19,6 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from campaign import Interpreter
+from map_programs import write_maps
 from programs import PLACES, write_program
 from shrinking import shrink_program
 
@@ -31,6 +34,7 @@ def main():
     )
     parser.add_argument("files", nargs="*", type=Path, help="programs to run in place of generated ones")
     parser.add_argument("--on", choices=PLACES, default="threads")
+    parser.add_argument("--maps", action="store_true", help="generate long maps of brief calls")
     parser.add_argument("--seeds", type=parse_seeds, default="0:20", help="such as 0:100 or 3,17")
     parser.add_argument("--as", dest="mode", choices=MODES, help="by default, odd seeds run in IPython")
     parser.add_argument("--jobs", type=int, default=1, help="the number of programs that run at once")
@@ -41,9 +45,12 @@ def main():
     )
     parser.add_argument("--print", action="store_true", help="print the programs instead of running them")
     args = parser.parse_args()
+    if args.maps and args.on == "dask":
+        parser.error("--maps runs on threads, processes or a home")
 
+    prefix, write = ("maps-", write_maps) if args.maps else ("", write_program)
     programs = [(args.mode or "script", path.stem, path.read_text()) for path in args.files] or [
-        (args.mode or MODES[seed % 2], f"{args.on}-{seed}", write_program(seed, args.on))
+        (args.mode or MODES[seed % 2], f"{prefix}{args.on}-{seed}", write(seed, args.on))
         for seed in args.seeds
     ]
     if args.print:

@@ -17,7 +17,7 @@ import types
 File = pathlib.Path
 Backoff = dict
 
-_attempt = types.SimpleNamespace(number=0, progress=lambda done, total: None)
+_attempt = types.SimpleNamespace(task="", number=0, progress=lambda done, total: None)
 
 
 class Failure(Exception):
@@ -267,7 +267,7 @@ class Run:
 
     def call(self, task, function, args, options):
         # A retry uses the latest definition.
-        function = function.__globals__.get(function.__name__, function)
+        function = getattr(function, "__globals__", {}).get(function.__name__, function)
         keywords = options.get("kwargs", {}) | {name: options[name] for name in options.keys() & {"y"}}
         retries, printed = options.get("retries", 0), self.printed.setdefault(task, [])
         if function.__name__ == "wait_for":

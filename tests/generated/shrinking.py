@@ -30,7 +30,7 @@ def shrink_program(source, still_fails, secs):
 
 def remove_restart(source, is_accepted):
     candidate = source.partition(CLOSE)[0] + CLOSE + "\n"
-    return candidate if candidate != source and is_accepted(candidate) else source
+    return candidate if source.count(CLOSE) > 1 and is_accepted(candidate) else source
 
 
 def remove_cells(source, is_accepted):

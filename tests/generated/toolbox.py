@@ -132,6 +132,10 @@ def scribble(value):
             value.iloc[:1] += 1
         case "Record":
             scribble(value.rows)
+        case "Point":
+            scribble(value.tags)
+        case "set":
+            value.add(-1)
         case "Drawn":
             scribble(value.value)
 
