@@ -1,4 +1,4 @@
-# The quick checks. The extended suite and the other versions of Python are in .ci/run.
+# The quick checks. The extended suite and the other versions of Python are in .ci/run and .ci/release.
 name: checks
 
 on:

@@ -25,6 +25,7 @@ def test_the_contract_holds_under_faults():
     "mutant",
     [pytest.param(each, marks=[pytest.mark.long] if i % 4 else []) for i, each in enumerate(sorted(MUTANTS))],
 )
+@pytest.mark.plants_faults
 def test_a_mistake_is_found(mutant):
     done = prove("--seeds", 6, "--until-caught", "--mutant", mutant)
     assert done.returncode == 0, done.stdout + done.stderr

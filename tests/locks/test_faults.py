@@ -76,6 +76,7 @@ def test_the_lock_holds_under_faults(engine, done):
         ),
     ],
 )
+@pytest.mark.plants_faults
 def test_a_mutant_is_caught(mutant, done):
     assert f"mutant {mutant} was caught" in done.stdout
     assert done.returncode == 0

@@ -69,6 +69,7 @@ def test_a_cluster_keeps_its_promises_under_every_fault(kind):
     assert said["ok"], described(said)
 
 
+@pytest.mark.plants_faults
 def test_commands_that_take_effect_twice_are_found():
     """A master forgets which commands of a client it has applied; that shows when an answer is lost and one asks again."""
     for seed in range(8):
@@ -86,6 +87,7 @@ def test_commands_that_take_effect_twice_are_found():
     shutil.rmtree(evidence)
 
 
+@pytest.mark.plants_faults
 def test_masters_that_forget_are_found():
     said = tried("--kind", "processes", "--seconds", 4, "--seed", 7, "--faults", "amnesia")
     assert {"no acknowledged write lost", "no acknowledged run lost"} <= set(broken(said)), described(said)
@@ -96,6 +98,7 @@ def test_masters_that_forget_are_found():
     ("planted", "promise"),
     [("no_sync", "no acknowledged run lost"), ("swap", "results are those of the functions")],
 )
+@pytest.mark.plants_faults
 def test_values_that_are_not_synced_or_are_swapped_are_found(planted, promise):
     said = tried("--seconds", 4, "--seed", 3, "--faults", planted)
     assert promise in broken(said), described(said)

@@ -237,6 +237,7 @@ def tokens(texts): return model.tokenizer(texts, truncation=True, max_length=4)[
 """
 
 
+@pytest.mark.downloads_model
 def test_a_sentence_transformer_computes_only_the_new_texts_after_a_restart(tmp_path, monkeypatch):
     pytest.importorskip("sentence_transformers")
     monkeypatch.setattr("tqdm.std.tqdm.monitor_interval", 0)  # its thread would outlive the test
