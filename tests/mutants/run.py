@@ -59,7 +59,8 @@ def run_tests(tests: list[str], mutant: str, output: str) -> None:
     resource.setrlimit(resource.RLIMIT_CPU, (limit_s, limit_s + 10))
     # pytest loads no plugin that it does not need.
     os.environ.update(AGENTFLOW_MUTANT=mutant, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
-    sys.dont_write_bytecode = True
+    # The run without a mutant compiles for all others.
+    sys.dont_write_bytecode = bool(mutant)
     sys.path[:0] = [str(HERE), str(ROOT)]
     # The limit is on processor time: on a busy machine a timeout would kill a mutant that no test has noticed.
     options = ["-q", "--no-header", "-rfE", "-p", "pytest_timeout", "--timeout=0", "-p", "mutant_hook"]
