@@ -23,11 +23,13 @@ RUN = "run = cluster.map(price, range(20))\nrun"
 LONG = "pass\n" * 150
 NOTEBOOK = "window.jupyterapp.shell.currentWidget.content"
 KERNEL = "window.jupyterapp.shell.currentWidget.sessionContext.session.kernel"
+POLL_S = 0.3
+"""Each poll makes the browser and the server work."""
 
 
 def saved_with(book, cell, text):
     """Save until the picture in a cell has the text, and return the data of that output."""
-    until(lambda: text in book.save().cells[cell].outputs[0].data["text/html"])
+    until(lambda: text in book.save().cells[cell].outputs[0].data["text/html"], interval=POLL_S)
     return book.save().cells[cell].outputs[0].data
 
 
@@ -147,11 +149,11 @@ def test_a_widget_is_closed_with_its_last_output_unless_the_user_holds_it(sheet)
     assert book.run()
     expect(views).to_have_count(2)
     # The second run and the line remain, each with its layout.
-    until(lambda: open_widgets(book) == 4)
+    until(lambda: open_widgets(book) == 4, interval=POLL_S)
     before = known_outputs(book)
     on_cell(book, 1, "clear-cell-output")
     # The page reports that a second later, which it cannot do once the notebook is closed.
-    until(lambda: known_outputs(book) == before - 1)
+    until(lambda: known_outputs(book) == before - 1, interval=POLL_S)
     on_cell(book, 2, "move-cell-up")
     on_cell(book, 1, "hide-cell-outputs")
     expect(views).to_have_count(0)
@@ -161,7 +163,7 @@ def test_a_widget_is_closed_with_its_last_output_unless_the_user_holds_it(sheet)
     assert book.command("docmanager:open", {"path": book.name})
     open_card_and_retry(book)
     assert book.command("notebook:clear-all-cell-outputs")
-    until(lambda: open_widgets(book) == 2)
+    until(lambda: open_widgets(book) == 2, interval=POLL_S)
     on_cell(book, 1, "run-cell")
     expect(views).to_contain_text("20 done")
 

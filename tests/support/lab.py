@@ -100,6 +100,7 @@ class Lab:
             place.parent.mkdir(parents=True)
             place.write_text(json.dumps(chosen))
         self.themes = settings / "@jupyterlab/apputils-extension/themes.jupyterlab-settings"
+        self.disable(())
         own = {
             f"JUPYTER{name}_DIR": str(self.folder / name.strip("_").lower())
             for name in ("_CONFIG", "_DATA", "_RUNTIME", "LAB_WORKSPACES")
@@ -117,6 +118,7 @@ class Lab:
             "ServerApp.root_dir": self.root,
             "LabApp.expose_app_in_browser": True,
             "LabApp.extension_manager": "readonly",
+            "LanguageServerManager.autodetect": False,
             # Give kernels enough time to shut down cleanly.
             "KernelManager.shutdown_wait_time": 60,
             **(server_options or {}),
@@ -165,7 +167,10 @@ class Lab:
         """Serve new pages without these extensions, as a server would that does not have them."""
         config = self.folder / "config" / "labconfig" / "page_config.json"
         config.parent.mkdir(parents=True, exist_ok=True)
-        config.write_text(json.dumps({"disabledExtensions": dict.fromkeys(extensions, True)}))
+        # The build check would start Node.js and Yarn for every page that loads.
+        config.write_text(
+            json.dumps({"disabledExtensions": dict.fromkeys(extensions, True), "buildCheck": False})
+        )
 
     def close(self):
         """Stop the server and its kernels."""
@@ -221,7 +226,8 @@ class Sheet:
     def _ready(self):
         """Wait until the notebook is shown and its kernel idle."""
         try:
-            self.page.wait_for_function(IS_READY, arg=self.name)
+            # By default Playwright polls at every frame, and so makes the browser produce 60 a second.
+            self.page.wait_for_function(IS_READY, arg=self.name, polling=100)
         except Error as error:
             raise TimeoutError(f"{self.name} is not ready: {self.page.evaluate(STATE)}") from error
 
