@@ -32,7 +32,12 @@ def begin(url, *words):
     command = [sys.executable, "-m", "agentflow", "lock", *words]
     return subprocess.Popen(
         command,
-        env={"PATH": "/usr/bin:/bin", "AGENTFLOW_LOCKS": url, "PYTHONPATH": ":".join(sys.path)},
+        env={
+            "PATH": "/usr/bin:/bin",
+            "AGENTFLOW_LOCKS": url,
+            "PYTHONPATH": ":".join(sys.path),
+            "PYTHONPYCACHEPREFIX": sys.pycache_prefix or "",
+        },
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

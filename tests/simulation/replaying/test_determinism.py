@@ -1,5 +1,6 @@
 """One seed, one trace: here, again, and in any process."""
 
+import os
 import subprocess
 import sys
 
@@ -21,7 +22,7 @@ def test_the_hash_seed_of_the_process_does_not_matter():
     digests = {
         subprocess.run(
             [sys.executable, "-c", RUN],
-            env={"PYTHONHASHSEED": seed, "PYTHONPATH": ":".join(sys.path)},
+            env={**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": ":".join(sys.path)},
             capture_output=True,
             text=True,
             check=True,
