@@ -8,10 +8,10 @@ An `Order` is the leader's assignment of one attempt of a task to a worker. It g
    threads and processes, `BatchRun` executes a batch sequentially and passes large values directly from one
    task to the next.
 3. `batch_calls` has `CallRunner.prepare` look up the run's calls and settings once for the batch. For each order,
-   task handles are replaced by results, and the call is made as an `Attempt`. An external executor is sent that record,
+   task handles are replaced by results, and `Attempts.run` makes the call. An external executor is sent an `Attempt`,
    from `CallRunner.attempt_of`.
 4. `CallRunner.complete` stores the result or the exception and returns a `Completion`, which is sent to the
-   masters.
+   masters. Small results are collected as `SmallEnds`, and are stored and reported together.
 
 The packages:
 

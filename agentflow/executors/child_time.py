@@ -16,7 +16,7 @@ from typing import Final
 
 from agentflow._util.system.forks import free_in_children
 
-__all__ = ["CHILD_TIME", "FRESH_SECS"]
+__all__ = ["CHILD_TIME"]
 
 FRESH_SECS: Final = 0.001
 """For how long a reading is used. A program takes longer to run, and briefer calls are spared the system call."""
@@ -26,34 +26,36 @@ ROUNDING_SECS: Final = 0.021
 
 
 class ChildTime:
-    """The increases of the total that no call has claimed yet. It is thread-safe.
-
-    Attributes
-    ----------
-    fresh_until : float
-        Until this time of the monotonic clock, a call that begins need not call `read`.
-    """
+    """The increases of the total that no call has claimed yet. It is thread-safe."""
 
     def __init__(self) -> None:
-        self.fresh_until = -math.inf
+        self._fresh_until = -math.inf
         self._total_secs = 0.0
         self._cores = os.cpu_count() or 1
         self._unclaimed: deque[tuple[float, float]] = deque(maxlen=256)
         """When each increase was seen, and its seconds."""
         self._lock = free_in_children(threading.Lock())
 
-    def read(self, now: float) -> None:
+    def refresh(self, now: float) -> None:
         """Note the children that have ended, so that a call which begins at `now` cannot claim them."""
+        if now > self._fresh_until:
+            self._read(now)
+
+    def _read(self, now: float) -> None:
         with self._lock:
             times = os.times()
             total = times.children_user + times.children_system
             if total > self._total_secs:
                 self._unclaimed.append((now, total - self._total_secs))
-            self._total_secs, self.fresh_until = total, now + FRESH_SECS
+            self._total_secs, self._fresh_until = total, now + FRESH_SECS
 
     def claim(self, began: float) -> float:
         """Return the CPU seconds of the children that have ended since a call began, unless another call has them."""
-        self.read(now := time.monotonic())
+        if (now := time.monotonic()) - began <= FRESH_SECS:
+            return 0.0
+        self._read(now)
+        if not self._unclaimed:
+            return 0.0
         # A child that has used more than this was started before the call.
         possible_secs = (now - began) * self._cores + ROUNDING_SECS
         with self._lock:

@@ -39,7 +39,7 @@ There are four stores, all of which implement `ObjectStore`:
 * `SharedFiles` is a folder used by several processes on one machine, such as a home.
 * `RemoteFiles` is a bucket or mounted folder used by several machines.
 
-`small_results` chooses and copies the results that a batch stores together.
+`small_pickles` and `small_results` choose the results that a batch stores together, and pickle or copy them.
 `value_files` and `small_values` define the file formats. `url_files` retries operations while the service
 behind a URL is unavailable. Read `base` first, then `memory`, `lending` and `copying`.
 """

@@ -104,7 +104,7 @@ class ObjectStore(Protocol):
     def put_small(
         self, attempts: Sequence[int], values: Sequence[Any], sizes: Sequence[int]
     ) -> Sequence[int] | None:
-        """Store the results of attempts, as `small_copy` returned them, and return their sizes in the store.
+        """Store the results of attempts, as `Snapshots.take` returned them, and return their sizes in the store.
 
         None means that nothing was stored, and that each needs `put`.
         """

@@ -232,7 +232,9 @@ class _Anatomy(NamedTuple):
         error.__dict__.update(self.attributes)
         for name, value in self.members.items():
             with suppress(AttributeError, TypeError):
-                setattr(error, name, value)
+                # A member of an OSError reads as None while it is unset. Once it is set, the message shows it.
+                if getattr(error, name, self) is not value:
+                    setattr(error, name, value)
         made: BaseException = error
         return made
 

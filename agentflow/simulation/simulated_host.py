@@ -204,8 +204,9 @@ class VirtualTasks:
         began = clock = now - self.duration_of(orders)
         parts: list[tuple[float, list[Completion]]] = []
 
-        def perform_one(order: Order, given: HeldInputs | None) -> CallOutcome:
+        def perform_one(at: int, given: HeldInputs | None) -> CallOutcome:
             nonlocal clock
+            order = orders[at]
             started, clock = clock, clock + self.duration_of(order)
             if clock > began + time_limit_secs(orders):
                 batch.cut()

@@ -69,6 +69,8 @@ class Capture:
     ----------
     attempt : int
         The attempt for which the output is also published; see `publish`. 0 if there is none.
+    buffer : OutputBuffer or None
+        Where it is published, once that is open.
     warnings : tuple
         The distinct warnings in the output.
 
@@ -85,13 +87,13 @@ class Capture:
     """
 
     __slots__ = (
-        "_buffer",
         "_head",
         "_pool",
         "_room",
         "_tail",
         "_tail_size",
         "attempt",
+        "buffer",
         "is_remote",
         "limit",
         "size",
@@ -103,7 +105,7 @@ class Capture:
         self.is_remote = is_remote or _is_worker_process
         self.attempt = 0
         self._pool: BufferPool | None = None
-        self._buffer: OutputBuffer | None = None
+        self.buffer: OutputBuffer | None = None
         self._reset()
 
     def _reset(self) -> None:
@@ -117,25 +119,25 @@ class Capture:
     def publish(self, attempt: int, pool: BufferPool | None) -> None:
         """Copy the output from here on to a buffer of this attempt, which is opened on first use."""
         self.attempt, self._pool = attempt, pool
-        if self._buffer is not None:
-            self._buffer.close()
-            self._buffer = None
+        if self.buffer is not None:
+            self.buffer.close()
+            self.buffer = None
 
     def buffer_of(self, attempt: int) -> OutputBuffer | None:
         """Return an attempt's buffer, or None if the capture is not publishing for it."""
         if attempt != self.attempt or self._pool is None:
             return None
-        if self._buffer is None:
-            self._buffer = self._pool.open(attempt)
+        if self.buffer is None:
+            self.buffer = self._pool.open(attempt)
             if self.size:  # printed while the call was unpickled
-                self._buffer.write(self._text())
-        return self._buffer
+                self.buffer.write(self._text())
+        return self.buffer
 
     def write(self, text: str) -> int:
         """Append text, like a file's `write`."""
         if not isinstance(text, str):
             raise TypeError(f"write() argument must be str, not {type(text).__name__}")
-        if self.attempt and (buffer := self._buffer or self.buffer_of(self.attempt)) is not None:
+        if self.attempt and (buffer := self.buffer or self.buffer_of(self.attempt)) is not None:
             buffer.write(text)
         length = len(text)
         self.size += length

@@ -195,3 +195,8 @@ def test_a_long_chain_loses_its_oldest(monkeypatch):
     back = sent(error)
     assert [back.args, back.__cause__.args, back.__cause__.__cause__.args] == [(8,), (7,), (6,)]
     assert back.__cause__.__cause__.__cause__ is None
+
+
+@pytest.mark.parametrize("error", [ConnectionError("refused"), FileNotFoundError(2, "not found", "a.csv")])
+def test_the_copy_of_an_os_error_has_the_same_message(error):
+    assert str(exceptions.copy_exception(error)) == str(error)

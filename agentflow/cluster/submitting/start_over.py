@@ -20,6 +20,7 @@ import msgspec
 
 from agentflow._util.text import seconds
 from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling.workflow import call_in
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget
@@ -95,7 +96,7 @@ class _Map:
     def __init__(self, flow: Workflow, plan: Plan, tasks: Sequence[TaskId]) -> None:
         self._flow, self._plan, self._tasks = flow, plan, tasks
         self._folder = plan.keys.folder
-        self._fn = flow.calls[tasks[0]].fn
+        self._fn = call_in(flow, tasks[0]).fn
         self._name = plan.keys.calls[tasks[0]].function
         self._with_row = _row_wrapper(self._fn) if flow.rows else None
 
@@ -146,7 +147,7 @@ class _Map:
     def _rows(self, dropped_columns: int) -> Iterator[tuple[Any, _Item]]:
         """Identify the first row of each task by its values and those of the next, since single rows recur in new data."""
         tasks = self._tasks[: TRAIL_ITEMS + 1]
-        rows = [self._flow.calls[task].args[0] for task in tasks]
+        rows = [call_in(self._flow, task).args[0] for task in tasks]
         if isinstance(self._fn, InBatches):
             rows = [chunk[0] for chunk in rows]
         values = [_digest(row[: -1 - dropped_columns]) for row in rows]

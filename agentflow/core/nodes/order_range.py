@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Sequence
 from operator import attrgetter
-from typing import overload
+from typing import Any, overload
 
 import msgspec
 
@@ -66,6 +66,26 @@ def calls_of(orders: Sequence[Order]) -> Sequence[int]:
     if type(orders) is OrderRange:
         return range(orders.packed.call, orders.packed.call + len(orders))
     return [order.call for order in orders]
+
+
+def columns_of(orders: Sequence[Order], *fields: str) -> list[Sequence[Any]]:
+    """Return the values of some fields, other than `expected_secs`, in each order."""
+    if type(orders) is not OrderRange:
+        return [list(map(attrgetter(field), orders)) for field in fields]
+    first, positions = orders[0], calls_of(orders)
+    own: dict[str, Sequence[Any]] = {"attempt": orders.attempts, "task": positions, "call": positions}
+    own["id"] = (first.id, *orders.packed.more)
+    return [own.get(field) or [getattr(first, field)] * len(orders) for field in fields]
+
+
+def part_of(orders: Sequence[Order], attempts: Sequence[AttemptId]) -> Sequence[Order]:
+    """Return the orders of some of the batch's attempts, which ascend."""
+    if type(orders) is not OrderRange or attempts[-1] - attempts[0] >= len(attempts):
+        return [order_in(orders, each) for each in attempts]
+    at = orders.attempts.index(attempts[0])
+    return OrderRange(
+        msgspec.structs.replace(orders[at], more=orders.packed.more[at : at + len(attempts) - 1])
+    )
 
 
 def packed(orders: Sequence[Order]) -> Sequence[Order]:

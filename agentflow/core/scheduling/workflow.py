@@ -49,6 +49,7 @@ from agentflow.core.scheduling.handles import (
     arguments_of,
     find_handles,
     item_ids,
+    item_position,
     replace_outputs,
 )
 from agentflow.core.scheduling.map_items import items_of, warn_if_meant_to_zip
@@ -1091,6 +1092,13 @@ def calls_in(flow: Workflow) -> Collection[Call]:
     if flow._unlisted is None or "calls" in vars(flow) or len(flow._unlisted[0]) != len(flow):
         return flow.calls.values()
     return flow._unlisted[1]
+
+
+def call_in(flow: Workflow, task: TaskId) -> Call:
+    """Return `flow.calls[task]`, and leave the calls of a map as columns."""
+    calls = calls_in(flow)
+    call: Call = calls[item_position(task)] if type(calls) is CallColumns else flow.calls[task]
+    return call
 
 
 def nodes_in(flow: Workflow) -> list[TaskNode]:

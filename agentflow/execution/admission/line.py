@@ -1,18 +1,19 @@
-"""The batches that are running, and those that wait for their turn.
+"""Chooses the batches that start, from measurements that it is given.
+
+One batch may be awake for each core, or only one while short calls compete for the GIL. Batches that sleep do not count.
 
 Invariant: every batch starts eventually, even if the running ones never end, because they may be waiting for it.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
 from agentflow.core.nodes.messages import Order
-from agentflow.execution.admission.widths import Profile
-from agentflow.ids import AttemptId
-
-__all__ = ["Line", "Ticket"]
+from agentflow.ids import AttemptId, RunId
 
 PATIENCE_SECS: Final = 10.0
 """If no batch has started or ended for this long, more are started."""
@@ -23,48 +24,91 @@ SERIAL_PATIENCE_SECS: Final = 1.0
 PRIORITY_SECS: Final = 25.0
 """The waiting time that is worth one level of priority, as in the masters' queue."""
 
-FULL: Final = 1.001
-"""The weight of the running batches at which the process is busy, with room for rounding."""
+HALF_LIFE_SECS: Final = 0.1
+"""How fast a function that has stopped waiting loses its further threads."""
 
-FITTING_SHARE: Final = 0.6
-"""A batch starts if this share of its weight fits, which rounds a fractional width."""
+SHORT_SECS: Final = 0.02
+"""Only shorter calls run alone. A longer one may have a parallel phase that was not measured."""
+
+MAX_ALONE_SECS: Final = 16.0
+"""The longest time until calls that run alone are tried on all cores again."""
+
+
+@dataclass(eq=False, slots=True)
+class Profile:
+    """What is known about the batches of one function."""
+
+    sleepers: float = 0.0
+    """How many of them have recently been asleep at once."""
+    call_secs: float | None = None
+    """The CPU time per call of the last one that ended."""
+    is_light: bool = False
+    """Whether that one used far less CPU time than the batches beside it."""
 
 
 @dataclass(eq=False, slots=True)
 class Ticket:
-    """A batch's place in the line: its first order, the profile of that order's function, and its time of arrival.
-
-    Unless it `adapts`, it waits only for memory.
-    """
+    """A batch's place in the line, with its first order. Unless it `adapts`, it waits only for memory."""
 
     order: Order
     profile: Profile
     arrived: float
     adapts: bool = True
+    thread: int | None = None
+    """The native id of its thread, once it has one."""
 
 
 class Line:
-    """Chooses the batches that start.
+    """The running and the waiting batches, by their first attempts. The gate's lock guards it and their profiles."""
 
-    The gate's lock guards it and its tickets.
-
-    Attributes
-    ----------
-    running, waiting : dict
-        The tickets, by the first attempts of their batches.
-    uncounted : frozenset
-        The running batches that have no weight; see `mixed`.
-    """
-
-    def __init__(self) -> None:
+    def __init__(self, cores: int) -> None:
         self.running: dict[AttemptId, Ticket] = {}
         self.waiting: dict[AttemptId, Ticket] = {}
-        self.uncounted: frozenset[AttemptId] = frozenset()
-        self._moved = 0.0
+        self.is_gil_bound = False
+        self._cores = cores
+        self._moved = self._gil_bound_since = self._alone_until = 0.0
 
-    def has(self, profile: Profile) -> bool:
-        """Return whether a batch of this function is running or waiting."""
-        return any(each.profile is profile for some in (self.running, self.waiting) for each in some.values())
+    def tickets(self) -> list[Ticket]:
+        """Return the running and the waiting batches."""
+        return [*self.running.values(), *self.waiting.values()]
+
+    def awake(self) -> list[Ticket]:
+        """Return the running batches without as many of each function as sleep. These count towards the width."""
+        seen: Counter[Profile] = Counter()
+        awake = []
+        for ticket in self.running.values():
+            seen[ticket.profile] += 1
+            if seen[ticket.profile] > ticket.profile.sleepers:
+                awake.append(ticket)
+        return awake
+
+    def limits(self, most: float) -> dict[RunId, str]:
+        """Return what limits each run: "memory", "gil", "cores", or "" if most of its batches sleep."""
+        runs = [ticket.order.run for ticket in self.tickets()]
+        if self.waiting and len(self.running) >= most:
+            return dict.fromkeys(runs, "memory")
+        counts = self._counts()
+        busy = [
+            each.order.run for each in self.tickets() if counts[each.profile] >= 2 * each.profile.sleepers
+        ]
+        return dict.fromkeys(runs, "") | dict.fromkeys(busy, "gil" if self.is_gil_bound else "cores")
+
+    def note_sleepers(self, sleepers: Mapping[Profile, float], busy_secs: float) -> None:
+        """Record how many batches of each function are asleep, after the process has computed for `busy_secs`."""
+        # The number falls gradually, because a reading may find many downloads between two requests.
+        kept = 0.5 ** (busy_secs / HALF_LIFE_SECS)
+        for profile in self._counts():
+            profile.sleepers = max(sleepers.get(profile, 0), kept * profile.sleepers)
+
+    def note_trial(self, now: float, *, is_gil_bound: bool) -> None:
+        """Record whether the GIL has kept several batches from doing more than one would."""
+        if not (is_gil_bound and self.is_gil_bound):
+            self._gil_bound_since = now
+        elif now < self._alone_until:  # only a trial on all cores may prolong that
+            return
+        self.is_gil_bound = is_gil_bound
+        # One trial may be wrong, and has no effect. Each costs time, so they become rarer while they agree.
+        self._alone_until = now + min(4 * (now - self._gil_bound_since), MAX_ALONE_SECS)
 
     def remove(self, key: AttemptId, now: float) -> None:
         """Remove a batch, whether it is running, waiting or unknown."""
@@ -75,9 +119,9 @@ class Line:
     def advance(self, now: float, most: float) -> list[AttemptId]:
         """Start the batches that may start, and return them. `most` is the number that fit into memory."""
         started: list[AttemptId] = []
-        overdue = self._count_overdue(now, most) if self.waiting else 0
+        overdue = self._count_overdue(now, most)
         while self.waiting:
-            able = list(self.waiting.values()) if len(started) < overdue else self._able(most)
+            able = list(self.waiting.values()) if len(started) < overdue else self._able(now, most)
             if not able:
                 break
             key = _take_turn(able).order.attempt
@@ -85,44 +129,47 @@ class Line:
             started.append(key)
         return started
 
+    def _counts(self) -> Counter[Profile]:
+        return Counter(ticket.profile for ticket in self.running.values())
+
+    def _width(self, now: float) -> int:
+        are_short = all(each.call_secs is not None and each.call_secs < SHORT_SECS for each in self._counts())
+        return 1 if are_short and now < self._alone_until else self._cores
+
     def _count_overdue(self, now: float, most: float) -> int:
         """Return how many batches start regardless of the limits, because nothing has moved for too long."""
         stuck_secs, running = now - self._moved, self.running.values()
-        if stuck_secs < SERIAL_PATIENCE_SECS:
-            return 0
         if len(running) >= most:  # each further task may exhaust the memory
             return int(stuck_secs >= PATIENCE_SECS)
-        is_serial = len(running) == 1 or all(
-            each.profile.serial_secs > SERIAL_PATIENCE_SECS / 2 for each in running
-        )
+        patience_secs = SERIAL_PATIENCE_SECS if self.is_gil_bound or len(running) == 1 else PATIENCE_SECS
         # Calls that have ended before after as long a time are not waiting for each other.
-        usual_secs = sum(each.profile.call_secs or 0.0 for each in running)
-        if stuck_secs < max(SERIAL_PATIENCE_SECS if is_serial else PATIENCE_SECS, 2 * usual_secs):
+        usual_secs = sum(ticket.profile.call_secs or 0.0 for ticket in running)
+        if stuck_secs < max(patience_secs, 2 * usual_secs):
             return 0
         return int(min(len(running), most - len(running)))
 
-    def _able(self, most: float) -> list[Ticket]:
+    def _able(self, now: float, most: float) -> list[Ticket]:
         running = self.running.values()
         if len(running) >= most:
             return []
-        if not running:
+        if len(self.awake()) < self._width(now):
             return list(self.waiting.values())
-        occupied = sum(
-            [each.profile.weight for key, each in self.running.items() if key not in self.uncounted]
-        )
-        profiles, runs = {each.profile for each in running}, {each.order.run for each in running}
-        priority = max([each.order.priority for each in running])
+        counts, runs = self._counts(), {ticket.order.run for ticket in running}
+        priority = max(ticket.order.priority for ticket in running)
 
-        def is_able(ticket: Ticket) -> bool:
+        def may_pass(ticket: Ticket) -> bool:
             profile = ticket.profile
-            if not ticket.adapts or profile.is_light or ticket.order.priority > priority:
+            if not ticket.adapts or ticket.order.priority > priority:
                 return True
             # A new function has to run to be measured, and a quick call from another cell should not wait for a long job.
-            if profile not in profiles and (profile.call_secs is None or ticket.order.run not in runs):
+            if profile not in counts and (profile.call_secs is None or ticket.order.run not in runs):
                 return True
-            return occupied + FITTING_SHARE * profile.weight < FULL
+            # Batches that sleep multiply with each reading, even beside a job that fills the cores. Until one has
+            # ended as a light batch, they may go on to compute.
+            growth = 8 if profile.is_light else 2
+            return counts[profile] < growth * int(profile.sleepers)
 
-        return list(filter(is_able, self.waiting.values()))
+        return list(filter(may_pass, self.waiting.values()))
 
 
 def _take_turn(tickets: list[Ticket]) -> Ticket:

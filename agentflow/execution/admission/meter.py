@@ -1,239 +1,152 @@
-"""Measures the CPU time of the threads that run tasks.
+"""Measures whether the running batches sleep, and whether the GIL limits the others.
 
-Only on Linux can a thread read the clock of another. Elsewhere a running batch is assumed to behave like the previous one
-of its function, and the first is judged by the clock of the process.
-
-`read_csv`, Arrow and Polars compute on *helper* threads while the task's own thread waits for them, so their work counts as the
-tasks'. Helpers are the threads that tasks have started, and also all native threads unless the user's cell may be using those.
-A task that sleeps or waits for a socket has no part in their work: idle BLAS threads spin, and must not hold back downloads.
+A thread that uses little CPU time may wait for a server, but also for the GIL, for a core that another program has, or for
+*helpers*: the threads on which Arrow, Polars or the task's own pool compute. Only Linux tells these apart. Elsewhere a batch
+counts as asleep if the process is idle, or if the previous batch of its function was light.
 """
 
 from __future__ import annotations
 
-import functools
-import math
+import operator
 import os
 import sys
 import threading
 import time
-from collections.abc import Iterator
-from dataclasses import dataclass
-from itertools import filterfalse
-from typing import Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple
 
-from agentflow.execution.admission.mixed import Running
-from agentflow.execution.admission.widths import Load, Profile, Use
+from agentflow.execution.admission.line import Profile
 from agentflow.execution.global_state.threads import is_started_by_task
-from agentflow.executors.base import THREAD_TIME
 from agentflow.executors.thread_stack import TaskThread
 from agentflow.executors.threads import cpu_time_of
-from agentflow.ids import AttemptId
-from agentflow.runtime.watchdog import innermost_frame
 
-__all__ = ["RESOLUTION_SECS", "Meter"]
+if sys.platform == "linux" or sys.platform == "darwin":
+    import resource
 
 RESOLUTION_SECS: Final = 0.05 if sys.platform == "win32" else 0.003
 """The shortest interval that can be measured. The CPU clocks of Windows advance 64 times a second."""
 
-HELPER_CORES: Final = 0.05
-"""Helpers that seem to use less are an error of measurement, since the clocks are read one after another."""
+SEARCH_SECS: Final = 0.05
+"""How long to search for a runnable thread."""
 
-HELPER_PAUSE_SECS: Final = 0.2
-"""Helpers that have used no CPU time for less than this may only be waiting for a core."""
+TRIAL_SECS: Final = 0.08
+"""The CPU time over which several batches are measured to see whether the GIL limits them."""
 
-SEARCH_SECS: Final = 0.02
-"""How long to search for runnable helpers. There may be hundreds, and each look may have to wait for the GIL."""
+SWITCH_SECS: Final = 6e-5
+"""The CPU time that is wasted when the GIL passes to another thread. Short pandas calls pass it 5,000 times a second."""
+
+BUSY_SHARE: Final = 0.8
+QUIET_SHARE: Final = 0.1
+"""Above the first share of a core, a thread or process computes. Below the second, it hardly does."""
 
 
-@dataclass(slots=True)
-class _Batch:
-    """A running batch. `began` and `read` are the time and its thread's CPU time at its start and at the last reading.
+class Usage(NamedTuple):
+    """Elapsed time, the CPU time of the process and of its helpers, and how often a thread went to sleep."""
 
-    `helper_secs` is its part of the helpers' CPU time, of which it gets none while it `is_asleep`.
-    """
-
-    profile: Profile
-    count: int
-    thread: int
-    began: tuple[float, float]
-    read: tuple[float, float]
+    secs: float
+    cpu_secs: float
     helper_secs: float = 0.0
-    is_asleep: bool = False
+    switches: int = 0
+
+    @classmethod
+    def read(cls) -> Usage:
+        """Return the totals so far."""
+        now, cpu_secs = time.perf_counter(), time.process_time()
+        helper_secs, switches = 0.0, 0
+        if sys.platform == "linux":
+            # Python does not list native threads, so the helpers' time is what the other threads leave.
+            helper_secs = cpu_secs - sum(
+                cpu_time_of(thread) or 0.0
+                for thread in threading.enumerate()
+                if isinstance(thread, TaskThread) or not is_started_by_task(thread)
+            )
+        if sys.platform == "linux" or sys.platform == "darwin":
+            switches = resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
+        return cls(now, cpu_secs, helper_secs, switches)
+
+    def since(self, earlier: Usage) -> Usage:
+        """Return the usage between two totals."""
+        return Usage(*map(operator.sub, self, earlier))
+
+    @property
+    def is_helped(self) -> bool:
+        """Whether helpers did so much of the work that the tasks may have waited for them."""
+        return self.helper_secs > self.cpu_secs / 5
+
+    def is_light(self, own_secs: float, batches: int) -> bool:
+        """Return whether one of some batches, which used `own_secs` of CPU time, did far less than its part."""
+        return not self.is_helped and own_secs < min(QUIET_SHARE * self.secs, self.cpu_secs / batches / 3)
+
+    def is_gil_bound(self, granted_share: float) -> bool:
+        """Return whether the GIL limited threads that got this share of the CPU time for which they asked."""
+        useful_cores = (self.cpu_secs - SWITCH_SECS * self.switches) / self.secs
+        # Threads that only lack cores ask for two or more, whereas those that wait for the GIL sleep.
+        return not self.is_helped and useful_cores < min(1.05, 1.5 * granted_share)
 
 
 class Meter:
-    """Adds up what each function's threads use between two readings.
-
-    The gate's lock guards it and its batches, except `_scheduled` and `is_asleep`, which the gate's watcher thread owns.
-    """
+    """Compares each reading with the previous one. The gate's watcher thread owns it."""
 
     def __init__(self) -> None:
-        self._batches: dict[AttemptId, _Batch] = {}
-        self._uses: dict[Profile, Use] = {}
-        self._threads: dict[int, float] = {}
-        self._read_at = self._process_secs = 0.0
-        self._switches = 0
-        self._helpers = _Helpers(set(), None)
-        self._helped_at = -math.inf
+        self.usage = Usage(0.0, 0.0)
+        """The usage between the last two calls of `count_sleepers`."""
+        self._total = self._trial_began = Usage.read()
+        self._thread_secs = _thread_times()
         self._scheduled: dict[int, tuple[int, int]] = {}
+        self._was_idle = self._were_several = False
 
-    def begin(self, key: AttemptId, profile: Profile, count: int) -> None:
-        """Start measuring a batch of `count` calls on the calling thread."""
-        times = time.perf_counter(), THREAD_TIME()
-        self._batches[key] = _Batch(profile, count, threading.get_native_id(), times, times)
+    def count_sleepers(self, threads: Mapping[Profile, Sequence[int]]) -> dict[Profile, float]:
+        """Estimate how many of each function's threads, given by their native ids, are asleep."""
+        total, times = Usage.read(), _thread_times()
+        usage = self.usage = total.since(self._total)
+        shares = {each: (secs - self._thread_secs.get(each, 0)) / usage.secs for each, secs in times.items()}
+        self._total, self._thread_secs = total, times
 
-    def end(self, key: AttemptId, *, is_read: bool) -> None:
-        """Stop measuring a batch. `is_read` says whether a reading will follow."""
-        batch = self._batches.pop(key, None)
-        if batch is None or batch.thread != threading.get_native_id():  # it was abandoned
-            return
-        now, cpu = time.perf_counter(), THREAD_TIME()
-        used = cpu - batch.began[1] + batch.helper_secs
-        batch.profile.call_secs = used / batch.count
-        if now - batch.began[0] >= RESOLUTION_SECS:
-            batch.profile.cpu_share = used / (now - batch.began[0])
-        if is_read:
-            self._add(batch, now, cpu)
+        sleepers: dict[Profile, float] = {}
+        for profile, ids in threads.items():
+            if (
+                profile.is_light and not usage.is_helped
+            ):  # it may wait at a lock or a queue, as gRPC and s3fs do
+                most_share, sleeps = QUIET_SHARE, _is_blocked
+            else:
+                most_share, sleeps = BUSY_SHARE, _waits_for_io
+            sleepers[profile] = _estimate(sleeps, [each for each in ids if shares.get(each, 0) < most_share])
 
-    def find_sleepers(self) -> None:
-        """Prepare a reading. This reads files if helpers are at work, so the caller should not hold the lock."""
-        do_helpers_work = self._read_at - self._helped_at < HELPER_PAUSE_SECS
-        for batch in self._batches.copy().values():
-            batch.is_asleep = do_helpers_work and _is_asleep(batch.thread)
+        # The user's cell may compute while the tasks wait.
+        main, cores = threading.main_thread().native_id or 0, usage.cpu_secs / usage.secs
+        uses_little = cores < BUSY_SHARE or cores - shares.get(main, 0) < BUSY_SHARE / 2
+        tasks = [thread for ids in threads.values() for thread in ids]
+        all_sleep = sum(sleepers.values()) == len(tasks)
+        # If other programs have the cores, threads that compute get little CPU time, but they are runnable.
+        is_idle = uses_little and (all_sleep or not _has_runnable_thread(tasks, main))
+        was_idle, self._was_idle = self._was_idle, is_idle
+        # One reading may miss a task that passes its work from one thread to another.
+        if was_idle and is_idle:
+            return {profile: len(ids) for profile, ids in threads.items()}
+        return sleepers
 
-    def read(self, cores: int) -> Load:
-        """Return the load since the previous reading."""
-        now, process_secs, switches = time.perf_counter(), time.process_time(), _count_switches()
-        threads = _thread_times()
-        secs, total = now - self._read_at, process_secs - self._process_secs
-        for batch in self._batches.values():
-            if (cpu := threads.get(batch.thread)) is None:
-                share = batch.profile.cpu_share
-                if share is None:
-                    share = total / secs / len(self._batches) if _is_main_thread_waiting() else 0.0
-                cpu = batch.read[1] + share * (now - batch.read[0])
-            self._add(batch, now, cpu)
-        uses, self._uses = self._uses, {}
-        helpers = self._helpers = _Helpers.among(threads)
-        used = {each: cpu - self._threads.get(each, 0.0) for each, cpu in threads.items()}
-        helper_secs = helpers.cpu_secs(used, total)
-        if helper_secs > HELPER_CORES * secs:
-            self._helped_at = now
-            self._divide(helper_secs, uses, secs)
-        profiles = {each.thread: each.profile for each in self._batches.values()}
-        ids = list(profiles)
+    def try_gil(self, awake: Sequence[int]) -> bool | None:
+        """Return whether the GIL limits these threads, or None until several have run for long enough."""
+        are_several = len(awake) > 1 and not self._was_idle
+        were_several, self._were_several = self._were_several, are_several
+        # An interval in which a batch still ran alone would always seem to be limited by the GIL.
+        if not (were_several and are_several):
+            self._trial_began = self._total
+        usage = self._total.since(self._trial_began)
+        if usage.cpu_secs < TRIAL_SECS:
+            return None
+        self._trial_began = self._total
+        return usage.is_gil_bound(self._granted_share(awake[0]))
 
-        def wants_cores(profile: Profile) -> bool:
-            own = [each for each in ids if profiles[each] is profile]
-            return helpers.count_runnable(own) >= min(max(len(own) / 2, 1), cores)
-
-        load = Load(
-            secs,
-            uses,
-            total / secs,
-            switches - self._switches,
-            lambda: helpers.count_runnable(ids),
-            lambda: self._granted_share(ids),
-            wants_cores,
-            helper_secs / secs,
-        )
-        self._read_at, self._process_secs, self._switches = now, process_secs, switches
-        self._threads = threads
-        return load
-
-    def running(self) -> list[Running]:
-        """Return the running batches as of the latest reading."""
-        return [
-            Running(
-                key,
-                each.profile,
-                secs,
-                (each.read[1] - each.began[1] + each.helper_secs) / secs,
-                functools.partial(self._helpers.is_runnable, each.thread),
-            )
-            for key, each in self._batches.items()
-            if (secs := each.read[0] - each.began[0]) > 0
-        ]
-
-    def _divide(self, helper_secs: float, uses: dict[Profile, Use], secs: float) -> None:
-        """Add the helpers' CPU time to the batches and their functions, in proportion to the time that they ran."""
-        rate = helper_secs / max(sum(each.thread_secs for each in uses.values()), secs)
-        for profile, (cpu, took) in uses.items():
-            batches = [each for each in self._batches.values() if each.profile is profile]
-            awake = [each for each in batches if not each.is_asleep]
-            awake_share = len(awake) / len(batches) if batches else 1.0
-            uses[profile] = Use(cpu + rate * took * awake_share, took)
-            for batch in awake:
-                batch.helper_secs += rate * min(secs, batch.read[0] - batch.began[0])
-
-    def _granted_share(self, threads: list[int]) -> float:
-        # Two are a sufficient sample, and each reading waits for the GIL.
-        before, self._scheduled = self._scheduled, {each: _scheduler_times(each) for each in threads[:2]}
-        ran = waited = 0
-        for thread, (ran_now, waited_now) in self._scheduled.items():
-            ran_before, waited_before = before.get(thread, (0, 0))
-            ran += max(ran_now - ran_before, 0)
-            waited += max(waited_now - waited_before, 0)
-        return ran / (ran + waited) if ran else 1.0
-
-    def _add(self, batch: _Batch, now: float, cpu: float) -> None:
-        used, took = self._uses.get(batch.profile, (0.0, 0.0))
-        self._uses[batch.profile] = Use(used + max(cpu - batch.read[1], 0.0), took + now - batch.read[0])
-        batch.read = now, cpu
-
-
-@dataclass(frozen=True, slots=True)
-class _Helpers:
-    """The helpers at one reading, by native id: those that tasks `started`, and all but the `others` if that is not None."""
-
-    started: set[int]
-    others: set[int] | None
-
-    @classmethod
-    def among(cls, python_threads: dict[int, float]) -> _Helpers:
-        """Find them, given the threads whose clocks can be read."""
-        # A task that waits for other tasks starts threads for them.
-        started = python_threads.keys() & {
-            each.native_id or 0
-            for each in threading.enumerate()
-            if is_started_by_task(each) and not isinstance(each, TaskThread)
-        }
-        includes_native = bool(python_threads) and _is_main_thread_waiting()
-        return cls(started, python_threads.keys() - started if includes_native else None)
-
-    def cpu_secs(self, used: dict[int, float], total: float) -> float:
-        """Return their CPU time, given that of each Python thread and of the process."""
-        if self.others is None:
-            return sum(used[each] for each in self.started)
-        return total - sum(used[each] for each in self.others)
-
-    def count_runnable(self, tasks: list[int]) -> int:
-        """Count the tasks' threads that have a core or wait for one, or may be waiting for a helper that does."""
-        blocked = [each for each in tasks if not _is_runnable(each)]
-        may_wait = filterfalse(_is_asleep, blocked) if self.started or self.others is not None else ()
-        helped = list(zip(may_wait, self._runnable(), strict=False))
-        return len(tasks) - len(blocked) + len(helped)
-
-    def is_runnable(self, task: int) -> bool:
-        """Return the same for one thread."""
-        return self.count_runnable([task]) > 0
-
-    def _runnable(self) -> Iterator[int]:
-        """Yield the helpers that have a core or wait for one, newest first."""
-        helpers = self.started if self.others is None else _all_threads() - self.others
-        deadline = time.perf_counter() + SEARCH_SECS
-        for each in sorted(helpers, reverse=True):
-            if _is_runnable(each):
-                yield each
-            elif time.perf_counter() > deadline:
-                return
-
-
-def _all_threads() -> set[int]:
-    try:
-        return set(map(int, os.listdir("/proc/self/task")))
-    except OSError:  # /proc is not mounted, or the process is out of descriptors
-        return set()
+    def _granted_share(self, thread: int) -> float:
+        """Return for which share of its runnable time a thread has had a core, since the previous call."""
+        fields = _read_about(thread, "schedstat").split()
+        if not fields:
+            return 1.0
+        ran_before, queued_before = self._scheduled.get(thread, (0, 0))
+        self._scheduled[thread] = int(fields[0]), int(fields[1])
+        ran, queued = int(fields[0]) - ran_before, int(fields[1]) - queued_before
+        return ran / (ran + queued) if ran > 0 else 1.0
 
 
 def _thread_times() -> dict[int, float]:
@@ -243,28 +156,45 @@ def _thread_times() -> dict[int, float]:
     }
 
 
-def _count_switches() -> int:
-    if sys.platform == "win32":
-        return 0
-    import resource
-
-    return resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
-
-
-def _is_runnable(thread: int) -> bool:
-    return _read_about(thread, "stat").rpartition(b") ")[2].startswith(b"R")
+def _estimate(sleeps: Callable[[int], bool], threads: Sequence[int]) -> float:
+    """Count the threads that sleep, from a sample if each look has to wait for the GIL."""
+    count, deadline = 0, time.perf_counter() + RESOLUTION_SECS
+    for seen, thread in enumerate(threads, 1):
+        count += sleeps(thread)
+        if time.perf_counter() > deadline:
+            return count * len(threads) / seen
+    return count
 
 
-def _is_asleep(thread: int) -> bool:
-    """Return whether a thread is known to wait for something other than a thread, such as a timer or a socket."""
+def _is_blocked(thread: int) -> bool:
+    return _state(thread) != b"R"
+
+
+def _waits_for_io(thread: int) -> bool:
+    """Return whether a thread is known to wait for a timer, a socket or a program, and not for the GIL or a thread."""
     kernel_function = _read_about(thread, "wchan")
-    return kernel_function not in (b"", b"0") and b"futex" not in kernel_function
+    # A page fault blocks in the kernel too, but in another state.
+    return kernel_function not in (b"", b"0") and b"futex" not in kernel_function and _state(thread) == b"S"
 
 
-def _scheduler_times(thread: int) -> tuple[int, int]:
-    """Return for how many nanoseconds a thread has had a core, and has waited for one."""
-    fields = _read_about(thread, "schedstat").split()
-    return (int(fields[0]), int(fields[1])) if fields else (0, 0)
+def _has_runnable_thread(tasks: Sequence[int], main: int) -> bool:
+    """Return whether a thread other than the caller's and the `main` one has a core or waits for one."""
+    try:
+        others = set(map(int, os.listdir("/proc/self/task"))) - {main, threading.get_native_id()}
+    except OSError:  # this is not Linux, or the process is out of descriptors
+        return False
+    # Looking at hundreds would take long. The oldest are mostly the idle threads of BLAS, one for each core.
+    deadline = time.perf_counter() + SEARCH_SECS
+    for thread in [*tasks, *sorted(others.difference(tasks), reverse=True)]:
+        if _state(thread) == b"R":
+            return True
+        if time.perf_counter() > deadline:
+            break
+    return False
+
+
+def _state(thread: int) -> bytes:
+    return _read_about(thread, "stat").rpartition(b") ")[2][:1]
 
 
 def _read_about(thread: int, name: str) -> bytes:
@@ -273,9 +203,3 @@ def _read_about(thread: int, name: str) -> bytes:
             return file.read(128)
     except OSError:  # the thread has exited, or this is not Linux
         return b""
-
-
-def _is_main_thread_waiting() -> bool:
-    """Return whether the main thread waits for another thread, as in `Run.wait`, or is an idle event loop."""
-    frame = innermost_frame(threading.main_thread().ident or 0)
-    return frame is None or frame.f_globals.get("__name__") in ("threading", "selectors")

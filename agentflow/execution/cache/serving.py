@@ -13,7 +13,6 @@ import time
 import zlib
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
@@ -21,6 +20,7 @@ import msgspec
 from agentflow._util.text import a_kind, shorten
 from agentflow.core.control.commands import CALLS, TaskKind
 from agentflow.core.nodes.messages import Order, sendable
+from agentflow.core.nodes.order_range import columns_of
 from agentflow.core.scheduling.handles import Call, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.execution.cache.ambient import doubt_here
@@ -69,7 +69,7 @@ def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Chec
         return {}
     found = {}
     shared: dict[int, Checks] = {}  # so that a batch sends those of a map to its process once
-    for attempt, kind, at in zip(*_columns(orders, "attempt", "kind", "call"), strict=True):
+    for attempt, kind, at in zip(*columns_of(orders, "attempt", "kind", "call"), strict=True):
         if kind not in CALLS:
             continue
         if table.cache and (call := table.cache.calls.get(_task_at(table, kind, at), _NO_KEY)).digest:
@@ -128,7 +128,7 @@ class Serving:
         self._orders = orders
         self._table = table
         self._keys: RunKeys = table.cache
-        self._attempts, self._ids, self._kinds, self._missing, positions = _columns(
+        self._attempts, self._ids, self._kinds, self._missing, positions = columns_of(
             orders, "attempt", "id", "kind", "missing", "call"
         )
         self._tasks = list(map(functools.partial(_task_at, table), self._kinds, positions))
@@ -146,12 +146,10 @@ class Serving:
         """Return the key of each call's result; empty if it has none."""
         return {attempt: self._key(at) for at, attempt in enumerate(self._attempts)}
 
-    def watches(self) -> dict[AttemptId, list[Watch]]:
+    def watches(self) -> list[list[Watch]]:
         """Return what to `glance` at after each call in this process, since its result is recorded only later."""
         shared = {id(call.reaches): call.watches for call in self._unlike_calls()}
-        return {
-            each: shared[id(call.reaches)] for each, call in zip(self._attempts, self._calls, strict=True)
-        }
+        return [shared[id(call.reaches)] for call in self._calls]
 
     def find(self) -> dict[AttemptId, CachedValue | None]:
         """Return the results that the cache has. Only the first attempt at a task looks: a retry is meant to run.
@@ -164,7 +162,7 @@ class Serving:
             doubt_here(call.ambient)
         found: dict[AttemptId, CachedValue | None] = {}
         wanted = {}
-        rows = zip(self._attempts, self._kinds, *_columns(self._orders, "number", "inputs"), strict=True)
+        rows = zip(self._attempts, self._kinds, *columns_of(self._orders, "number", "inputs"), strict=True)
         for at, (attempt, kind, number, inputs) in enumerate(rows):
             if inputs and not own.isdisjoint(dict(inputs).values()):
                 found[attempt] = None
@@ -438,11 +436,6 @@ class Serving:
 
     def _results_of_items(self, at: int) -> list[AttemptId]:
         return [attempt for _, attempt in sorted(self._orders[at].inputs[1:])]
-
-
-def _columns(orders: Sequence[Order], *fields: str) -> Iterable[Sequence[Any]]:
-    """Return the values of several fields of a batch's orders. Nothing else here reads every order of a map."""
-    return zip(*map(attrgetter(*fields), orders), strict=True)
 
 
 def _task_at(table: CallTable, kind: TaskKind, position: int) -> TaskId:

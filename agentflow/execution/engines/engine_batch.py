@@ -35,6 +35,7 @@ from agentflow.execution.processes.batch_reports import ReportReader, shifted
 from agentflow.execution.processes.shipping import Pickled
 from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
 from agentflow.execution.worker.call_runner import BatchLost, CallRunner
+from agentflow.execution.worker.open_orders import OpenOrders
 from agentflow.execution.worker.work import Work
 from agentflow.executors.adapter import Adapter, InputLost, Job, Returned
 from agentflow.executors.base import CallOutcome
@@ -173,7 +174,7 @@ class EngineBatch(EngineCall):
         with self._lock:
             rest, work.orders = work.orders[count:], work.orders[:count]
             for each in rest:
-                del self._reports.left[each.attempt]
+                self._reports.left.remove(each.attempt)
             self._report(self._calls.give_back(rest))
 
     def _far_folder(self, table: CallTable) -> FarFolder | None:
@@ -233,7 +234,7 @@ class EngineBatch(EngineCall):
                 return self._complete(received)
             outcome.error = outcome.error or BatchLost(f"its worker of {self._adapter.name} died")
             completions = self._reports.complete_rest(outcome)
-            self._reports.left.clear()
+            self._reports.left = OpenOrders()
             return completions
 
     def expire(self, attempt: AttemptId, outcome: CallOutcome) -> Completion | None:
@@ -246,7 +247,7 @@ class EngineBatch(EngineCall):
             completions = {each.attempt: each for each in self._reports.complete_rest(outcome)}
             own = completions.pop(attempt)
             for each in completions:
-                del left[each]
+                left.remove(each)
             self._report(list(completions.values()))
             return own
 

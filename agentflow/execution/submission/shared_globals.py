@@ -17,7 +17,6 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from agentflow.core.control.commands import SubmitRun
-from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.task_options import name_of
 from agentflow.execution.cache.fingerprints.cache_key import function_in
@@ -179,14 +178,14 @@ class GlobalsWatch:
         """Return the number of the function of the call at a position."""
         return self._functions[at] if self._functions else 0
 
-    def before(self, order: Order) -> None:
+    def before(self, at: int) -> None:
         """Warn if a call is about to read another value than at its submission."""
-        if variables := self.variables.get(self.number_of(order.call)):
+        if variables := self.variables.get(self.number_of(at)):
             variables.check()
 
-    def after(self, order: Order) -> None:
+    def after(self, at: int) -> None:
         """Warn if a call has changed a model or a generator."""
-        for each in self.suspects.get(self.number_of(order.call), ()) if self.suspects else ():
+        for each in self.suspects.get(self.number_of(at), ()) if self.suspects else ():
             each.check()
 
     def close(self) -> None:

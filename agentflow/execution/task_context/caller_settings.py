@@ -22,7 +22,6 @@ from types import CoroutineType
 from typing import Any, Final, NamedTuple, Protocol
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.core.nodes.messages import Order
 from agentflow.execution.task_context.chart_settings import changed_rc_params
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.task_context.pandas_options import pandas_options
@@ -38,11 +37,11 @@ Values = dict[str, Any]
 class CallWatch(Protocol):
     """Checks the program's global state around each call; see `submission.shared_globals`."""
 
-    def before(self, order: Order) -> None:
-        """Check the state that a call is about to read."""
+    def before(self, at: int) -> None:
+        """Check the state that the call at a position is about to read."""
 
-    def after(self, order: Order) -> None:
-        """Check the state that a call has left."""
+    def after(self, at: int) -> None:
+        """Check the state that the call at a position has left."""
 
 
 class CallerSettings(NamedTuple):
@@ -57,9 +56,9 @@ class CallerSettings(NamedTuple):
     has_bars : bool
         Whether `tqdm.pandas()` was called. It changes no result, so it is not among the `values`, which the cache compares.
     rc_params : dict
-        The `changed_rc_params` of Matplotlib. They count only for calls that draw, so `Attempt` applies them.
+        The `changed_rc_params` of Matplotlib. They count only for calls that draw, so `Attempts` applies them.
     initializer : Initializer or None
-        That of the caller's cluster, which `Attempt` runs.
+        That of the caller's cluster, which `Attempts` runs.
     log_levels : LogLevels
         Those of the caller, if it submits to workers in other processes. They apply to a whole process, so its worker sets them.
     annotations : dict
@@ -102,14 +101,18 @@ class CallerSettings(NamedTuple):
         """Whether it is known to come from this process."""
         return self.process == process_id()
 
-    def call(self, fn: Callable[[], Any]) -> Any:
+    def applied_to(self, fn: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a function that does `call` for the calls of one batch."""
+        return functools.partial(self.call, fn) if self.values or self.has_bars or _overrides else fn
+
+    def call(self, fn: Callable[..., Any], *args: Any) -> Any:
         """Call a function with these settings. If it returns a coroutine, they apply to that too."""
         if self.has_bars:
             add_pandas_methods()
         if not self.values and not _overrides:
-            return fn()
+            return fn(*args)
         with self._applied():
-            value = fn()
+            value = fn(*args)
         return self._await(value) if type(value) is CoroutineType else value
 
     async def _await(self, coroutine: Coroutine[Any, Any, Any]) -> Any:

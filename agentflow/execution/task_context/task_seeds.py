@@ -15,7 +15,7 @@ import functools
 import hashlib
 import itertools
 import random
-from collections.abc import Coroutine, Mapping
+from collections.abc import Coroutine, Mapping, Sequence
 from types import CoroutineType, FunctionType
 from typing import Any, NamedTuple
 
@@ -75,6 +75,9 @@ class TaskSeeds:
     `_searched` in single operations.
     """
 
+    _has_generators = False
+    """Whether a batch has borrowed them for all of its calls; see `for_batch`."""
+
     def __init__(self, seeds: Mapping[int, TaskSeed]) -> None:
         self._starts: list[int] = []
         self._ranges: list[tuple[int, Any]] = []
@@ -94,19 +97,24 @@ class TaskSeeds:
             return call()
         if seed.place is None:
             seed = TaskSeed(seed.value, item_position(order.id))
-        import numpy.random  # the task may import it later
+        import numpy.random  # noqa: F401  # the task may import it later
 
         running = call_here()
         if running and python_generator.is_hooked() and not numpy_generator.Router.is_refused:
             numpy_generator.give_private_stream(running)
             python_generator.give_private_stream(running, lambda: self._draws_natively(call))
             return _call_seeded(call, seed)
+        if self._has_generators:
+            return _call_seeded(call, seed)
         # Without hooks, calls do not overlap, so this one borrows the generators.
-        with contextlib.ExitStack() as stack:
-            stack.callback(numpy.random.set_state, numpy.random.get_state(legacy=False))
-            stack.callback(random.setstate, random.getstate())
+        with _borrowed_generators() as stack:
             value = _call_seeded(call, seed)
             return _await(value, stack.pop_all()) if type(value) is CoroutineType else value
+
+    def for_batch(self, positions: Sequence[int]) -> contextlib.ExitStack:
+        """Borrow the generators once if all these calls have seeds. The batch must own this object and its process."""
+        self._has_generators = all(map(self.find, positions))
+        return _borrowed_generators() if self._has_generators else contextlib.ExitStack()
 
     def find(self, at: int) -> TaskSeed | None:
         """Return the seed of the call at a position, if it has one."""
@@ -145,6 +153,16 @@ class TaskSeeds:
         if id(code) not in self._searched:
             self._searched[id(code)] = code, any(map(is_native, reach([code], links_to_data)))
         return self._searched[id(code)][1]
+
+
+def _borrowed_generators() -> contextlib.ExitStack:
+    """Return a stack that restores the global generators. Saving and restoring them takes longer than seeding."""
+    import numpy.random
+
+    stack = contextlib.ExitStack()
+    stack.callback(numpy.random.set_state, numpy.random.get_state(legacy=False))
+    stack.callback(random.setstate, random.getstate())
+    return stack
 
 
 def _call_seeded(call: functools.partial[Any], seed: TaskSeed) -> Any:

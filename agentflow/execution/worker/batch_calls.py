@@ -1,4 +1,4 @@
-"""Makes the calls of one batch, in the same way on a thread, in a process and on an engine.
+"""Makes and times the calls of one batch, in the same way on a thread, in a process and on an engine.
 
 What the calls share is looked up once. Each call still has its own context, arguments, times, output and error.
 """
@@ -6,20 +6,30 @@ What the calls share is looked up once. Each call still has its own context, arg
 from __future__ import annotations
 
 import contextlib
-import functools
+import math
 from collections.abc import Callable, Iterator, Sequence
-
-import msgspec
+from contextvars import Context
+from time import monotonic
+from types import CoroutineType
+from typing import Final
 
 from agentflow.core.nodes.messages import Order
-from agentflow.execution.cache.observing.observation import BatchObserver
+from agentflow.core.nodes.order_range import attempts_of
 from agentflow.execution.task_context.current_task import enter
 from agentflow.execution.worker.attempt import BatchContext
 from agentflow.execution.worker.call_runner import CallRunner, HeldInputs, Perform
-from agentflow.executors.base import CallOutcome, Clock, perform, sampled
+from agentflow.executors.base import CallOutcome, Clock, add_details, run_coroutine
+from agentflow.executors.child_time import CHILD_TIME
+from agentflow.executors.peak_memory import PeakMeter
 from agentflow.task_output import captured_output
 
 __all__ = ["batch_calls"]
+
+BRIEF_SECS: Final = 3e-4
+"""A shorter call is assumed to compute throughout, since reading the CPU clock would slow it down."""
+
+SAMPLE_SECS: Final = 0.002
+"""How often all clocks are read between brief calls. Meanwhile they are derived from the monotonic clock."""
 
 
 @contextlib.contextmanager
@@ -29,21 +39,71 @@ def batch_calls(
     context: BatchContext,
     *,
     cpu_clock: Clock,
-    set_variables: Callable[[Order], None] | None = None,
-) -> Iterator[Callable[[Order, HeldInputs | None], CallOutcome]]:
-    """Yield the `perform` of a `BatchRun` on this thread. `set_variables` is called first in each call's context."""
-    capture, clock, cpu_clock = captured_output.current(), runner.clock, sampled(cpu_clock)
-    worker, pool, locked = context.worker, context.pool, context.locked
-    prepared: Perform | None = None
+    set_variables: Callable[[], None] = lambda: None,
+    meter: PeakMeter | None = None,
+) -> Iterator[Callable[[int, HeldInputs | None], CallOutcome]]:
+    """Yield the `perform` of a `BatchRun` on this thread.
 
-    def call(order: Order, given: HeldInputs | None) -> object:
-        nonlocal prepared
-        if set_variables:
-            set_variables(order)
-        enter(order, worker, pool, locked)
-        if prepared is None:  # within an attempt, which reports it if the calls cannot be read
-            prepared = runner.prepare(orders, msgspec.structs.replace(context, observer=observer))
-        return prepared(order, given)
+    Each call's context has what `set_variables` sets. Pass a `meter` if the batch has the process to itself.
+    """
+    variables = Context()
+    variables.run(set_variables)
+    variables.run(enter, None, context.worker, context.pool, context.locked)
+    capture = captured_output.current() or captured_output.Capture()
+    attempts = attempts_of(orders)
+    run: Perform | None = None
+    sample_at, cluster_offset, cpu_offset, speed = -math.inf, 0.0, 0.0, 1.0
 
-    with contextlib.closing(BatchObserver()) as observer:
-        yield functools.partial(perform, call, clock, capture, "", cpu_clock)
+    def prepare_and_run(at: int, given: HeldInputs | None) -> object:
+        """Prepare the batch within its first attempt, which reports it if the calls cannot be read."""
+        nonlocal run
+        run = runner.prepare(orders, context, stack)
+        return run(at, given)
+
+    def read_clocks() -> float:
+        nonlocal cluster_offset, cpu_offset, speed
+        # In this order a derived time is never ahead of the cluster's clock, so the times of the calls ascend.
+        speed, cluster_secs, cpu_secs, now = runner.speed(), runner.clock(), cpu_clock(), monotonic()
+        cluster_offset, cpu_offset = cluster_secs - now * speed, cpu_secs - now
+        return now
+
+    def sample(now: float) -> float:
+        nonlocal sample_at
+        sample_at = now + SAMPLE_SECS
+        CHILD_TIME.refresh(now)
+        if meter:
+            meter.reset()
+        return read_clocks()
+
+    def perform(at: int, given: HeldInputs | None) -> CallOutcome:
+        capture.attempt, own = attempts[at], variables.copy()
+        if (began := monotonic()) > sample_at:
+            began = sample(began)
+        try:
+            value = own.run(run or prepare_and_run, at, given)
+            if type(value) is CoroutineType:
+                value = run_coroutine(value, own)
+        except BaseException as error:
+            return measured(None, error, own, began)
+        secs = monotonic() - began
+        if secs > BRIEF_SECS or capture.size or capture.buffer:
+            return measured(value, None, own, began)
+        started = cluster_offset + began * speed
+        return CallOutcome(value, None, started, started + secs * speed, secs)
+
+    def measured(value: object, error: BaseException | None, own: Context, began: float) -> CallOutcome:
+        """Return the outcome of a call that was more than brief and quiet."""
+        started, cpu_before = cluster_offset + began * speed, cpu_offset + began
+        now = read_clocks()
+        outcome = CallOutcome(value, error, started, max(started, cluster_offset + now * speed))
+        outcome.cpu_s = cpu_offset + now - cpu_before
+        add_details(outcome, own, capture)
+        outcome.cpu_s += CHILD_TIME.claim(began)
+        if meter:
+            outcome.peak_bytes = meter.read(outcome.finished - started)
+        capture.publish(0, context.pool)
+        return outcome
+
+    capture.publish(0, context.pool)
+    with contextlib.ExitStack() as stack:
+        yield perform

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import threading
 import weakref
+from traceback import walk_tb
 from types import TracebackType
 from typing import Any, Final
 
@@ -28,10 +29,21 @@ from agentflow.errors.tracebacks import (
 )
 from agentflow.serialization.exceptions import chain_of, message_of, pack_exception, unpack_exception
 
-__all__ = ["LatestFailure", "Raised", "error_from_report", "report_of", "shorten", "without_frames"]
+__all__ = [
+    "LatestFailure",
+    "Raised",
+    "error_from_report",
+    "report_chars",
+    "report_of",
+    "shorten",
+    "without_frames",
+]
 
 MAX_ERROR_CHARS: Final = 20_000
 """The number of characters that are kept of an exception's message and of its traceback."""
+
+FRAME_CHARS: Final = 1000
+"""Ample for one frame of a formatted traceback."""
 
 
 def report_of(error: BaseException, *, retry: bool = True) -> ErrorReport:
@@ -42,6 +54,16 @@ def report_of(error: BaseException, *, retry: bool = True) -> ErrorReport:
         text = f"(its traceback could not be formatted: {type(own).__name__}: {own})"
     name = sendable(type(error).__qualname__)
     return ErrorReport(name, sendable(shorten(message_of(error))), sendable(shorten(text)), retry)
+
+
+def report_chars(error: BaseException) -> int:
+    """Return a high estimate of the length of `report_of(error)`, which takes much longer to compute."""
+    chars = 0
+    for each in chain_of(error):
+        if "__notes__" in vars(each):
+            return 2 * MAX_ERROR_CHARS
+        chars += 2 * len(message_of(each)) + FRAME_CHARS * (1 + len(list(walk_tb(each.__traceback__))))
+    return min(chars, 2 * MAX_ERROR_CHARS)
 
 
 def error_from_report(report: ErrorReport) -> AgentflowError | None:

@@ -73,6 +73,20 @@ def test_a_slow_item_among_short_ones_has_its_own_duration():
     assert row.finished - row.started >= 0.019 > row.cpu
 
 
+def test_a_context_that_outlives_its_item_still_names_that_item():
+    contexts = {}
+
+    def names(at):
+        contexts[at] = contextvars.copy_context()
+        if at % 10 == 9:
+            return contexts[at - 1].run(af.current_task).task, af.current_task().task
+
+    with af.Cluster(workers=1, max_tasks=1) as cluster:
+        found = cluster.map(names, range(COUNT)).result(timeout=60)
+    assert found[9::10] == [(f"names[{at - 1}]", f"names[{at}]") for at in range(9, COUNT, 10)]
+    assert all(each.run(af.current_task).task == f"names[{at}]" for at, each in contexts.items())
+
+
 def test_a_map_keeps_its_calls_when_its_workflow_grows_or_is_pickled():
     for change in (lambda flow: None, lambda flow: flow.add(abs, 1), lambda flow: flow.add_task("end")):
         flow = af.Workflow()

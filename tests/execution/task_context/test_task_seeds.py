@@ -79,6 +79,15 @@ def test_every_kind_of_map_draws_the_same_numbers(executor, expected):
         assert list(cluster.imap(draw, iter(ITEMS), task_seed=1, buffersize=2)) == expected
 
 
+def test_a_batch_in_a_process_draws_the_same_numbers_and_leaves_no_seed_behind(cluster):
+    expected, later = cluster.map(draw, range(300), task_seed=1).result(timeout=SOON), []
+    with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as processes:
+        for _ in range(2):
+            assert processes.map(draw, range(300), task_seed=1).result(timeout=SOON) == expected
+            later.append(processes.submit(draw).result(timeout=SOON))
+    assert later[0] != later[1]
+
+
 def test_a_single_task_draws_by_its_id_and_the_others_are_not_seeded(cluster):
     flow = af.Workflow("steps")
     flow.add(draw, id="before")

@@ -5,14 +5,19 @@ import functools
 
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Called
-from agentflow.execution.worker.attempt import Attempt, BatchContext
+from agentflow.execution.task_context.caller_settings import CallerSettings
+from agentflow.execution.worker.attempt import Attempts, BatchContext
 from agentflow.executors import perform
 
 
 def announced(fn, events):
-    return Attempt(
-        functools.partial(fn), Order(7, "run-1", 0, "t", 1, ""), BatchContext(announce=events.append)
-    ).run
+    attempts = Attempts(
+        [Order(7, "run-1", 0, "t", 1, "")],
+        lambda *_: functools.partial(fn),
+        BatchContext(announce=events.append),
+        CallerSettings(),
+    )
+    return lambda: attempts.run(0, None)
 
 
 def test_a_function_is_announced_before_it_runs():

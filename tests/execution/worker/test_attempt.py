@@ -21,6 +21,7 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.cluster.api import backend_of
+from agentflow.execution.global_state.calls import call_here
 from agentflow.executors import ProcessRunner
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -261,10 +262,7 @@ def test_a_timeout_in_a_batch_fails_no_other_task(cluster, holds_gil, gate, tmp_
 def test_traced_tasks_with_a_timeout_are_batched_and_each_span_covers_its_own_call(cluster, spans):
     def work(_):
         began = time.time_ns()
-        frame = sys._getframe()
-        while "order" not in frame.f_locals:
-            frame = frame.f_back
-        return look()[-1], began, frame.f_locals["order"].batch
+        return look()[-1], began, call_here().order.batch
 
     ids, times, batches = zip(*cluster.map(work, range(100), timeout=600).result(timeout=SOON), strict=True)
     assert max(batches.count(each) for each in batches if each) > 1

@@ -28,9 +28,11 @@ class Chain:
             )
             for i in range(len(functions))
         ]
+        self.orders = orders
         self.batch = BatchRun(orders, self.finish, self.reported.extend)
 
-    def perform(self, order, given):
+    def perform(self, at, given):
+        order = self.orders[at]
         inputs = [
             given.pop(each).lend() if each in given else self.stored[each].lend() for _, each in order.inputs
         ]
@@ -94,3 +96,16 @@ def test_a_recalled_batch_finishes_its_call_and_returns_the_rest():
     chain = Chain(lambda: chain.batch.recall(), repr, repr)
     assert chain.run() == ["stored"]
     assert chain.reported == ["returned", "returned"]
+
+
+def test_a_batch_is_cut_short_by_many_long_errors_but_not_by_as_many_short_ones():
+    def errors_of(message):
+        def fail():
+            raise ValueError(message)
+
+        orders, ends = [Order(at, "run-1", at, f"t{at}", 1, "") for at in range(300)], []
+        batch = BatchRun(orders, lambda _, outcome: (type(outcome.error), False), ends.extend)
+        return set(batch.run(lambda *_: perform(fail)) + ends)
+
+    assert errors_of("no") == {ValueError}
+    assert errors_of("no" * 20_000) == {ValueError, OrderReturned}

@@ -1,6 +1,6 @@
 """Observes what a call does besides returning a value, so that the cache knows how long its result is valid.
 
-`Attempt.run` makes a call that may be cached or reused within an `observation.Observation`, in whichever process runs it. The result comes back
+`Attempts.run` makes a call that may be cached or reused within an `observation.Observation`, in whichever process runs it. The result comes back
 with `Findings`: facts about files, which are stored in the entry and checked at each lookup, or the reason not to store it.
 
 - `hints` reads the code beforehand, to find what needs watching. `introspection.clock` finds the code that asks for the date.

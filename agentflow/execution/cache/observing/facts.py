@@ -95,29 +95,39 @@ _NO_FILE: Final = (ABSENT, FOLDER, OTHER)
 
 def state_of(aspect: Aspect, path: str) -> bytes:
     """Return the current state of one aspect of a path."""
+    return _examine(aspect, path)[0]
+
+
+def _examine(aspect: Aspect, path: str) -> tuple[bytes, os.stat_result | None]:
+    """Return the `state_of` a path, and the status of its file if that state is a stamp."""
     try:
         if aspect in _WITHOUT_STAMP:
-            return _WITHOUT_STAMP[aspect](path)
+            return _WITHOUT_STAMP[aspect](path), None
         seen = original_of(os.stat)(path)  # passing its hook would take as long again
     except OSError:
-        return ABSENT
+        return ABSENT, None
     if not stat.S_ISREG(seen.st_mode):
-        return FOLDER if stat.S_ISDIR(seen.st_mode) else OTHER
+        return FOLDER if stat.S_ISDIR(seen.st_mode) else OTHER, None
     if aspect is Aspect.EXISTENCE:
-        return FILE
+        return FILE, None
+    changed_ns = seen.st_ctime_ns
     if aspect is Aspect.DATABASE:
         # Even a reader of SQLite creates an empty log, and sets its owner, which changes `st_ctime`.
-        return b"%d %d 0 %d" % (seen.st_size, seen.st_mtime_ns, seen.st_ino) if seen.st_size else ABSENT
-    return b"%d %d %d %d" % (seen.st_size, seen.st_mtime_ns, seen.st_ctime_ns, seen.st_ino)
+        if not seen.st_size:
+            return ABSENT, None
+        changed_ns = 0
+    return b"%d %d %d %d" % (seen.st_size, seen.st_mtime_ns, changed_ns, seen.st_ino), seen
 
 
 def look(aspect: Aspect, path: str, *, hashes: bool = True) -> Fact:
     """Return a fact that is true now. Without `hashes`, a file is read only if an edit need not change its stamp yet."""
-    fact = Fact(aspect, os.fsencode(path), state_of(aspect, path))
-    if aspect not in _OF_DATA or fact.state in _NO_FILE:
+    state, seen = _examine(aspect, path)
+    fact = Fact(aspect, os.fsencode(path), state)
+    if seen is None or aspect not in _OF_DATA:
         return fact
-    size, wait_secs = _size_and_wait(fact.state)
-    if aspect is not Aspect.DATABASE and size <= HASHED_BYTES * hashes + wait_secs * HASH_BYTES_PER_SEC:
+    is_contents = aspect in _OF_CONTENTS
+    wait_secs = secs_to_settle(seen.st_mtime_ns, seen.st_ctime_ns if is_contents else 0)
+    if is_contents and seen.st_size <= HASHED_BYTES * hashes + wait_secs * HASH_BYTES_PER_SEC:
         return msgspec.structs.replace(fact, digest=_digest(fact.path, fact.state))
     if wait_secs:  # waiting until the stamp can be trusted is faster than hashing
         time.sleep(wait_secs)

@@ -80,9 +80,9 @@ def is_file_name(value: Any) -> bool:
 
 
 def may_hold_path(values: Iterable[Any]) -> bool:
-    """Return False, quickly, if none of the `leaves` of some values can be a path."""
-    for each in leaves(values):
-        if ("." in each or "/" in each) if type(each) is str else isinstance(each, str | PurePath):
+    """Return False, quickly, if none of some `leaves` can be a path."""
+    for each in values:
+        if ("." in each or "/" in each) if type(each) is str else isinstance(each, (str, PurePath)):
             return True
     return False
 

@@ -91,7 +91,11 @@ def _about_clock(fn: Any, clock: str, remedy: str = "pass that as an argument") 
     )
 
 
-class _Summary(NamedTuple):
+def _unobserved(error: Exception) -> str:
+    return f"what it did could not be observed ({type(error).__name__}: {error})"
+
+
+class _Summary(msgspec.Struct, frozen=True):
     """All hints of a call, combined."""
 
     hints: Sequence[Hints]
@@ -159,6 +163,15 @@ class Observation:
         That of its batch, unless it runs alone.
     """
 
+    # Most calls leave these as they are.
+    has_chart = declares_files = False
+    _files: FileLog | None = None
+    _draws: Draws | None = None
+    _window: Window | None = None
+    _memo_use: MemoUse | None = None
+    _named: list[str] | None = None
+    _program = ""
+
     def __init__(
         self,
         call: functools.partial[Any],
@@ -167,39 +180,35 @@ class Observation:
         is_cached: bool = True,
         batch: BatchObserver | None = None,
     ) -> None:
-        listener.set(None)  # a worker's thread may have been started by a task
+        if listener.get() is not None:  # a worker's thread may have been started by a task
+            listener.set(None)
         self._batch, self._is_alone = batch or BatchObserver(), batch is None
         code = self._code = self._batch.prepare(hints)
-        self.has_chart = self.declares_files = False
         self.doubt = (
             code.may_read_clock and clock_doubt(call.func, call.args, call.keywords, hints)
         ) or code.doubt
         self._call, self._hints, self._is_cached = call, hints, is_cached
-        self._files: FileLog | None = None
-        self._window: Window | None = None
         self._given: list[str] = []
-        self._named: list[str] | None = None
         self._declared: set[str] = set()
-        self._program = ""
         self._is_open = True
         unhooked = code.unhooked
         if hints and not is_cached and (unhooked or any(map(bypasses_hook, call.args))):
             unhooked = self.notice(lambda _: hook_readers(call, hints), (), {})
         if unhooked or bypasses_hook(call.func):
             self.doubt = _UNHOOKED.format(unhooked or call.func.__name__)
-        self._draws = Draws(code.uses_random) if is_cached else None
-        self._memo_use = MemoUse(code.reading_memos) if code.reading_memos else None
-        if self._memo_use and not self.doubt:
-            self.doubt = self._memo_use.doubt
+        if is_cached:
+            self._draws = Draws(code.uses_random)
+        if code.reading_memos:
+            self._memo_use = MemoUse(code.reading_memos)
+            self.doubt = self.doubt or self._memo_use.doubt
         self._began = time.monotonic()
-        if (
-            code.mentions_files
-            or code.names
-            or may_hold_path(call.args)
-            or (call.keywords and may_hold_path(call.keywords.values()))
-        ):
-            self.notice(Observation._begin, (), {})
-        self.resume()
+        arguments = self._arguments()
+        if code.mentions_files or code.names or may_hold_path(arguments):
+            try:
+                self._begin(arguments)
+            except Exception as error:
+                self.doubt = _unobserved(error)
+        listener.set(self)
 
     @property
     def files(self) -> FileLog:
@@ -227,13 +236,13 @@ class Observation:
 
     def notice(self, hook: Hook, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Run a hook, without observing the hook itself."""
-        if not self._is_open:  # a thread has outlived the call
+        if not self._is_open:  # its findings are being made, or a thread has outlived the call
             return None
         token = listener.set(None)
         try:
             return hook(self, *args, **kwargs)
         except Exception as error:
-            self.doubt = f"what it did could not be observed ({type(error).__name__}: {error})"
+            self.doubt = _unobserved(error)
             return None
         finally:
             listener.reset(token)
@@ -253,13 +262,14 @@ class Observation:
 
     def close(self, value: Any) -> Findings:
         """Stop observing, and return the findings, given the call's result."""
-        listener.set(None)
+        self._is_open = False
         try:
             if self._window is not None:
                 WATCH.close(self._window)
-            return self.notice(Observation._conclude, (value,), {}) or Findings(doubt=self.doubt)
+            return self._conclude(value)
+        except Exception as error:
+            return Findings(doubt=_unobserved(error))
         finally:
-            self._is_open = False
             del self._call  # a thread that outlives the call must not keep its arguments
             if self._window is not None:
                 LOADS.remove(self._window)
@@ -271,9 +281,9 @@ class Observation:
     def _arguments(self) -> list[Any]:
         return leaves((*self._call.args, *self._call.keywords.values()))
 
-    def _begin(self) -> None:
+    def _begin(self, arguments: list[Any]) -> None:
         """Find the names of files among the arguments, and watch folders if native code may open others."""
-        arguments, code = self._arguments(), self._code
+        code = self._code
         self._files = FileLog(hashes=self._is_cached)  # the call has no other thread yet
         is_native = code.is_opaque or is_opaque(function_in(self._call.func))
         for each in arguments:

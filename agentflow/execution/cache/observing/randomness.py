@@ -80,8 +80,9 @@ class Draws:
     def close(self, value: Any) -> str:
         """Return the reason if the call's result is random, or ""."""
         _undecided.discard(self)
-        sources = [f"the global generator of {each}" for each in (PYTHON, NUMPY) if self._has_advanced(each)]
-        if source := self.unseeded or next(iter(sources), ""):
+        advanced = next(filter(self._has_advanced, (PYTHON, NUMPY)), "") if self._before else ""
+        if self.unseeded or advanced:
+            source = self.unseeded or f"the global generator of {advanced}"
             option = "" if self.unseeded else " submit it with task_seed=1,"
             return f"it drew unseeded random numbers from {source}; pass a seed or `random_state`,{option} or {_KEEP}"
         if self.torch.has_drawn():

@@ -1,0 +1,63 @@
+"""The outcomes of attempts that did nothing but return a small result, as columns."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import compress
+from typing import Any, NamedTuple
+
+from agentflow.core.control.commands import CompletedRange, Completion, Ended, Settlement
+from agentflow.core.control.ranges import MIN_RANGE
+from agentflow.execution.cache.observing.observation import Findings, Observed
+from agentflow.executors.base import CallOutcome
+from agentflow.ids import AttemptId
+from agentflow.objects.small_pickles import values_of
+
+
+class SmallEnds(NamedTuple):
+    """Some attempts of one batch, in order. The snapshots and their sizes are from `Snapshots.take`."""
+
+    attempts: list[AttemptId]
+    snapshots: list[Any]
+    sizes: list[int]
+    findings: list[Findings | None]
+    started: list[float]
+    finished: list[float]
+    cpu_secs: list[float]
+    peak_bytes: list[int]
+
+    @classmethod
+    def of_rows(cls, cells: list[Any]) -> SmallEnds:
+        """Return the columns of rows that were concatenated."""
+        width = len(cls._fields)
+        return cls._make(cells[column::width] for column in range(width))
+
+    def outcomes(self) -> list[CallOutcome]:
+        """Return an outcome for each attempt."""
+        measures = self.started, self.finished, self.cpu_secs, self.peak_bytes
+        return [
+            CallOutcome(
+                Observed(value, found) if found else value, None, started, finished, cpu, peak_bytes=peak
+            )
+            for value, found, started, finished, cpu, peak in zip(
+                values_of(self.snapshots), self.findings, *measures, strict=True
+            )
+        ]
+
+    def completions(self, sizes: Sequence[int]) -> list[Ended]:
+        """Return the completions, given the sizes of the stored values. Consecutive attempts share a range."""
+        attempts, count = self.attempts, len(self.attempts)
+        ends: list[Ended] = []
+        start = 0
+        for stop in (*compress(range(count), self.peak_bytes), count):  # a range cannot carry a peak
+            if MIN_RANGE <= stop - start == attempts[stop - 1] - attempts[start] + 1:
+                columns = [each[start:stop] for each in (self.started, self.finished, self.cpu_secs, sizes)]
+                ends.append(CompletedRange.of(attempts[start], *columns))
+                start = stop
+            for at in range(start, min(stop + 1, count)):
+                measures = self.started[at], self.finished[at], self.cpu_secs[at], sizes[at]
+                ends.append(
+                    Completion(attempts[at], Settlement.COMPLETED, *measures, peak_bytes=self.peak_bytes[at])
+                )
+            start = stop + 1
+        return ends

@@ -1,0 +1,49 @@
+import threading
+import time
+
+import pytest
+
+from agentflow.execution.admission.meter import TRIAL_SECS, Meter, Usage
+
+
+@pytest.mark.parametrize(
+    ("usage", "granted_share", "is_gil_bound"),
+    [
+        pytest.param(Usage(1, 1.02, switches=800), 1, True, id="pure Python"),
+        pytest.param(Usage(1, 1.2, switches=13_000), 1, True, id="pure Python on 64 cores"),
+        pytest.param(Usage(1, 0.5, switches=400), 0.5, True, id="pure Python on a busy machine"),
+        pytest.param(Usage(1, 1.25, switches=5000), 1, True, id="short pandas calls"),
+        pytest.param(Usage(1, 1.3, switches=1500), 1, False, id="CSV files"),
+        pytest.param(Usage(1, 7.5, switches=2000), 1, False, id="NumPy on 8 cores"),
+        pytest.param(Usage(1, 1.0, switches=100), 0.5, False, id="NumPy on a busy machine"),
+        pytest.param(Usage(1, 0.27, switches=150), 0.12, False, id="NumPy on an overloaded machine"),
+        pytest.param(Usage(1, 0.4, helper_secs=0.15), 0.3, False, id="Arrow on a busy machine"),
+    ],
+)
+def test_the_gil_is_told_from_busy_cores_and_from_helpers(usage, granted_share, is_gil_bound):
+    assert usage.is_gil_bound(granted_share) == is_gil_bound
+
+
+@pytest.mark.parametrize(
+    ("usage", "own_secs", "batches", "is_light"),
+    [
+        pytest.param(Usage(1, 2), 0.01, 16, True, id="a download beside NumPy"),
+        pytest.param(Usage(1, 1), 1 / 64, 64, False, id="one of 64 at the GIL"),
+        pytest.param(Usage(1, 0.1), 0.05, 2, False, id="on an overloaded machine"),
+        pytest.param(Usage(1, 2, helper_secs=1.9), 0.01, 2, False, id="waiting for Arrow"),
+    ],
+)
+def test_little_cpu_time_alone_does_not_make_a_batch_light(usage, own_secs, batches, is_light):
+    assert usage.is_light(own_secs, batches) == is_light
+
+
+def test_a_trial_leaves_out_the_interval_in_which_a_batch_ran_alone(monkeypatch):
+    monkeypatch.setattr("agentflow.execution.admission.meter.BUSY_SHARE", -1)  # never idle
+    meter, has_verdict = Meter(), []
+    for count in (1, 2, 2):
+        end = time.process_time() + TRIAL_SECS
+        while time.process_time() <= end:
+            pass
+        meter.count_sleepers({})
+        has_verdict.append(meter.try_gil([threading.get_native_id()] * count) is not None)
+    assert has_verdict == [False, False, True]
