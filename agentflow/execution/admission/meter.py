@@ -20,9 +20,6 @@ from agentflow.execution.global_state.threads import is_started_by_task
 from agentflow.executors.thread_stack import TaskThread
 from agentflow.executors.threads import cpu_time_of
 
-if sys.platform == "linux" or sys.platform == "darwin":
-    import resource
-
 RESOLUTION_SECS: Final = 0.05 if sys.platform == "win32" else 0.003
 """The shortest interval that can be measured. The CPU clocks of Windows advance 64 times a second."""
 
@@ -61,6 +58,8 @@ class Usage(NamedTuple):
                 if isinstance(thread, TaskThread) or not is_started_by_task(thread)
             )
         if sys.platform == "linux" or sys.platform == "darwin":
+            import resource
+
             switches = resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
         return cls(now, cpu_secs, helper_secs, switches)
 
