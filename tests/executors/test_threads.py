@@ -183,19 +183,27 @@ def test_under_the_worst_scheduling_each_call_ends_once_or_was_taken_back(runner
         sys.setswitchinterval(old)
 
 
-def test_a_task_costs_little(runners):
-    runner, spent = runners("threads", slots=4), []
-    # About 4 microseconds of processor time here; what fails this is a lock or a wake-up per task, and each time.
-    while not spent or spent[-1] > 40e-6:
-        assert len(spent) < 5, spent
-        count, last = itertools.count(1), threading.Event()
+def test_a_task_takes_few_function_calls_however_many_are_queued(runners):
+    runner, calls = runners("threads", slots=4), []
+    ended, last = itertools.count(1), threading.Event()
 
-        def done(key, outcome, count=count, last=last):
-            if next(count) == 20_000:
-                last.set()
+    def done(key, outcome):
+        if next(ended) == 2000:
+            last.set()
 
-        begin = time.process_time()
-        for key in range(20_000):
-            runner.start(key, int, done)
+    def count(frame, event, _):
+        if event == "call":
+            calls.append(frame.f_code)
+
+    for key in range(2000):
+        runner.hold(key, int, done)
+    threading.setprofile(count)
+    sys.setprofile(count)
+    try:
+        for key in range(2000):
+            runner.release(key)
         assert last.wait(60)
-        spent.append((time.process_time() - begin) / 20_000)
+    finally:
+        sys.setprofile(None)
+        threading.setprofile(None)
+    assert 5 < len(calls) / 2000 < 30
