@@ -225,8 +225,9 @@ def wait_showing(
     wait: Callable[[float | None], bool],
     timeout: float | None,
     outputs: Callable[[], Iterable[TaskOutput]],
+    meanwhile: Callable[[], None] = lambda: None,
 ) -> bool:
-    """Return `wait(timeout)`, and show the output of some runs at intervals meanwhile."""
+    """Return `wait(timeout)`. At intervals, show the output of some runs and call `meanwhile`."""
     if backend.moves_time:
         return wait(timeout)
     end = math.inf if timeout is None else time.monotonic() + timeout
@@ -234,6 +235,7 @@ def wait_showing(
         if wait(POLL_SECS):
             return True
         show_running(outputs())
+        meanwhile()
     return wait(max(0.0, left))
 
 
