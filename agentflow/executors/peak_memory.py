@@ -7,6 +7,7 @@ Elsewhere it is the attempt's peak only if it rose during the attempt. A result 
 from __future__ import annotations
 
 import functools
+import os
 import sys
 import threading
 import time
@@ -74,7 +75,14 @@ def peak_meter() -> PeakMeter:
     return PeakMeter()
 
 
+@functools.cache
+def _descriptor(name: str, flags: int) -> int:
+    """Open a file about this process for its lifetime, because opening takes longer than a reading."""
+    return os.open(f"/proc/self/{name}", flags)
+
+
 in_children(peak_meter.cache_clear)
+in_children(_descriptor.cache_clear)
 
 
 def _lower_mark() -> bool:
@@ -84,8 +92,7 @@ def _lower_mark() -> bool:
     if BORROWED.holders and not sys.modules.keys().isdisjoint(("distributed", "ray")):
         return False  # it cannot be raised again, and others may read it
     try:
-        with open("/proc/self/clear_refs", "wb", buffering=0) as file:
-            file.write(b"5")
+        os.write(_descriptor("clear_refs", os.O_WRONLY), b"5")
     except OSError:
         return False
     return True
@@ -102,8 +109,8 @@ def _mark_bytes() -> int:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
     # On Linux, `getrusage` also counts the parent's memory from before `exec`, and cannot be reset.
     try:
-        with open("/proc/self/status", "rb", buffering=0) as file:
-            kibibytes = file.read().partition(b"VmHWM:")[2].split(maxsplit=1)
+        status = os.pread(_descriptor("status", os.O_RDONLY), 1 << 14, 0)
     except OSError:
         return 0
+    kibibytes = status.partition(b"VmHWM:")[2].split(maxsplit=1)
     return int(kibibytes[0]) * 1024 if kibibytes else 0

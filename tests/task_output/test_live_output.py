@@ -3,6 +3,8 @@
 import asyncio
 import os
 import pickle
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
@@ -181,6 +183,27 @@ def test_a_peak_is_reported_only_for_a_thread_that_was_alone():
         meter.enter()
         assert other.submit(lambda: (meter.enter(), meter.leave(1.0))[1]).result() == 0
         assert meter.leave(1.0) == 0
+
+
+def test_each_peak_is_read_anew_and_a_forked_child_reads_its_own():
+    program = """if True:
+        import os
+        from agentflow.executors.peak_memory import PeakMeter
+
+        def peak_mb(size):
+            meter = PeakMeter()
+            meter.reset()
+            b"x" * size
+            return meter.read(1.0) / 1e6
+
+        before = peak_mb(50_000_000)
+        assert peak_mb(100_000_000) > before + 40
+        if hasattr(os, "fork"):
+            if not os.fork():
+                os._exit(peak_mb(200_000_000) < before + 100)
+            assert os.wait()[1] == 0
+    """
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 def test_a_mark_that_cannot_be_lowered_counts_only_if_it_rose(monkeypatch):
