@@ -130,7 +130,7 @@ class Snapshots:
 
     def _sample(self, value: Any) -> bytes:
         """Learn from a result what to do with the next ones. Return its pickle, or b"" if it is to be copied."""
-        self._longest, self._next_sample = 0, min(self._count**2, self._count + MAX_GAP)
+        self._longest, self._next_sample = 0, min(self._count**4, self._count + MAX_GAP)
         if not self._dump(value):
             return b""
         strings, copy_bytes = _strings_and_size(value)

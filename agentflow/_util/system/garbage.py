@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import functools
 import gc
 import math
+import os
 import time
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Any, Final
 
 __all__ = ["CollectionWatcher", "CyclicGarbage", "gc_paused", "private_bytes"]
 
@@ -37,9 +39,7 @@ class CyclicGarbage:
         enough = GARBAGE_BYTES // 4 if self._lowest_resident == math.inf else GARBAGE_BYTES
         if self.size_bytes < enough or not gc.isenabled() or time.monotonic() < self._paused_until:
             return
-        import psutil
-
-        resident = psutil.Process().memory_info().rss
+        resident = _process(os.getpid()).memory_info().rss
         self._lowest_resident = min(self._lowest_resident, resident)
         if resident - self._lowest_resident < GARBAGE_BYTES:
             return  # the same objects were counted again and again, and are still in use
@@ -99,7 +99,13 @@ class CollectionWatcher:
 
 def private_bytes() -> int:
     """Return this process's resident memory, excluding mapped files, whose pages the system can evict."""
+    used = _process(os.getpid()).memory_info()
+    return int(used.rss - getattr(used, "shared", 0))
+
+
+@functools.lru_cache(1)
+def _process(pid: int) -> Any:
+    """Return a `psutil.Process`, which takes longer to create than to query."""
     import psutil
 
-    used = psutil.Process().memory_info()
-    return int(used.rss - getattr(used, "shared", 0))
+    return psutil.Process(pid)
