@@ -52,6 +52,19 @@ def home_with_a_copy(tmp_path, masters):
     return home
 
 
+@pytest.fixture(scope="module")
+def template(tmp_path_factory):
+    """A folder with a stopped home of three masters, and an older copy of their disks."""
+    return home_with_a_copy(tmp_path_factory.mktemp("template"), 3).parent
+
+
+@pytest.fixture
+def home(template, tmp_path):
+    """The test's own copy of that home. Making one would start its nodes twice."""
+    shutil.copytree(template, tmp_path, dirs_exist_ok=True)
+    return tmp_path / "home"
+
+
 def test_a_client_of_a_wiped_history_cannot_shut_down_the_new_cluster(tmp_path):
     home = tmp_path / "home"
     with af.Cluster(masters=1, workers=0, home=home) as old:
@@ -78,8 +91,7 @@ def test_one_copy_can_be_put_back_twice_and_the_disks_deleted(tmp_path):
     assert results(home, *["newest"] * 4) == ["NEWEST"] * 4
 
 
-def test_a_master_with_an_older_disk_is_named_and_replaced(tmp_path):
-    home = home_with_a_copy(tmp_path, 3)
+def test_a_master_with_an_older_disk_is_named_and_replaced(home):
     copy_back(home, "master-1")
     with af.Cluster(home=home) as cluster:
         try:
@@ -95,10 +107,9 @@ def test_a_master_with_an_older_disk_is_named_and_replaced(tmp_path):
 
 
 @pytest.mark.parametrize(("fate", "said"), [("copied", "older copy"), ("deleted", "lost its disk")])
-def test_a_home_without_a_majority_of_its_disks_is_refused_and_can_be_recovered(tmp_path, fate, said):
-    home = home_with_a_copy(tmp_path, 3)
+def test_a_home_without_a_majority_of_its_disks_is_refused_and_can_be_recovered(home, fate, said):
     if fate == "deleted":
-        shutil.rmtree(tmp_path / "copy")
+        shutil.rmtree(home.parent / "copy")
     copy_back(home, "master-1", "master-2")
     try:
         with pytest.raises(af.Refused, match=f"master-1 .*{said}.*master-2 .*{said}.*agentflow recover"):
