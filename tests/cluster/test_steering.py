@@ -13,6 +13,11 @@ def status_of(cluster, worker):
     return cluster.frames.workers().set_index("id").loc[worker]
 
 
+def until_status(condition):
+    """Poll slowly, because each `status_of` builds a DataFrame."""
+    until(condition, interval=0.05)
+
+
 def test_a_new_priority_and_a_drain_survive_the_leader_and_are_in_the_script():
     sim = af.Simulation(masters=3, workers=2, max_tasks=1, seed=1)
     assert (sim.drain("worker-2"), sim.drain(sim.workers["worker-2"])) == (True, False)
@@ -146,7 +151,7 @@ def test_the_unstarted_rest_of_a_batch_follows_a_new_priority_and_a_drain(cluste
     def end(item):
         # A later heartbeat shows that the recall has had time to arrive.
         asked = cluster.now
-        until(lambda: cluster.now - status_of(cluster, "worker-1").heartbeat_age_s > asked + 0.5)
+        until_status(lambda: cluster.now - status_of(cluster, "worker-1").heartbeat_age_s > asked + 0.5)
         (tmp_path / f"end-{item}").touch()
 
     api = cluster.add_worker("api", max_tasks=1, dedicated=True)
@@ -159,7 +164,7 @@ def test_the_unstarted_rest_of_a_batch_follows_a_new_priority_and_a_drain(cluste
     assert order()[100:104] == [100, 103, 101, 102]
     cluster.drain("worker-1")
     end(200)
-    until(lambda: not status_of(cluster, "worker-1").running)
+    until_status(lambda: not status_of(cluster, "worker-1").running)
     assert order()[-1] == 200
     cluster.resume("worker-1")
     assert api.id not in set(run.wait().frames.tasks().worker)
@@ -175,4 +180,4 @@ def test_a_worker_in_processes_of_its_own_reports_its_memory(cluster):
 
     size = int(1.5 * memory_load.STEP * memory_load._available_bytes())
     cluster.submit(hold, size).result()
-    until(lambda: status_of(cluster, "worker-1").load > 0)
+    until_status(lambda: status_of(cluster, "worker-1").load > 0)
