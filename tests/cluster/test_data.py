@@ -172,11 +172,10 @@ def test_a_kill_in_the_middle_of_a_batch_changes_no_result(kind, tmp_path_factor
         assert not cluster.check().is_violated
 
 
-def exit_at(item, fatal):
-    return os._exit(3) if item == fatal else item
-
-
 def test_a_task_that_ends_its_process_fails_alone_and_not_with_its_batch():
+    def exit_at(item, fatal):  # local, so that the processes need not import this module
+        return os._exit(3) if item == fatal else item
+
     with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as cluster:
         run = cluster.map(exit_at, range(60), fatal=30).wait(SOON)
         assert list(run.results(errors="skip").values()) == [i for i in range(60) if i != 30]
