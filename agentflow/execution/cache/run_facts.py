@@ -68,10 +68,7 @@ def needs_observation(flow: Workflow, fingerprinter: Fingerprinter) -> bool:
 
 def hints_of_flow(flow: Workflow, fingerprinter: Fingerprinter) -> RunHints:
     """Return the hints of a workflow's calls, given the object that has taken their marks."""
-    of_code = {
-        id(each): hints_of(fingerprinter.hash_of(each), _memos_of(each, fingerprinter))
-        for each in fingerprinter.hashed_code()
-    }
+    of_code = {id(each): _of_code(each, fingerprinter) for each in fingerprinter.hashed_code()}
     own: dict[int, tuple[Hints, ...]] = {}
     for fn in _functions(flow):
         own[id(fn)] = (of_code.get(id(fn)) or of_code.get(id(function_in(fn))) or _of_installed(fn),)
@@ -84,6 +81,12 @@ def hints_of_flow(flow: Workflow, fingerprinter: Fingerprinter) -> RunHints:
     if len(of_function) == 1:
         return RunHints(of_function.popitem()[1])
     return RunHints(common, {task: of_function[id(call.fn)] for task, call in flow.calls.items()})
+
+
+def _of_code(code: Any, fingerprinter: Fingerprinter) -> Hints:
+    hints = hints_of(fingerprinter.hash_of(code), _memos_of(code, fingerprinter))
+    # Between runs even the built-in `open` has no hook. `reader_in` tells that from a reader that the code holds.
+    return msgspec.structs.replace(hints, unhooked="")
 
 
 def _memos_of(code: Any, fingerprinter: Fingerprinter) -> tuple[Memo, ...]:

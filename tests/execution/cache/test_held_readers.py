@@ -7,8 +7,11 @@ import pytest
 from polling import SOON
 
 import agentflow as af
+from agentflow.execution.cache.fingerprints.calls import Fingerprinter
+from agentflow.execution.cache.observing.observation import PATCHES
 from agentflow.execution.cache.observing.patches import original_of
-from agentflow.execution.cache.unchanged import ComputedAgain
+from agentflow.execution.cache.run_facts import hints_of_flow
+from agentflow.execution.cache.unchanged import ComputedAgain, marks_of
 
 PRELUDE = """
 import functools, os
@@ -66,6 +69,16 @@ def test_a_result_is_reused_until_the_files_of_a_held_reader_change(cluster, tmp
     (tmp_path / "first").write_text("edited")
     (tmp_path / "edited").touch()
     assert "edited" in str(cluster.submit(flow, reuse=first).result(timeout=SOON))
+
+
+def test_calls_of_the_built_in_open_are_not_searched_after_the_hooks_have_come_and_gone(tmp_path):
+    with PATCHES.held():
+        plain = {"open": original_of(builtins.open)}
+    flow, fingerprinter = af.Workflow("reading"), Fingerprinter()
+    flow.add(eval("lambda at: open(at)", {"__name__": "__main__", "__builtins__": plain}), str(tmp_path))
+    marks_of(flow, fingerprinter)
+    (hints,) = hints_of_flow(flow, fingerprinter).usual
+    assert (hints.mentions_files, hints.unhooked) == (True, "")
 
 
 def test_a_reader_that_cannot_be_replaced_is_called_again(tmp_path):
