@@ -10,9 +10,11 @@ import tracemalloc
 import numpy as np
 import pytest
 
+import agentflow as af
 from agentflow.objects import MemoryStore, SharedFiles
 from agentflow.objects.small_pickles import SmallPickle, Snapshots, copies_of
 from agentflow.objects.small_results import small_copy
+from agentflow.objects.temporary_values import TemporaryValue
 
 WORDS = [f"word {number}" for number in range(400)]
 TEXTS = [f"{number} " * 500 for number in range(1000)]
@@ -112,3 +114,12 @@ def test_snapshots_and_a_reader_take_no_more_memory_than_with_copies(make):
             tracemalloc.stop()
 
     assert held_bytes(Snapshots(is_sent=False).take) < 1.1 * held_bytes(small_copy)
+
+
+def test_long_pickles_are_spilled_past_the_memory_limit():
+    with af.Cluster(masters=1, workers=1, max_tasks=1, memory_limit="2 MB") as cluster:
+        run = cluster.map(lambda n: [n + 0.5] * 1700, range(200))
+        assert run.result() == [[n + 0.5] * 1700 for n in range(200)]
+        store = run._progress.backend.calls.objects
+        kinds = [type(store.stored(("value", each))) for each in run.values_made().values()]
+    assert kinds.count(TemporaryValue) > 50
