@@ -143,8 +143,8 @@ class Line:
             return int(stuck_secs >= PATIENCE_SECS)
         patience_secs = SERIAL_PATIENCE_SECS if self.is_gil_bound or len(running) == 1 else PATIENCE_SECS
         # Calls that have ended before after as long a time are not waiting for each other.
-        usual_secs = sum(ticket.profile.call_secs or 0.0 for ticket in running)
-        if stuck_secs < max(patience_secs, 2 * usual_secs):
+        usual_secs = (ticket.profile.call_secs or 0.0 for ticket in running)
+        if stuck_secs < patience_secs or stuck_secs < 2 * sum(usual_secs):
             return 0
         return int(min(len(running), most - len(running)))
 
@@ -152,7 +152,7 @@ class Line:
         running = self.running.values()
         if len(running) >= most:
             return []
-        if len(self.awake()) < self._width(now):
+        if not any(each.adapts for each in self.waiting.values()) or len(self.awake()) < self._width(now):
             return list(self.waiting.values())
         counts, runs = self._counts(), {ticket.order.run for ticket in running}
         priority = max(ticket.order.priority for ticket in running)
