@@ -323,7 +323,7 @@ _settings_of = operator.attrgetter(
 )
 
 
-def options_of(node: TaskNode, call: Call | None) -> TaskOptions:
+def options_of(task: TaskId, node: TaskNode, call: Call | None) -> TaskOptions:
     """Return the task's settings that the control plane needs."""
     backoff = node.backoff
     if (
@@ -357,7 +357,7 @@ def options_of(node: TaskNode, call: Call | None) -> TaskOptions:
         duration=node.estimated_duration_secs,
         resources=tuple(sorted(node.resources.items())),
         requires=tuple(sorted(node.requires.items())),
-        locks=checked_locks(node.locks, node.id) if node.locks else (),
+        locks=checked_locks(node.locks, task) if node.locks else (),
         # The masters enforce timeouts but cannot call `retry_on`, so it is evaluated here in advance.
         retry_late=node.timeout_secs is None
         or is_worth_retrying(node.retry_on, TimedOut(f"no result within {node.timeout_secs:g} s")),
@@ -442,7 +442,7 @@ def split_workflow(flow: Workflow) -> tuple[Parts, CallTable]:
     position = (
         ItemPositions(ids) if type(calls) is CallColumns else dict(zip(ids, range(len(ids)), strict=True))
     )
-    options, option_of = _share(nodes, calls)
+    options, option_of = _share(ids, nodes, calls)
     ends: dict[TaskId, TaskId | list[TaskId]] = {
         task_id_of(end): list(item_ids(end)) if isinstance(end, MapHandle) else end for end in flow.ends()
     }
@@ -655,7 +655,7 @@ def task_ids_of(tasks: str | TaskHandle | MapHandle | Iterable[Any]) -> list[Tas
 
 
 def _share(
-    nodes: Mapping[int, TaskNode], calls: Sequence[Call | None]
+    ids: Sequence[TaskId], nodes: Mapping[int, TaskNode], calls: Sequence[Call | None]
 ) -> tuple[tuple[TaskOptions, ...], tuple[int, ...]]:
     """Deduplicate the task options.
 
@@ -664,7 +664,7 @@ def _share(
     if not nodes:
         return (_PLAIN,), ()
     if type(calls) is CallColumns and operator.countOf(nodes.values(), nodes.get(0)) == len(calls):
-        return (options_of(nodes[0], calls[0]),), ()
+        return (options_of(ids[0], nodes[0], calls[0]),), ()
     seen: dict[TaskOptions, int] = {}
     option_of: list[int] = []
     settings, fn, number = None, None, 0
@@ -674,6 +674,9 @@ def _share(
         before, settings = settings, () if node is None else _settings_of(node)
         other, fn = fn, None if call is None else call.fn
         if settings != before or fn is not other:
-            number = seen.setdefault(_PLAIN if node is None else options_of(node, call), len(seen))
+            number = seen.setdefault(
+                _PLAIN if node is None else options_of(ids[at].removesuffix(ITEMS_SUFFIX), node, call),
+                len(seen),
+            )
         option_of.append(number)
     return tuple(seen), tuple(option_of) if len(seen) > 1 else ()

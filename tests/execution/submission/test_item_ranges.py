@@ -173,3 +173,8 @@ def test_reuse_sees_the_change_of_a_file_that_an_item_names(how, tmp_path, monke
         if read is read_unseen:
             path.write_bytes(b"edited")
         assert cluster.map(read, [path], reuse=first).result(timeout=60) == [b"edited"]
+
+
+def test_a_bad_option_of_a_map_names_its_first_item():
+    with pytest.raises(af.InvalidConfig, match=r"task 'abs\[0\]'"):
+        af.Simulation(masters=1, workers=1).map(abs, range(3), locks=["a" * 5000])
