@@ -101,10 +101,6 @@ class CallerSettings(NamedTuple):
         """Whether it is known to come from this process."""
         return self.process == process_id()
 
-    def applied_to(self, fn: Callable[..., Any]) -> Callable[..., Any]:
-        """Return a function that does `call` for the calls of one batch."""
-        return functools.partial(self.call, fn) if self.values or self.has_bars or _overrides else fn
-
     def call(self, fn: Callable[..., Any], *args: Any) -> Any:
         """Call a function with these settings. If it returns a coroutine, they apply to that too."""
         if self.has_bars:

@@ -5,6 +5,7 @@ import contextlib
 import pandas as pd
 import pytest
 
+import agentflow as af
 from agentflow.execution.task_context.caller_settings import (
     CallerSettings,
     has_pandas_overrides,
@@ -38,3 +39,19 @@ def test_a_task_on_a_thread_is_warned_if_the_notebook_has_changed_an_option_back
         settings = CallerSettings.capture()
     with pytest.warns(RuntimeWarning, match="threads share the notebook's options"):
         assert settings.call(lambda: pd.get_option(KEY)) != "python"
+
+
+def test_an_option_that_another_run_sets_during_a_batch_is_reported(monkeypatch):
+    monkeypatch.setattr(CallerSettings, "capture", CallerSettings)  # as from a program with the defaults
+    other_run = contextlib.ExitStack()
+
+    def step(item):
+        if item == 98:
+            other_run.enter_context(pandas_overrides({"compute.use_numexpr": False}))
+
+    with (
+        other_run,
+        af.Cluster(masters=1, workers=1, max_tasks=1) as cluster,
+        pytest.warns(Warning, match="another run has set it"),
+    ):
+        cluster.map(step, range(100)).result()
