@@ -15,7 +15,7 @@ from agentflow.ids import AttemptId
 
 
 class OpenOrders(Mapping[AttemptId, Order]):
-    """Orders by attempt, in which a range stays one entry. It is thread-safe."""
+    """Orders by attempt, in which a range stays one entry. All but its views are thread-safe."""
 
     def __init__(self) -> None:
         self._lock = free_in_children(threading.RLock())
