@@ -287,7 +287,7 @@ def _poll(backend: Backend, runs: dict[RunId, TaskOutput]) -> None:
 
     def look() -> None:
         running = backend.plane().live
-        # A range stands for up to a thousand brief calls. A slow one cuts its batch short, and then is among these.
+        # A range stands for many brief calls. A slow one cuts its batch short, and then is among these.
         for attempt in sorted([*running.singles, *running.ranges]):
             live = running[attempt]
             if live.run.id in runs and (found := telemetry.output(live.worker.id, attempt)) is not None:
