@@ -47,7 +47,9 @@ def test_an_option_that_another_run_sets_during_a_batch_is_reported(monkeypatch)
 
     def step(item):
         if item == 98:
-            other_run.enter_context(pandas_overrides({"compute.use_numexpr": False}))
+            other_run.enter_context(
+                pandas_overrides({"compute.use_numexpr": not pd.options.compute.use_numexpr})
+            )
 
     with (
         other_run,
