@@ -42,10 +42,11 @@ def jitter(low: float, high: float) -> float:
 
 def reseed() -> None:
     """Give the global generators that are loaded an unpredictable state."""
-    entropy = os.urandom(16)
     if python := sys.modules.get("random"):
-        python.seed(int.from_bytes(entropy))
+        python.seed(int.from_bytes(os.urandom(16)))
     if seed := getattr(sys.modules.get("numpy.random"), "seed", None):  # another thread may be importing it
-        seed(list(entropy))  # much faster than letting NumPy gather entropy
+        # A list of numbers seeds faster, but on a Xeon the whole batch then took a third longer. NumPy checks the list
+        # with vector instructions, which can lower the processor's clock.
+        seed()
     if generator := getattr(sys.modules.get("torch.random"), "default_generator", None):
         generator.seed()
