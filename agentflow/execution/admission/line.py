@@ -142,9 +142,10 @@ class Line:
         if len(running) >= most:  # each further task may exhaust the memory
             return int(stuck_secs >= PATIENCE_SECS)
         patience_secs = SERIAL_PATIENCE_SECS if self.is_gil_bound or len(running) == 1 else PATIENCE_SECS
+        if stuck_secs < patience_secs:
+            return 0
         # Calls that have ended before after as long a time are not waiting for each other.
-        usual_secs = (ticket.profile.call_secs or 0.0 for ticket in running)
-        if stuck_secs < patience_secs or stuck_secs < 2 * sum(usual_secs):
+        if stuck_secs < 2 * sum(ticket.profile.call_secs or 0.0 for ticket in running):
             return 0
         return int(min(len(running), most - len(running)))
 
@@ -152,6 +153,7 @@ class Line:
         running = self.running.values()
         if len(running) >= most:
             return []
+        # The first test spares counting the hundreds of slots that a user may have chosen.
         if not any(each.adapts for each in self.waiting.values()) or len(self.awake()) < self._width(now):
             return list(self.waiting.values())
         counts, runs = self._counts(), {ticket.order.run for ticket in running}
