@@ -8,7 +8,6 @@ follow. `Latch` says whether it is met; this module adds the times.
 from __future__ import annotations
 
 import math
-import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
@@ -23,7 +22,7 @@ from agentflow.check.properties import Property, complaint_of
 from agentflow.check.state import State
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.core.record import Record
-from agentflow.errors.tracebacks import level_of_caller
+from agentflow.errors.suspect_results import warn_of_results
 from agentflow.ids import NodeId
 
 __all__ = ["FinalState", "PropertyMonitor", "describe_nodes", "warn_of_lost_goals"]
@@ -224,10 +223,9 @@ def warn_of_lost_goals(verdicts: Iterable[Verdict]) -> None:
     """Warn of each plain `eventually` that was met only in passing, although it held at the start like a lasting one."""
     for verdict in verdicts:
         if "lost" in verdict.facts:
-            warnings.warn(
+            warn_of_results(
                 f"{verdict.promise!r} is false at the end of the run, and passes because it was true for a moment. If it "
-                "must stay true, write @af.eventually(stays=True)",
-                stacklevel=level_of_caller(),
+                "must stay true, write @af.eventually(stays=True)"
             )
 
 

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from agentflow.check.verdict import Verdict, violated
 from agentflow.core.custom_nodes.context import ATOMS
-from agentflow.errors.tracebacks import level_of_caller
+from agentflow.errors.suspect_results import warn_of_results
 from agentflow.errors.user_code import is_library_module
 from agentflow.introspection.global_names import assigned_globals, global_names
 from agentflow.introspection.reach import ABSENT, content_of, defaults_of
@@ -230,7 +230,7 @@ def warn_of_sharing(classes: Iterable[SharedState]) -> None:
     """Warn about shared state. It is not an error, because it may only collect values for debugging."""
     verdict = judge_sharing(classes)
     if verdict.is_violated:
-        warnings.warn(verdict.explanation, stacklevel=level_of_caller())
+        warn_of_results(verdict.explanation)
 
 
 def _attributes(owner: Any) -> dict[str, Any]:

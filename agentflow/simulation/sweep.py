@@ -10,7 +10,6 @@ import gc
 import math
 import os
 import time
-import warnings
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -26,7 +25,8 @@ from agentflow.core.custom_nodes.system_model import CRASH_NOTICE
 from agentflow.core.raft.events import LEADER
 from agentflow.core.record import without_messages
 from agentflow.errors import InvalidConfig, InvariantViolated
-from agentflow.errors.tracebacks import level_of_caller, text_of
+from agentflow.errors.suspect_results import warn_of_results
+from agentflow.errors.tracebacks import text_of
 from agentflow.observe.tables.elections import candidacies
 from agentflow.runtime.callback_guard import CallbackGuard
 from agentflow.runtime.nemesis import landed
@@ -385,8 +385,7 @@ def _warn_if_seed_ignored(tried: Sequence[Trial], drawn_from: set[Any]) -> None:
     """Warn if the scenario seems to ignore its seed, in which case all runs are the same."""
     made = {(each.verdict, each.events, each.messages, each.virtual_s, each.first_bad) for each in tried}
     if len(tried) > 1 and len(made) == len(drawn_from) == 1 and tried[0].verdict != "error":
-        warnings.warn(
+        warn_of_results(
             f"all {len(tried)} runs had the seed {min(drawn_from)} and look the same; pass the scenario's seed on, as in "
-            "af.Simulation(seed=seed)",
-            stacklevel=level_of_caller(),
+            "af.Simulation(seed=seed)"
         )

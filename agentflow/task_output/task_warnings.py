@@ -15,8 +15,10 @@ from typing import Any, Final
 
 from agentflow.core.control.commands import MAX_WARNINGS, TaskWarning
 from agentflow.core.nodes.messages import sendable
+from agentflow.errors.suspect_results import SuspectResults, warn_at
 
 __all__ = [
+    "MIXED",
     "NOT_CACHED",
     "NotCached",
     "ShownWarnings",
@@ -42,6 +44,13 @@ class NotCached(UserWarning):
 
 NOT_CACHED: Final = ((__name__, NotCached.__name__),)
 """The `classes` of that warning."""
+
+
+class MixedResults(NotCached, SuspectResults):
+    """Results are not stored because a variable changed during their run."""
+
+
+MIXED: Final = ((__name__, MixedResults.__name__), *NOT_CACHED)
 
 
 def printed_warning() -> TaskWarning | None:
@@ -102,7 +111,7 @@ def show_filtered(
 ) -> None:
     """Show a warning from another process if this one's filters allow it."""
     try:
-        warnings.warn_explicit(message, category, file, line, module, registry)
+        warn_at(message, category, file, line, module, registry)
     except Warning:  # the filter is "error", but the call has already continued
         warnings.showwarning(message, category, file, line)
 
@@ -118,7 +127,7 @@ class ShownWarnings:
         texts = self._texts.setdefault((warning.classes, warning.file, warning.line), set())
         if warning.text in texts or len(texts) == MAX_WARNINGS:
             return
-        if warning.classes == NOT_CACHED:
+        if warning.classes in (NOT_CACHED, MIXED):
             if texts:  # one reason for each function is enough
                 return
             is_filtered = False  # the worker made it after the call

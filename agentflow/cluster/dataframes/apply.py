@@ -26,6 +26,7 @@ from agentflow.core.scheduling.task_options import OPTIONS
 from agentflow.core.scheduling.tasks import YIELDING_OPTIONS
 from agentflow.core.scheduling.workflow import map_columns
 from agentflow.errors import InvalidConfig
+from agentflow.errors.suspect_results import warn_of_results
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.batches import EveryItem, map_in_batches
@@ -347,11 +348,10 @@ def _warn_of_misspelt(fn: Any, unused: list[Any], defaults: list[str]) -> None:
     for column in unused:
         for name in defaults:
             if isinstance(column, str) and _is_misspelling(column.lower(), name.lower()):
-                warnings.warn(
+                warn_of_results(
                     f"{name_of(fn)} has no parameter {column!r}, so that column is ignored and every call uses the "
                     f"default of {name!r}; pass rows.rename(columns={{{column!r}: {name!r}}}), or {name}=... if the "
-                    "column is something else",
-                    stacklevel=level_of_caller(),
+                    "column is something else"
                 )
 
 

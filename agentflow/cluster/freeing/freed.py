@@ -14,7 +14,6 @@ import asyncio
 import contextlib
 import contextvars
 import math
-import warnings
 import zlib
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -33,7 +32,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Workflow
 from agentflow.errors import AgentflowError, Closed, ObjectLost, Refused, TimedOut
-from agentflow.errors.tracebacks import level_of_caller
+from agentflow.errors.suspect_results import SuspectResults, warn_of_results
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.serving import Serving
 from agentflow.execution.cache.unchanged import has_other_code
@@ -62,7 +61,7 @@ FIRST_RESTORED: Final = FIRST_CACHED // 2
 _RESTORED_IDS: Final = FIRST_RESTORED // 2
 
 
-class FreedResult(UserWarning):
+class FreedResult(SuspectResults):
     """A result is recomputed, because its run did not retain it."""
 
 
@@ -318,13 +317,12 @@ class _Restoration:
 
     def _warn(self, functions: set[str]) -> None:
         if functions:
-            warnings.warn(
+            warn_of_results(
                 f"{self._run.id} freed the result that you are reading, because its intermediate results were too large "
                 f"to keep. Calling {', '.join(sorted(functions))} again in this thread, with any side effects. A task "
                 "that is random, or whose files have changed, may return another value than the run's other tasks "
                 "received. cluster.submit(..., keep=True) keeps all results",
                 FreedResult,
-                stacklevel=level_of_caller(),
             )
 
     def _inherit_error(self, attempt: AttemptId, order: Order) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import warnings
 from collections.abc import Callable, Container, Iterable, Mapping, MappingView, Sequence
 from typing import Any
 
@@ -14,7 +13,7 @@ from agentflow.core.scheduling.map_items import length_of, refuse_text
 from agentflow.core.scheduling.task_options import keywords_of, name_of
 from agentflow.core.scheduling.workflow import keep_index
 from agentflow.errors import InvalidConfig
-from agentflow.errors.tracebacks import level_of_caller
+from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.batches import map_in_batches
 from agentflow.introspection.late_annotations import signature_of
@@ -93,11 +92,10 @@ def warn_of_zipped_constant(fn: Callable[..., Any], iterables: Sequence[Any]) ->
         else:
             continue
         name = positional_names(fn, len(iterables))[at]
-        warnings.warn(
+        warn_of_results(
             f"a map zips its iterables and stops at the shortest. {name!r} is {a_kind(each)}, so each call of "
             f"{name_of(fn)} gets {fact}. To give every call all of it, write map(fn, items, {name}=...); "
-            f"otherwise {wanted}",
-            stacklevel=level_of_caller(),
+            f"otherwise {wanted}"
         )
 
 

@@ -11,7 +11,6 @@ import inspect
 import itertools
 import operator
 import sys
-import warnings
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from types import FunctionType
@@ -45,6 +44,7 @@ from agentflow.core.scheduling.suggestions import OF_HANDLE
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.core.values.plain_data import CONTAINERS, PlainScan
 from agentflow.errors import InvalidConfig
+from agentflow.errors.suspect_results import warn_of_results
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_library_module
 from agentflow.ids import RunId, TaskId
@@ -109,13 +109,10 @@ class _Placeholder:
 
 def _warn_of_branch(handle: Handle, fact: str) -> None:
     """Warn if the program itself tests a handle as if it were the result."""
-    if (level := level_of_caller()) == 3 and not is_library_module(
-        sys._getframe(2).f_globals.get("__name__", "")
-    ):
-        warnings.warn(
+    if level_of_caller() == 3 and not is_library_module(sys._getframe(2).f_globals.get("__name__", "")):
+        warn_of_results(
             f"{handle!r} {fact}, because its task has not run yet. Branch inside a task, which may return a Workflow: "
-            "flow.add(lambda value: a if value else b, handle). To test for a handle, write `is not None`",
-            stacklevel=level,
+            "flow.add(lambda value: a if value else b, handle). To test for a handle, write `is not None`"
         )
 
 

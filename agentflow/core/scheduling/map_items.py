@@ -9,7 +9,6 @@ from __future__ import annotations
 import gc
 import itertools
 import sys
-import warnings
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sized
 from itertools import islice
@@ -22,7 +21,7 @@ from agentflow.core.values.references import SHORT, is_private
 from agentflow.core.values.snapshots import SmallSnapshot, Snapshots, has_same_items, is_flat
 from agentflow.core.values.value_copies import ATOMS
 from agentflow.errors import InvalidConfig
-from agentflow.errors.tracebacks import level_of_caller
+from agentflow.errors.suspect_results import warn_of_results
 
 __all__ = [
     "MAX_BYTES",
@@ -124,11 +123,10 @@ def warn_if_meant_to_zip(fn: Callable[..., Any], items: Any, args: tuple[Any, ..
             and _extent(each) not in (None, 0, 1)
             and _extent(each) == _extent(items)
         ):
-            warnings.warn(
+            warn_of_results(
                 f"flow.map(f, xs, ys) gives all of ys to every call of {name_of(fn)}; unlike cluster.map, it does not zip. "
                 "For one of each, write flow.map(lambda pair: f(*pair), zip(xs, ys)). To give every call all of it, "
-                "pass it by keyword",
-                stacklevel=level_of_caller(),
+                "pass it by keyword"
             )
             return
 

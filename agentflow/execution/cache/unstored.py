@@ -13,7 +13,7 @@ from agentflow.core.scheduling.task_options import name_of
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_ours
 from agentflow.execution.cache.fingerprints.cache_key import function_in, how_to_ignore
-from agentflow.task_output.task_warnings import NOT_CACHED, NotCached
+from agentflow.task_output.task_warnings import MIXED, NOT_CACHED, NotCached
 
 __all__ = ["is_intended", "warn_of_no_cache", "warnings_about"]
 
@@ -47,8 +47,10 @@ def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> t
     if (name, file, line) in warned or is_ours(file):
         return ()
     warned.add((name, file, line))
+    classes: tuple[tuple[str, str], ...] = NOT_CACHED
     if changed := re.match(r"`(\w+)` ", reason):
         if reason.endswith("changed after the task was submitted"):
+            classes = MIXED
             # Ignoring a prompt or a model would store the wrong results.
             reason += ", so the results may be mixed. Pass it as an argument, which each call gets as it was at submission"
         reason += f". {how_to_ignore(changed[1])}"
@@ -56,7 +58,7 @@ def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> t
         f"{name}() is not stored in the cache: {reason}. If it is meant to run every time, pass cache=False"
     )
     return (
-        TaskWarning(sendable(text), NOT_CACHED, sendable(file), line, str(getattr(inner, "__module__", ""))),
+        TaskWarning(sendable(text), classes, sendable(file), line, str(getattr(inner, "__module__", ""))),
     )
 
 

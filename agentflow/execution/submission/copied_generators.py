@@ -11,13 +11,12 @@ import itertools
 import random
 import sys
 import types
-import warnings
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling.task_options import name_of
-from agentflow.errors.tracebacks import level_of_caller
+from agentflow.errors.suspect_results import SuspectResults, warn_of_results
 from agentflow.errors.user_code import is_library
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.batches import InBatches
@@ -28,7 +27,7 @@ from agentflow.introspection.reach import CALLED, VARIABLES, Links, reach
 __all__ = ["CopiedGenerator", "warn_of_copied_generators"]
 
 
-class CopiedGenerator(UserWarning):
+class CopiedGenerator(SuspectResults):
     """Several tasks get copies of one random generator."""
 
 
@@ -52,11 +51,10 @@ def warn_of_copied_generators(
         reached = _generators_among(call.fn, call.args, call.kwargs, sends_functions())
         is_repeated = at in late or (is_chunk and _generators_among(call.fn, (), call.kwargs, False))
         if reached and (is_repeated or not seen.isdisjoint(reached)):
-            warnings.warn(
+            warn_of_results(
                 f"the tasks of {name_of(call.fn)}() get copies of one random generator, so they draw the same numbers; "
                 "pass each a seed, or with NumPy its own generator, as in cluster.map(f, rng.spawn(n))",
                 CopiedGenerator,
-                stacklevel=level_of_caller(),
             )
             return
         seen |= reached

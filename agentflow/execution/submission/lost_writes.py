@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 import threading
-import warnings
 import weakref
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Sequence
@@ -19,7 +18,7 @@ from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.values.plain_data import PlainScan
 from agentflow.core.values.value_copies import library_of
-from agentflow.errors.tracebacks import level_of_caller
+from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.worker.lazy_arguments import is_named_in_text
 from agentflow.introspection.parameter_writes import FRAME_WRITES, Write, written_only
@@ -55,10 +54,9 @@ class LostWrites:
             return
         with self._lock:
             if fn not in self._reported and (name := _lost_parameter(fn, call)) is not None:
-                warnings.warn(
+                warn_of_results(
                     f"{fn.__name__} writes to its argument {name!r}, but each call gets a copy, so yours will not "
-                    "change; return the value instead, and read it with result()",
-                    stacklevel=level_of_caller(),
+                    "change; return the value instead, and read it with result()"
                 )
                 self._reported.add(fn)
 

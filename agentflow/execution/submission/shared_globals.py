@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.task_options import name_of
+from agentflow.errors.suspect_results import SuspectResults
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.submission.compile import CallTable, two_of_each
@@ -149,7 +150,7 @@ class SharedGlobals:
         text, fn, token = template.format(fn=name_of(code.fn), name=name), code.functions[0], object()
         if self._warned.setdefault(_DRAWN + fn.__qualname__ if template is _DRAWN else text, token) is token:
             place = fn.__code__.co_filename, fn.__code__.co_firstlineno
-            show_filtered(text, UserWarning, *place, str(fn.__module__), {})
+            show_filtered(text, SuspectResults, *place, str(fn.__module__), {})
 
 
 def _first_calls(run: SubmitRun) -> Iterator[tuple[int, bool]]:

@@ -14,7 +14,6 @@ import functools
 import importlib.util
 import sys
 import threading
-import warnings
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
@@ -22,6 +21,7 @@ from types import CoroutineType
 from typing import Any, Final, NamedTuple, Protocol
 
 from agentflow._util.system.forks import free_in_children
+from agentflow.errors.suspect_results import SuspectResults, warn_of_results
 from agentflow.execution.task_context.chart_settings import changed_rc_params
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.task_context.pandas_options import pandas_options
@@ -32,6 +32,10 @@ from agentflow.task_output.log_records import process_id
 from agentflow.task_output.tqdm_bars import add_pandas_methods, has_pandas_methods
 
 Values = dict[str, Any]
+
+
+class ChangedSetting(SuspectResults, RuntimeWarning):
+    """A task runs with another setting than that of its submission."""
 
 
 class CallWatch(Protocol):
@@ -154,9 +158,9 @@ def _picklable(kind: str, values: Values) -> Values:
     """Drop handlers and formatters that cannot be pickled, with a warning. Most tasks never use them."""
     kept = {key: value for key, value in values.items() if not callable(value) or is_picklable(value)}
     for key in values.keys() - kept.keys():
-        warnings.warn(
+        warn_of_results(
             f"{key!r} of your {kind} cannot be pickled, so tasks in other processes use its default; set it in the task",
-            RuntimeWarning,
+            ChangedSetting,
             stacklevel=1,
         )
     return kept
@@ -337,9 +341,9 @@ def _check_pandas(
     """Warn about each option that affects results and differs from its value at submission."""
     for key, value in options.items():
         if not key.startswith(_COSMETIC) and (now := pandas_options().get(key)) != value:
-            warnings.warn(
+            warn_of_results(
                 f"the pandas option {key!r} was {value!r} when the task was submitted, but is {now!r}: {why}",
-                RuntimeWarning,
+                ChangedSetting,
                 stacklevel=1,
             )
 
