@@ -1,8 +1,8 @@
 """Warns of calls whose results depend on their timing, because they share the program's global state.
 
-There are three ways: the program assigns a variable that waiting calls will read, concurrent calls refit one model, or
-they draw from a generator that the program has seeded. The code names the suspects at submission. On threads, a warning
-follows only when one of them has changed.
+There are three ways: the program assigns a variable or a key that waiting calls will read, concurrent calls change one model
+or one dict of settings, or they draw from a generator that the program has seeded. The code names the suspects at
+submission. On threads, a warning follows only when one of them has changed.
 """
 
 from __future__ import annotations
@@ -30,9 +30,15 @@ from agentflow.execution.submission.definitions import (
     is_users_function,
 )
 from agentflow.execution.submission.program_seeds import STATES, seeded_generators_in, seeded_objects_in
+from agentflow.execution.submission.settings_dicts import (
+    is_small_dict,
+    keys_overwritten,
+    keys_read,
+    may_write,
+)
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_names import assigned_globals
-from agentflow.introspection.reach import ABSENT, CONTAINERS, cells_of, value_of
+from agentflow.introspection.reach import ABSENT, CONTAINERS, cells_of, value_of, walk
 from agentflow.task_output.task_warnings import show_filtered
 
 __all__ = ["GlobalsWatch", "SharedGlobals"]
@@ -49,6 +55,11 @@ _ARGUMENT: Final = "Make it a parameter, as in cluster.map(fn, items, {name}={na
 _ASSIGNED: Final = (
     "`{name}` was assigned while calls of {fn}() were waiting. They read the new value, so the run's results are mixed. "
     f"{_ARGUMENT}, which keeps the value of the submission"
+)
+_EDITED: Final = f"a key of {_ASSIGNED}"
+_OVERWRITTEN: Final = (
+    "the calls of {fn}() overwrite a key of the same `{name}` on several threads, so their results may be wrong. "
+    f"{_ARGUMENT}, which gives each call a copy"
 )
 _REFITTED: Final = (
     "the calls of {fn}() refit the same `{name}` on several threads, so their results may be wrong. "
@@ -142,6 +153,9 @@ class SharedGlobals:
             suspects.append(
                 _Suspect(model.attributes, _are_same, model.changes, partial(warn, _REFITTED, name))
             )
+        for name, read in code.overwritten.items():
+            # Calls that all write the same value make one change.
+            suspects.append(_Suspect(read, _are_equal, 2, partial(warn, _OVERWRITTEN, name), is_early=True))
         if suspects and self._count_slots(options.group) > 1:
             watch.suspects[number] = suspects
 
@@ -183,9 +197,12 @@ class GlobalsWatch:
         """Warn if a call is about to read another value than at its submission."""
         if variables := self.variables.get(self.number_of(at)):
             variables.check()
+        for each in self.suspects.get(self.number_of(at), ()) if self.suspects else ():
+            if each.is_early:
+                each.check()
 
     def after(self, at: int) -> None:
-        """Warn if a call has changed a model or a generator."""
+        """Warn if a call has changed a model, a dict or a generator."""
         for each in self.suspects.get(self.number_of(at), ()) if self.suspects else ():
             each.check()
 
@@ -237,6 +254,35 @@ class _Code:
         return list(found.values())
 
     @cached_property
+    def keys(self) -> list[tuple[dict[str, Any], str, set[Any]]]:
+        """The small dicts among the `variables`, each with the keys that it reads."""
+        return [
+            (space, name, keys_read(self.functions, name, space[name]).intersection(space[name]))
+            for space, name in self.variables
+            if is_small_dict(space.get(name))
+        ]
+
+    @cached_property
+    def overwritten(self) -> dict[str, Callable[[], list[Any]]]:
+        """The dicts in which each call sets keys and then reads them, each with a reader of their values."""
+        found: dict[str, Callable[[], list[Any]]] = {}
+        for fn in walk(self.functions[:1], _helpers_always_used, id):
+            for name in {use.name for use in reading_of(fn.__code__).uses if use.scope == "global"}:
+                if keys := keys_overwritten(fn, name):
+                    settings = fn.__globals__.get(name, {})
+                    if keys := keys & keys_read(self.functions, name, settings):
+                        found[name] = partial(_values_at, settings, keys)
+        return {} if found and self._takes_turns() else found
+
+    def _takes_turns(self) -> bool:
+        """Return whether the calls use a lock."""
+        return any(
+            hasattr(type(value_of(use, fn, cells_of(fn))), "acquire")
+            for fn in self.functions
+            for use in reading_of(fn.__code__).uses
+        )
+
+    @cached_property
     def models(self) -> dict[str, _Model]:
         """The estimators that it may fit, by their variables."""
         names = {name for fn in self.functions for name in reading_of(fn.__code__).names}
@@ -244,8 +290,6 @@ class _Code:
         for fn in self.functions:
             for use in reading_of(fn.__code__).uses:
                 kind = type(value := value_of(use, fn, cells_of(fn)))
-                if hasattr(kind, "acquire"):  # the calls take turns under a lock
-                    return {}
                 if not (hasattr(kind, "set_params") and kind.__dictoffset__):
                     continue
                 # The code takes it whole and names one of its attributes, as in `svc.C = C`.
@@ -256,7 +300,20 @@ class _Code:
                 elif is_fitted or (names & _FITS and names.isdisjoint(("clone", "deepcopy"))):
                     # One call or the program may fit it, which is seen once during the fit and once after it.
                     found.setdefault(use.name, _Model(value, 3))
-        return found
+        return {} if found and self._takes_turns() else found
+
+
+def _helpers_always_used(fn: FunctionType) -> Iterator[FunctionType]:
+    used = (value_of(use, fn, cells_of(fn)) for use in reading_of(fn.__code__).uses if use.is_unconditional)
+    return filter(is_users_function, used)
+
+
+def _values_at(settings: dict[Any, Any], keys: set[Any]) -> list[Any]:
+    return list(map(settings.get, keys))
+
+
+def _are_equal(old: list[Any], new: list[Any]) -> bool:
+    return not any(was is not now and _differ(was, now) for was, now in zip(old, new, strict=True))
 
 
 def _is_watched(value: Any) -> bool:
@@ -267,11 +324,17 @@ def _is_watched(value: Any) -> bool:
 
 
 class _Variables:
-    """The globals that a function reads, with their values at submission. `_bound` is replaced under `_lock`."""
+    """The globals and keys that a function reads, with their values at submission. `_bound` is replaced under `_lock`."""
 
     def __init__(self, code: _Code, warn: Callable[[str, str], None]) -> None:
         self._code, self._warn = code, warn
         self._bound = [(space, name, space.get(name, ABSENT)) for space, name in code.variables]
+        # A small dict is watched like a namespace. This has the variable of each, by the dict's id.
+        self._dicts: dict[int, tuple[dict[str, Any], str]] = {}
+        for space, name, keys in code.keys:
+            if is_small_dict(settings := space.get(name, ABSENT)):
+                self._dicts[id(settings)] = space, name
+                self._bound += [(settings, key, settings.get(key, ABSENT)) for key in keys]
         self._lock = threading.Lock()
 
     def check(self) -> None:
@@ -291,14 +354,21 @@ class _Variables:
                 yield space, name, new
             elif new is ABSENT or self._is_assigned_by_a_function(space, name):
                 continue
-            elif _differ(old, new):
-                self._warn(_ASSIGNED, name)
-            else:
+            elif not _differ(old, new):
                 yield space, name, new
+            elif id(space) in self._dicts:
+                _, variable = self._dicts[id(space)]
+                self._warn(_EDITED, variable)
+            else:
+                self._warn(_ASSIGNED, name)
 
     def _is_assigned_by_a_function(self, space: dict[str, Any], name: str) -> bool:
         """Return whether it may be a counter, a value that is loaded on first use, or a token that a thread renews."""
+        space, variable = self._dicts.get(id(space), (space, ""))
         functions = functions_in([*self._code.roots, *filter(callable, list(space.values()))])
+        if variable:
+            users = [fn for fn in functions if variable in reading_of(fn.__code__).names]
+            return may_write(functions_in(users), variable, name)
         return any(name in assigned_globals(fn.__code__) for fn in functions if fn.__globals__ is space)
 
 
@@ -313,7 +383,10 @@ def _differ(old: Any, new: Any) -> bool:
 
 
 class _Suspect:
-    """Warns when some state has changed a number of times. Task threads share it; `_lock` guards the comparison."""
+    """Warns when some state has changed a number of times. Task threads share it; `_lock` guards the comparison.
+
+    State that `is_early` is also compared before calls, since all of them may have overwritten it when the first ends.
+    """
 
     def __init__(
         self,
@@ -321,7 +394,10 @@ class _Suspect:
         is_same: Callable[[Any, Any], bool],
         changes: int,
         warn: Callable[[], None],
+        *,
+        is_early: bool = False,
     ) -> None:
+        self.is_early = is_early
         self._read, self._is_same, self._changes, self._warn = read, is_same, changes, warn
         self._state, self._calls, self._lock = read(), 0, threading.Lock()
 

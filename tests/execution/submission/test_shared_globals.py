@@ -187,3 +187,63 @@ def test_on_processes_a_draw_gets_the_warning_but_an_unused_method_does_not(run_
     source = DRAWING.format("net.predict", "") + "cluster.map(lambda x: net.reset(), range(2)).wait(SOON)"
     (text,) = run_cell(source, executor="processes", max_tasks=1)
     assert "lambda() draw other numbers" in text
+
+
+SETTINGS = """
+d, lock = {{"rate": 0, "n": 0, "model": None, 1: None, 2: None}}, threading.Lock()
+def read(): return d["rate"]
+def bump(counts, key): counts[key] += 1
+def call(x):
+    {}
+def held(x):
+    if x == 0:
+        meeting.wait(), meeting.wait()
+    return call(x)
+def paired(x):
+    return call(x), meeting.wait()
+"""
+
+
+@pytest.mark.parametrize(
+    ("body", "edit", "count"),
+    [
+        ("return read()", "d['rate'] = 2", 1),
+        ("return d.get('rate', 1)", "d.update(rate=2)", 1),
+        ("return {**d}", "d['rate'] = 2", 1),
+        ("return {**d}", "d['new'] = 2", 0),
+        ("return read()", "d['n'] += 1", 0),
+        ("return d.get(-x)", "d[2] = 2", 0),
+    ],
+)
+def test_a_key_that_the_program_overwrites_gets_a_warning_if_waiting_calls_read_it(
+    run_cell, body, edit, count
+):
+    program = f"run = cluster.map(held, range(4), max_running=1); meeting.wait(); {edit}; meeting.wait()"
+    texts = run_cell(f"{SETTINGS.format(body)}{program}; run.result(timeout=SOON)")
+    assert ["a key of `d` was assigned" in text for text in texts] == [True] * count
+
+
+@pytest.mark.parametrize(
+    ("body", "count"),
+    [
+        ("d['rate'] = x; return read()", 1),
+        ("d['depth'] = x; return {**d}", 1),
+        ("d.update(rate=x); return read()", 1),
+        ("with lock: d['rate'] = x; return read()", 0),
+        ("d['rate'] = [5]; return read()", 0),
+        ("d['n'] = x; return read()", 0),
+        ("d['n'] += 1; return d['n']", 0),
+        ("d['n'] += abs(x); return d['n']", 0),
+        ("d['n'] = d.get('n', 0) + 1", 0),
+        ("bump(d, 'n')", 0),
+        ("d[x] = x; return d[x]", 0),
+        ("d[x % 3] = x; return len(d)", 0),
+        ("if x > d['n']: d['n'] = x", 0),
+        ("if d['model'] is None: d['model'] = [x]", 0),
+    ],
+)
+def test_calls_that_overwrite_a_setting_get_a_warning_but_counters_and_memos_do_not(run_cell, body, count):
+    texts = run_cell(
+        SETTINGS.format(body) + "cluster.map(paired, range(8), max_running=2).result(timeout=SOON)"
+    )
+    assert ["overwrite a key of the same `d`" in text for text in texts] == [True] * count
