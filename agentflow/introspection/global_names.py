@@ -5,16 +5,19 @@ from __future__ import annotations
 import functools
 import re
 import types
+from collections.abc import Iterable
 from typing import Final
 
 from agentflow.introspection.bytecode import all_instructions, instructions, nested_code, string_literals
 
-__all__ = ["assigned_globals", "assigned_outside", "global_names", "loaded_globals"]
+__all__ = ["assigned_globals", "assigned_outside", "formula_names", "global_names", "loaded_globals"]
 
 _EVALUATING_BUILTINS: Final = frozenset({"eval", "exec", "globals"})
 _QUERY_METHODS: Final = frozenset({"query", "eval"})
 _IDENTIFIER: Final = re.compile(r"(?<![\w.])([^\W\d]\w*)")
 _QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@([^\W\d]\w*)")
+_FORMULA: Final = re.compile(r"~(?![/\\])")  # not a path in the home folder
+_CALLED: Final = re.compile(r"(?<![\w.])([^\W\d]\w*)[\w.]*\(")
 
 
 @functools.lru_cache(maxsize=1024)
@@ -46,6 +49,22 @@ def assigned_outside(code: types.CodeType) -> list[str]:
 def loaded_globals(code: types.CodeType) -> list[str]:
     """Return those of the `global_names` that are not in strings."""
     return [step.argval for step in all_instructions(code) if step.opname == "LOAD_GLOBAL"]
+
+
+def formula_names(strings: Iterable[str]) -> list[str]:
+    """Return the names in the model formulas among some strings, and those that the other strings then call.
+
+    Most are columns, so they are no `global_names`, on which warnings and the cache rely.
+
+    Examples
+    --------
+    >>> formula_names(["y ~ ", " + np.log(x)", "a title"])
+    ['y', 'np']
+    """
+    patterns = {text: _IDENTIFIER if _FORMULA.search(text) else _CALLED for text in strings}
+    if _IDENTIFIER not in patterns.values():
+        return []
+    return [name for text, pattern in patterns.items() for name in pattern.findall(text)]
 
 
 def _quoted_names(code: types.CodeType) -> tuple[str, ...]:

@@ -26,9 +26,10 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 from agentflow._util.context_variables import setting
 from agentflow._util.patching import BORROWED
 from agentflow._util.system.garbage import gc_paused
+from agentflow.introspection.bytecode import string_literals
 from agentflow.introspection.cells import cell_lines, register_cell
 from agentflow.introspection.global_generators import global_generator, module_of_generator
-from agentflow.introspection.global_names import global_names
+from agentflow.introspection.global_names import formula_names, global_names
 from agentflow.introspection.late_annotations import cloud_pickler
 from agentflow.introspection.lookup import find_named
 from agentflow.introspection.memoized import MEMOIZED
@@ -37,6 +38,9 @@ from agentflow.serialization.tensors import reduce_weights
 from agentflow.serialization.versions import check_bytecode, python_here
 
 _T = TypeVar("_T")
+
+_MAX_FORMULA_CHARS = 2000
+"""A longer string is taken for a document, and is not searched for names."""
 
 BufferCallback: TypeAlias = Callable[[pickle.PickleBuffer], Any]
 
@@ -193,12 +197,16 @@ def _load_lazy_module(name: str) -> None:
 
 
 def _other_globals(function: types.FunctionType, sent: dict[str, Any]) -> dict[str, Any]:
-    """Return the globals that cloudpickle misses: those of class bodies, and of strings as in `df.query("@limit")`.
+    """Return the globals that cloudpickle misses: those of class bodies, model formulas and `df.query("@limit")`.
 
     Such a name may match a global by coincidence, so values that cannot be pickled are skipped.
     """
     known = function.__globals__
-    names = [name for name in global_names(function.__code__) if name in known and name not in sent]
+    values = (*string_literals(function.__code__), *sent.values(), *(function.__defaults__ or ()))
+    short = {each for each in values if type(each) is str and len(each) <= _MAX_FORMULA_CHARS}
+    in_formulas = formula_names(sorted(each for each in short if each != function.__doc__))
+    named = dict.fromkeys([*global_names(function.__code__), *in_formulas])
+    names = [name for name in named if name in known and name not in sent]
     if not names or _is_probed.get():
         return {}
     with setting(_is_probed, True):

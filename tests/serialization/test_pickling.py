@@ -12,8 +12,9 @@ from functools import partial
 import pytest
 
 from agentflow.errors import Unpicklable
+from agentflow.introspection.global_names import global_names
 from agentflow.serialization.packing import find_culprit, pack
-from agentflow.serialization.pickling import unpack
+from agentflow.serialization.pickling import dumps, unpack
 
 LOCK = threading.Lock()
 
@@ -193,3 +194,20 @@ def test_a_class_of_a_module_that_is_loaded_on_first_use_is_pickled_by_name():
         "assert not has_bytecode(numpy.recarray)"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.parametrize(
+    ("body", "is_sent"),
+    [
+        ("return 'y ~ scale(x)'", True),
+        ("return f'y ~ {column} + scale(x)'", True),
+        ("return FORMULA", True),
+        ("return '~/scale'", False),
+        ("'Takes ~5 s at this scale.'", False),
+    ],
+)
+def test_the_names_in_a_formula_are_sent_but_do_not_count_as_read(body, is_sent):
+    cell = {"__name__": "__main__", "scale": abs, "y": LOCK, "FORMULA": "y ~ scale(x)"}
+    exec(f"def fit(column): {body}", cell)
+    assert ("scale" in unpack(dumps(cell["fit"])).__globals__) == is_sent
+    assert "y" not in global_names(cell["fit"].__code__)
