@@ -31,6 +31,7 @@ from agentflow.introspection.cells import cell_lines, register_cell
 from agentflow.introspection.global_generators import global_generator, module_of_generator
 from agentflow.introspection.global_names import formula_names, global_names
 from agentflow.introspection.late_annotations import cloud_pickler
+from agentflow.introspection.lazy_imports import LAZY_IMPORT, resolve_lazy_imports, resolved
 from agentflow.introspection.lookup import find_named
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.serialization.sent_classes import reading_calls, reduce_class
@@ -178,9 +179,14 @@ def _pickler() -> Any:
                 return reduced
             if isinstance(obj, type):
                 return reduce_class(obj, reduced, _version_of)
+            if LAZY_IMPORT and type(obj) is types.FunctionType:
+                resolve_lazy_imports(obj)  # only now is it known to be pickled by value
+                reduced = super().reducer_override(obj)
             match reduced[2]:  # with another layout, reading one of `_other_globals` raises NameError
                 case (_, {"__globals__": dict(sent)}):
                     sent.update(_other_globals(obj, sent))
+                    for failed in [name for name in sent if type(sent[name]) is LAZY_IMPORT]:
+                        del sent[failed]
             return reduced
 
     return functools.reduce(_with, _reducers, Pickler)
@@ -210,7 +216,7 @@ def _other_globals(function: types.FunctionType, sent: dict[str, Any]) -> dict[s
     if not names or _is_probed.get():
         return {}
     with setting(_is_probed, True):
-        return {name: known[name] for name in names if is_picklable(known[name])}
+        return {name: known[name] for name in names if is_picklable(resolved(known, name))}
 
 
 _is_probed: ContextVar[bool] = ContextVar("agentflow_is_probed", default=False)

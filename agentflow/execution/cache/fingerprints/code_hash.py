@@ -36,6 +36,7 @@ from agentflow.execution.cache.fingerprints.configuration import cookies_given, 
 from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.introspection.code_reading import Use, reading_of
+from agentflow.introspection.lazy_imports import resolve_lazy_imports, resolved
 from agentflow.introspection.lookup import is_a
 from agentflow.introspection.reach import ABSENT, cells_of, content_of, imported_name, members_along, value_of
 
@@ -116,7 +117,7 @@ def variables_named(scopes: Iterable[Scope], strings: Iterable[str]) -> dict[tup
     """Return the globals that these strings may refer to, keyed by variable name and function name."""
     text = "\n".join(strings)
     return {
-        (name, scope.function): scope.variables[name]
+        (name, scope.function): resolved(scope.variables, name)
         for scope in scopes
         for name in sorted(scope.variables.keys() & scope.pattern.findall(text))
         if not scope.is_sql or _is_table(scope.variables[name])
@@ -291,6 +292,8 @@ class CodeHash(ValueHash):
             self.add_generator_state("random", None)
         elif lookups := analysis.names & _LOOKUP_NAMES:
             self.refuse(fn, _may_read_anything(min(lookups)))
+        if not is_vouched:
+            resolve_lazy_imports(fn)
         self._plain.append(analysis.strings)
         self.add_unloaded_edit(fn.__globals__)
         if not is_vouched and any(
