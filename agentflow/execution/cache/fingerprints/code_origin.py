@@ -10,7 +10,6 @@ import importlib.util
 import os
 import sys
 import types
-from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
@@ -103,8 +102,12 @@ def _version(top: str) -> str:
 
 
 def _read_version(top: str) -> str:
+    if version := version_in_use(top):
+        return version
+    from importlib import metadata  # slow to import, with `email` and `zipfile`
+
     try:
-        return version_in_use(top) or metadata.version(top)
+        return metadata.version(top)
     except (metadata.PackageNotFoundError, ValueError):
         # The distribution has a different name, as with `sklearn`. Searching all of them takes seconds, so
         # use the file's stamp.
