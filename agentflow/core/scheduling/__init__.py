@@ -38,55 +38,7 @@ Supporting modules: `adjacency`, `graph_states` and `critical_path` for the grap
 queue, `workers` for the registry, `cron` for schedules, and `call_limits` for `max_running=`, `rate_limit=` and `concurrency=`.
 """
 
-from agentflow.core.scheduling.critical_path import CriticalPath
-from agentflow.core.scheduling.graph import TaskDependencyGraph
-from agentflow.core.scheduling.graph_states import Progress
-from agentflow.core.scheduling.handles import Call, MapHandle, TaskHandle, substitute
-from agentflow.core.scheduling.queue import PriorityTaskQueue, TaskQueue, priority_score
-from agentflow.core.scheduling.queue_stats import DeadLetter, Failure, QueueStats
-from agentflow.core.scheduling.registry import WorkerRegistry
-from agentflow.core.scheduling.tasks import (
-    Backoff,
-    Option,
-    TaskNode,
-    TaskPriority,
-    TaskState,
-    TriggerRule,
-)
-from agentflow.core.scheduling.workers import (
-    HealthCheckConfig,
-    WorkerHealth,
-    WorkerInfo,
-    WorkerResources,
-    WorkerStatus,
-)
-from agentflow.core.scheduling.workflow import Workflow
+import lazy_loader as _lazy_loader
 
-__all__ = [
-    "Backoff",
-    "Call",
-    "CriticalPath",
-    "DeadLetter",
-    "Failure",
-    "HealthCheckConfig",
-    "MapHandle",
-    "Option",
-    "PriorityTaskQueue",
-    "Progress",
-    "QueueStats",
-    "TaskDependencyGraph",
-    "TaskHandle",
-    "TaskNode",
-    "TaskPriority",
-    "TaskQueue",
-    "TaskState",
-    "TriggerRule",
-    "WorkerHealth",
-    "WorkerInfo",
-    "WorkerRegistry",
-    "WorkerResources",
-    "WorkerStatus",
-    "Workflow",
-    "priority_score",
-    "substitute",
-]
+# Imported on first use, because a cluster and its worker processes need only some of the modules.
+__getattr__, __dir__, __all__ = _lazy_loader.attach_stub(__name__, __file__)

@@ -31,13 +31,12 @@ from agentflow._util.system.garbage import gc_paused
 from agentflow._util.views import Viewable
 from agentflow.core.control.ranges import numbered_ids
 from agentflow.core.origin import Origin
+from agentflow.core.scheduling import formats
 from agentflow.core.scheduling.argument_search import ATOMS, ArgumentSearch
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.call_limits import check_async
 from agentflow.core.scheduling.check_graph import link
 from agentflow.core.scheduling.check_settings import brief, check_id, check_name
-from agentflow.core.scheduling.formats import networkx_graphviz, wfformat, workflow_dict
-from agentflow.core.scheduling.formats.read_tasks import specs_of
 from agentflow.core.scheduling.handles import (
     HANDLE_TYPES,
     Call,
@@ -205,10 +204,12 @@ class Workflow(Viewable, SuggestsNames):
         self._nodes: dict[TaskId, TaskNode | tuple[TaskId, ...]] = {}
         self._search = ArgumentSearch(HANDLE_TYPES)
         self.tasks = Tasks(self._nodes, self._search, self._draw_anew)
-        if networkx_graphviz.is_graph(tasks):
-            networkx_graphviz.read_graph(self, tasks, {})
+        if tasks is None:
+            return
+        if formats.networkx_graphviz.is_graph(tasks):
+            formats.networkx_graphviz.read_graph(self, tasks, {})
         else:
-            self._put_all(specs_of(tasks))
+            self._put_all(formats.read_tasks.specs_of(tasks))
 
     def __getstate__(self) -> dict[str, Any]:
         state = {**self.__dict__, "calls": self.calls, "_functions": {}}  # The cache can be rebuilt.
@@ -593,7 +594,7 @@ class Workflow(Viewable, SuggestsNames):
         >>> Workflow("ab", tasks=["a", ("b", ["a"])]).to_dict()
         {'name': 'ab', 'tasks': [{'id': 'a'}, {'id': 'b', 'dependencies': ['a']}]}
         """
-        return workflow_dict.to_dict(self)
+        return formats.workflow_dict.to_dict(self)
 
     @classmethod
     def from_dict(
@@ -627,10 +628,12 @@ class Workflow(Viewable, SuggestsNames):
         >>> Workflow.from_dict(data, functions={"load": open}).tasks["plot"].dependencies
         ('read',)
         """
-        return workflow_dict.from_dict(Workflow, data, functions=functions)
+        return formats.workflow_dict.from_dict(Workflow, data, functions=functions)
 
     @classmethod
-    def from_wfformat(cls, path: wfformat.Source, *, scale: float = 0.001, **options: Any) -> Workflow:
+    def from_wfformat(
+        cls, path: formats.wfformat.Source, *, scale: float = 0.001, **options: Any
+    ) -> Workflow:
         """Read a recorded scientific workflow (WfCommons' WfFormat, schema 1.5 and 1.6; older ones too).
 
         Parameters
@@ -652,7 +655,7 @@ class Workflow(Viewable, SuggestsNames):
         >>> flow.tasks["b"].dependencies, flow.tasks["a"].estimated_duration_secs
         (('a',), 2.5)
         """
-        return wfformat.read_trace(Workflow, path, scale=scale, **options)
+        return formats.wfformat.read_trace(Workflow, path, scale=scale, **options)
 
     @classmethod
     def from_git(
@@ -743,7 +746,7 @@ class Workflow(Viewable, SuggestsNames):
         ('HIGH', {'owner': 'ann'}, ('a',))
         """
         flow = Workflow(name or str(getattr(graph, "name", "") or "workflow"))
-        networkx_graphviz.read_graph(flow, graph, functions or {})
+        formats.networkx_graphviz.read_graph(flow, graph, functions or {})
         flow.validate()
         return flow
 
@@ -757,7 +760,7 @@ class Workflow(Viewable, SuggestsNames):
         >>> list(Workflow("ci", tasks=["build", ("test", ["build"])]).to_networkx().edges)
         [('build', 'test')]
         """
-        return networkx_graphviz.to_networkx(self)
+        return formats.networkx_graphviz.to_networkx(self)
 
     def to_graphviz(self) -> graphviz.Digraph:
         """Return a Graphviz drawing of the graph, with the critical path in bold.
@@ -770,7 +773,7 @@ class Workflow(Viewable, SuggestsNames):
         >>> "n0 -> n1" in drawing.source
         True
         """
-        return networkx_graphviz.to_graphviz(self)
+        return formats.networkx_graphviz.to_graphviz(self)
 
     # --- checking and storing tasks -------------------------------------------------------------------------
 
