@@ -44,19 +44,7 @@ There are four stores, all of which implement `ObjectStore`:
 behind a URL is unavailable. Read `base` first, then `memory`, `lending` and `copying`.
 """
 
-from agentflow.objects.base import Key, ObjectStore, StoreStats
-from agentflow.objects.files import DividedStore, FileStore
-from agentflow.objects.memory import MemoryStore
-from agentflow.objects.shared_files import SharedFiles
-from agentflow.objects.sizes import size_bytes
+import lazy_loader as _lazy_loader
 
-__all__ = [
-    "DividedStore",
-    "FileStore",
-    "Key",
-    "MemoryStore",
-    "ObjectStore",
-    "SharedFiles",
-    "StoreStats",
-    "size_bytes",
-]
+# Imported on first use, because a worker process needs few of the stores.
+__getattr__, __dir__, __all__ = _lazy_loader.attach_stub(__name__, __file__)
