@@ -51,6 +51,21 @@ def test_making_a_cluster_needs_none_of_the_heavy_packages():
     assert done.stdout.strip() == "[]"
 
 
+def test_a_map_on_processes_does_not_import_unused_features():
+    code = (
+        "import agentflow as af, sys\n"
+        "with af.Cluster(executor='processes') as c:\n"
+        "    print(*c.map(lambda _: ' '.join(sys.modules), range(8)).result(timeout=60))\n"
+        "print(*sys.modules)"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    workers, program = (set(line.split()) for line in done.stdout.splitlines())
+    unused = {*HEAVY, *ASKED_FOR, "importlib.metadata", "agentflow.core.scheduling.formats.read_tasks"}
+    only_in_program = {"backends", "check", "cluster", "core.raft", "objects.memory", "observe", "storage"}
+    assert not (workers | program) & {*unused, "agentflow.core.scheduling.queue"}
+    assert not workers & {f"agentflow.{name}" for name in only_in_program}
+
+
 def test_every_promised_name_is_there():
     assert [name for name in agentflow.__all__ if getattr(agentflow, name, None) is None] == []
 
