@@ -92,6 +92,7 @@ class ProcessRunner:
         self._threads = ThreadRunner(name, slots, clock=clock, capture=0)
         self._lock = threading.Lock()
         self._idle: list[WorkerProcess] = []
+        self._started: weakref.WeakSet[WorkerProcess] = weakref.WeakSet()
         self._reloads = Reloads()
         self._jobs: dict[int, _Job] = {}
         self._allowance = 0
@@ -180,10 +181,9 @@ class ProcessRunner:
         return left
 
     def pids(self) -> list[int]:
-        """Return the ids of the processes that are idle or running a call."""
+        """Return the ids of its processes."""
         with self._lock:
-            processes = [*self._idle, *(job.process for job in self._jobs.values())]
-        return [each.pid for each in processes if each is not None]
+            return [each.pid for each in self._started if not each.is_stopped]
 
     def _run_job(
         self, key: int, job: _Job, prepare: Callable[[], Call], receive: Callable[[Any], None] | None
@@ -263,7 +263,10 @@ class ProcessRunner:
 
     def _new_process(self, environment: object) -> WorkerProcess:
         close_at_exit()
-        return WorkerProcess(self._processes, environment)
+        process = WorkerProcess(self._processes, environment)
+        with self._lock:
+            self._started.add(process)
+        return process
 
     def _environment(self) -> tuple[int, tuple[str, ...], str]:
         """Return what a new process would inherit: the reload count, `sys.path` and the working directory."""

@@ -101,7 +101,7 @@ class WorkerProcess:
         self.pid: int = self._process.pid
         self._lock = threading.Lock()
         self._send_lock = threading.Lock()
-        self._is_stopped = False
+        self.is_stopped = False
         janitor.register(self._mark)
 
     def await_ready(self) -> bool:
@@ -161,7 +161,7 @@ class WorkerProcess:
         """
         deadline = time.monotonic() + timeout_secs
         with self._ask_lock, contextlib.suppress(EOFError, ConnectionError):  # `run` reports a death
-            if self._is_stopped:
+            if self.is_stopped:
                 return None
             if self._is_answer_due:  # that of an earlier question, which timed out
                 self._read_answer(deadline)
@@ -180,7 +180,7 @@ class WorkerProcess:
         """Kill the process and its descendants. The thread that is waiting for it gets `ProcessDied`."""
         with self._lock:
             # Its pid cannot be reused until it has been joined.
-            if not self._is_stopped and self._process.is_alive():
+            if not self.is_stopped and self._process.is_alive():
                 janitor.kill_tree(self.pid)
 
     def stop(self) -> None:
@@ -190,7 +190,7 @@ class WorkerProcess:
         """
         self.kill()
         with self._lock:
-            self._is_stopped = True
+            self.is_stopped = True
             self._process.join()
         janitor.kill_marked({self._mark})  # orphaned descendants are no longer in the tree
         with self._send_lock:
@@ -267,6 +267,9 @@ def _send(kind: int, body: bytes) -> None:
 def _serve(connection: Connection, questions: Connection, start_method: str | None, mark: int) -> None:
     janitor.carry_mark(mark)
     set_start_method(start_method)
+    # Once it has freed a block of this size, glibc keeps the buffers of one call for the next, instead of returning them to
+    # the system and faulting them in again; see M_MMAP_THRESHOLD in mallopt(3).
+    bytes(1 << 23)
     FOR_TASKS.hold(_serve)  # also after a task has closed a cluster of its own
     # Jupyter sends an interrupt to the kernel's whole process group.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
