@@ -10,7 +10,7 @@ from agentflow.backends.custom_nodes import NodeFactory
 from agentflow.backends.deployment import Deployment
 from agentflow.backends.started import Started
 from agentflow.backends.telemetry import NO_TELEMETRY, Telemetry
-from agentflow.core.control.commands import ClientCommand, TaskOptions, TaskWarning
+from agentflow.core.control.commands import ClientCommand, SubmitRun, TaskOptions, TaskWarning
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.master import Master
 from agentflow.core.record import Record
@@ -264,6 +264,14 @@ class Backend(BackendView, Protocol):
     def distant_place(self, options: TaskOptions) -> str:
         """Say where a task with these options may run, if that may be another machine; otherwise return ""."""
         return ""
+
+    def place(self, run: SubmitRun, table: CallTable) -> None:
+        """Decide where the calls of a submission run, or raise if their `executor=` cannot be honoured."""
+        return
+
+    def renew_places(self, table: CallTable) -> None:
+        """Have calls that run again use their functions and globals as they are now."""
+        return
 
     def prepare_calls(self, table: CallTable) -> None:
         """Add what the workers need to run these calls, or raise `Refused` if they cannot."""

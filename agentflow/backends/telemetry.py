@@ -135,11 +135,11 @@ class LocalTelemetry(Telemetry):
         return self._launcher.held
 
     def _sample(self) -> dict[NodeId, Sample]:
-        runners, samples = self._launcher.runners, {}
+        runners, pool, samples = self._launcher.runners, self._launcher.pool_pids(), {}
         for worker, executor in self._executors().items():
             # A runner is created with the worker's first task.
             if worker in runners:
-                samples[worker] = sample_runner(runners[worker])
+                samples[worker] = sample_runner(runners[worker], [pid for pid in pool if pool[pid] == worker])
             elif isinstance(executor, str) and executor in ("threads", "processes"):
                 samples[worker] = sample_threads({}) if executor == "threads" else Sample({}, 0)
         return {worker: each for worker, each in samples.items() if each is not None}

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from agentflow._util import validate
 from agentflow._util.numeric import number
-from agentflow.core.control.commands import EngineOffer, RegisterWorker
-from agentflow.core.control.placement import new_worker_state
+from agentflow.core.control.commands import EngineOffer, RegisterWorker, TaskOptions
+from agentflow.core.control.placement import demand_of, new_worker_state
 from agentflow.core.scheduling.workers import DEFAULT_GROUP
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
@@ -102,6 +102,10 @@ class WorkerSpec:
     def serves(self, group: str | None) -> bool:
         """Return whether it takes the tasks of a group, or with None those without a group."""
         return new_worker_state(self.registration("", 0), 0.0).serves(group)
+
+    def can_take(self, options: TaskOptions) -> bool:
+        """Return whether it has the group, the resources and the attributes that a task asks for."""
+        return new_worker_state(self.registration("", 0), 0.0).meets(demand_of(options))
 
     def registration(self, worker_id: NodeId, epoch: int, executor: Any = None) -> RegisterWorker:
         """Return the command with which such a worker registers. `executor` is the cluster's."""

@@ -143,6 +143,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         max_running: Any = None,
         rate_limit: Any = None,
         task_seed: Any = None,
+        executor: Any = None,
         return_exceptions: Any = False,
         idempotency_key: str | None = None,
         commit_timeout: float | None = None,
@@ -166,6 +167,8 @@ class ClusterAPI(Watchable, SuggestsNames):
             once; and the most per unit of time, such as "10/s".
         task_seed : int, optional
             Makes the draws from `random` and `np.random` repeatable; see `Workflow.add`.
+        executor : {"threads", "processes", "auto"}, optional
+            Where the function runs, in place of the cluster's choice; see `Workflow.add`.
         return_exceptions : bool
             As for `map`.
         idempotency_key : str, optional
@@ -222,6 +225,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         max_running: Any = None,
         rate_limit: Any = None,
         task_seed: Any = None,
+        executor: Any = None,
         return_exceptions: Any = False,
         idempotency_key: str | None = None,
         commit_timeout: float | None = None,
@@ -245,6 +249,8 @@ class ClusterAPI(Watchable, SuggestsNames):
             once; and the most per unit of time, such as "10/s".
         task_seed : int, optional
             Makes the draws from `random` and `np.random` repeatable; see `Workflow.add`.
+        executor : {"threads", "processes", "auto"}, optional
+            Where the function runs, in place of the cluster's choice; see `Workflow.add`.
         return_exceptions : bool
             Return the exception of a failed call in place of its result, after its retries. Each item is then a task,
             whatever `chunksize` is. If the function accepts this keyword, it gets it; write `af.Option(True)` then.
@@ -290,6 +296,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         max_running: Any = None,
         rate_limit: Any = None,
         task_seed: Any = None,
+        executor: Any = None,
         return_exceptions: Any = False,
         idempotency_key: str | None = None,
         commit_timeout: float | None = None,
@@ -319,6 +326,8 @@ class ClusterAPI(Watchable, SuggestsNames):
             once; and the most per unit of time, such as "10/s".
         task_seed : int, optional
             Makes the draws from `random` and `np.random` repeatable; see `Workflow.add`.
+        executor : {"threads", "processes", "auto"}, optional
+            Where the function runs, in place of the cluster's choice; see `Workflow.add`.
         return_exceptions, idempotency_key, commit_timeout, keep, reuse
             As for `map`.
         **options

@@ -108,7 +108,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         The masters' Raft settings; by default `RaftConfig.fast()`.
     executor : str, Executor or callable
         What runs the tasks: "threads", "processes", any `concurrent.futures.Executor`, or a function that returns one
-        for a worker's id.
+        for a worker's id. "auto" chooses between threads and processes for each function; see `Workflow.add`.
     name : str, optional
         Creating a cluster again with the same name and arguments returns the existing one. In a notebook, a cluster
         without a name is identified by its cell.

@@ -34,14 +34,14 @@ from agentflow.backends.masters import ignore_reply
 from agentflow.backends.realtime_backend import RealtimeBackend, display_name
 from agentflow.backends.telemetry import LocalTelemetry, Telemetry
 from agentflow.backends.worker_spec import MAX_TASKS, Default, WorkerSpec
-from agentflow.core.control.commands import TaskOptions
-from agentflow.core.control.placement import demand_of, new_worker_state
+from agentflow.core.control.commands import SubmitRun, TaskOptions
 from agentflow.core.custom_nodes.topology import checked_topology
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig, TimedOut
-from agentflow.execution.admission import AdmissionGate
+from agentflow.execution.admission.gate import AdmissionGate
+from agentflow.execution.placement.placer import Placer
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.telemetry.memory_load import MemoryReporter
 from agentflow.execution.worker.call_runner import CallRunner
@@ -116,6 +116,9 @@ class LocalBackend(RealtimeBackend):
         topology: Any,
         memory_limit: int | str | None,
     ) -> None:
+        # With "auto" the workers have threads, and it is the option of every call that has no other.
+        self._default_executor = executor
+        executor = "threads" if isinstance(executor, str) and executor == "auto" else executor
         neighbours = checked_topology(topology)
         custom = checked_nodes(nodes, neighbours)
         masters = checked_masters(masters, may_be_none=nodes is not None)
@@ -133,6 +136,7 @@ class LocalBackend(RealtimeBackend):
             checked_bytes("max_result_bytes", max_result_bytes),
             clock=lambda: self.driver.now,
             speed=lambda: self.driver.speed,
+            place=lambda *args: self._placer.place(*args),
         )
         cluster_locks = ClusterLocks(locks, lock_ttl_secs)
         fork_guard = ForkGuard(display_name(name), "create a new cluster there with af.Cluster(...)")
@@ -159,8 +163,10 @@ class LocalBackend(RealtimeBackend):
             gate=AdmissionGate(
                 adapts=self._has_default_slots,
                 headroom=calls.objects.headroom if isinstance(calls.objects, MemoryStore) else None,
+                clock=calls.clock,
             ),
         )
+        self._placer: Placer = Placer(self._executors_for, lambda: calls.objects.scratch.new_path())
         self._telemetry = LocalTelemetry(self.launcher, self.executors, lambda: self.driver.is_on_loop)
         self._engines = EngineSlots(lambda: self._deployment, self.read, self._tell)
         self._memory = MemoryReporter(self._tell)
@@ -288,12 +294,24 @@ class LocalBackend(RealtimeBackend):
     def sends_functions(self) -> bool:  # noqa: D102
         return not all(map(stays_in_process, self.executors().values()))
 
+    def place(self, run: SubmitRun, table: CallTable) -> None:  # noqa: D102
+        self._placer.place(run, table)
+
+    def renew_places(self, table: CallTable) -> None:  # noqa: D102
+        self._placer.renew(table)
+        table.shipped.clear()
+
+    def _executors_for(self, options: TaskOptions | None) -> list[Any]:
+        specs = list(self._deployment.worker_specs.values())
+        own = [spec for spec in specs if spec.executor is not None]
+        able = [spec for spec in specs if options is None or spec.can_take(options)] if own else []
+        default = self._default_executor
+        return [default if spec.executor is None else spec.executor for spec in able] or [default]
+
     def distant_place(self, options: TaskOptions) -> str:  # noqa: D102
         for worker, spec in self._deployment.worker_specs.copy().items():
-            if spans_machines(self._deployment.executor_of(spec)):
-                state = new_worker_state(spec.registration(worker, 0), 0.0)  # it may not have registered yet
-                if state.meets(demand_of(options)):
-                    return f"{worker}, whose executor can use other machines"
+            if spans_machines(self._deployment.executor_of(spec)) and spec.can_take(options):
+                return f"{worker}, whose executor can use other machines"
         return ""
 
     def still_running(self, run: RunId) -> list[str]:  # noqa: D102
@@ -336,6 +354,7 @@ class LocalBackend(RealtimeBackend):
         self._engines.close()
         self.driver.close()
         running = self.launcher.close(CLOSE_SECS)
+        self._placer.close()
         if not running:
             return ""
         rest = f" and {len(running) - 8} more" if len(running) > 8 else ""

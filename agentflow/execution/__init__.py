@@ -16,6 +16,7 @@ An `Order` is the leader's assignment of one attempt of a task to a worker. It g
 The packages:
 
 - `submission` turns a workflow into calls, and `worker` has the steps above.
+- `placement` chooses between threads and processes for `executor=`, and takes the snapshots of functions.
 - `admission` decides when a batch starts on a thread. `processes` runs it in another process, and `engines` on Dask or Ray.
 - `task_context` is what a task's code finds around it, and `global_state` keeps the seeds and the figures of concurrent
   calls apart.

@@ -90,6 +90,15 @@ def stays_in_process(spec: Any) -> bool:
     return isinstance(spec, ThreadPoolExecutor | ThreadRunner | InlineRunner)
 
 
+def stays_on_machine(spec: Any) -> bool:
+    """Return whether an executor is known to call functions where this process's temporary files are."""
+    if isinstance(spec, str):
+        return spec != "ray"
+    if isinstance(spec, ExecutorRunner):
+        return spec.is_local
+    return isinstance(spec, ProcessRunner) or stays_in_process(spec) or engine_of(spec).is_local
+
+
 def spans_machines(spec: Any) -> bool:
     """Return whether an executor is known to belong to an engine for several machines.
 
@@ -126,5 +135,7 @@ def _create(spec: Any, name: str, slots: int, clock: Clock, capture: int, owns: 
 
 def _rejection(subject: str, spec: Any) -> InvalidConfig:
     hint = f"; did you mean {spec.__name__}()?" if isinstance(spec, type) else ""
+    if isinstance(spec, str):
+        hint = "; 'auto' is for a whole cluster in this process, or for a call"
     choices = "'threads', 'processes', a concurrent.futures.Executor, or a callable that makes one per worker"
     return InvalidConfig(f"{subject} is not known; write {choices}{hint}", field="executor")

@@ -33,6 +33,8 @@ class Engine(msgspec.Struct, frozen=True):
         it may still run, and its outcome is not reported; it keeps running, and its outcome is reported.
     forgets : bool
         Whether it cancels all calls by itself when it loses the connection to its scheduler.
+    is_local : bool
+        Whether its workers are known to be on this machine.
     spans_machines : bool
         Whether its workers may be on other machines.
     """
@@ -44,9 +46,10 @@ class Engine(msgspec.Struct, frozen=True):
     cancelled: str = "unknown"
     forgets: bool = False
     spans_machines: bool = False
+    is_local: bool = False
 
 
-_STANDARD = Engine(cancelled="never began")
+_STANDARD = Engine(cancelled="never began", is_local=True)
 _ENGINES = {
     "concurrent.futures.thread": _STANDARD,
     "concurrent.futures.process": _STANDARD,

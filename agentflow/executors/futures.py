@@ -120,6 +120,7 @@ class ExecutorRunner:
         self._dispatcher: Dispatcher | None = None
         self.pickles = self._engine.always_pickles
         self.spans_machines = self._engine.spans_machines
+        self.is_local = self._engine.is_local
         self.in_threads = isinstance(executor, ThreadPoolExecutor)
         self._clock = clock
         self._capture = capture

@@ -6,6 +6,7 @@ import linecache
 import os
 import re
 import sys
+from types import FunctionType
 from typing import Any, Final
 
 __all__ = [
@@ -15,6 +16,7 @@ __all__ = [
     "current_cell",
     "current_kernel",
     "current_shell",
+    "is_ipythons_open",
     "is_marimo",
     "is_notebook",
     "place_in_code",
@@ -138,3 +140,11 @@ def cell_sources() -> dict[str, list[str]]:
 def register_cell(file: str, lines: list[str]) -> None:
     """Make the source of another process's cell available to tracebacks and `inspect`."""
     linecache.cache[file] = sum(map(len, lines)), None, lines, file
+
+
+def is_ipythons_open(value: Any) -> bool:
+    """Return whether a value is the `open` of IPython's cells, which only adds a check of descriptors to the built-in."""
+    if type(value) is not FunctionType or value.__code__.co_name != "_modified_open":
+        return False
+    # The stored run of an earlier release has a copy of it, and a worker may not have imported IPython.
+    return str(value.__globals__.get("__name__")).startswith("IPython.")

@@ -8,16 +8,18 @@ import secrets
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import CancelledError
+from itertools import repeat
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from agentflow._util.system.forks import ForkGuard
 from agentflow.backends.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
 from agentflow.backends.realtime_backend import RealtimeBackend, display_name
 from agentflow.backends.telemetry import Telemetry
-from agentflow.core.control.commands import ClientCommand, TaskOptions
+from agentflow.core.control.commands import ClientCommand, SubmitRun, TaskOptions
 from agentflow.core.nodes.master import MasterConfig
 from agentflow.core.record import Record
 from agentflow.errors import Closed, InvalidConfig, Refused
+from agentflow.execution.placement.placer import fixed_executor
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.locks import ClusterLocks
@@ -446,6 +448,17 @@ class RemoteBackend(RealtimeBackend):
     def may_bundle(self) -> bool:  # noqa: D102
         reports = self.site.nodes.reports().values()
         return all(each.master.reads_asks for each in reports if each.master is not None)
+
+    def place(self, run: SubmitRun, table: CallTable) -> None:  # noqa: D102
+        deployment = self.deployment
+        for asked, number in set(zip(table.executors, run.option_of or repeat(0), strict=False)):
+            able = [
+                each for each in list(deployment.worker_specs.values()) if each.can_take(run.options[number])
+            ]
+            if asked and (
+                self.site.home is None or {deployment.executor_of(each) for each in able} != {asked}
+            ):
+                raise fixed_executor(asked)
 
     def distant_place(self, options: TaskOptions) -> str:  # noqa: D102
         return "any machine of the cluster" if self.site.home is None else ""

@@ -10,6 +10,7 @@ or moved.
 
 from __future__ import annotations
 
+import builtins
 import functools
 import hashlib
 import io
@@ -21,13 +22,13 @@ from collections import ChainMap
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from contextvars import ContextVar
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias, TypeVar, cast
 
 from agentflow._util.context_variables import setting
 from agentflow._util.patching import BORROWED
 from agentflow._util.system.garbage import gc_paused
 from agentflow.introspection.bytecode import string_literals
-from agentflow.introspection.cells import cell_lines, register_cell
+from agentflow.introspection.cells import cell_lines, is_ipythons_open, register_cell
 from agentflow.introspection.global_generators import global_generator, module_of_generator
 from agentflow.introspection.global_names import formula_names, global_names
 from agentflow.introspection.late_annotations import cloud_pickler
@@ -129,15 +130,24 @@ def dumps(
 def dumps_with(reduce: Reducer, value: Any, /, *, buffer_callback: BufferCallback) -> bytes:
     """Pickle a value, with a reducer of its own for functions, classes and modules."""
     buffer = io.BytesIO()
-    pickler = _with_own_reducer(_pickler())(buffer, buffer_callback=buffer_callback)
-    pickler.reduce_code = reduce
-    pickler.dump(value)
+    pickler_with(_only_for_code(reduce), buffer, buffer_callback).dump(value)
     return buffer.getvalue()
+
+
+def pickler_with(reduce: Reducer, file: Any, buffer_callback: BufferCallback) -> pickle.Pickler:
+    """Return a pickler that passes every object but built-in data to a reducer."""
+    pickler = _with_own_reducer(_pickler())(file, buffer_callback=buffer_callback)
+    pickler.own_reducer = reduce
+    return cast("pickle.Pickler", pickler)
+
+
+def _only_for_code(reduce: Reducer) -> Reducer:
+    return lambda obj, usual: reduce(obj, usual) if isinstance(obj, _CODE) else usual(obj)
 
 
 def add_reducer(reduce: Reducer) -> None:
     """Register a reducer for functions, classes and modules, for the lifetime of this process."""
-    _reducers.append(reduce)
+    _reducers.append(_only_for_code(reduce))
     _pickler.cache_clear()
 
 
@@ -166,6 +176,8 @@ def _pickler() -> Any:
         def reducer_override(self, obj: Any) -> Any:
             if module := module_of_generator(obj):
                 return global_generator, (module,)
+            if is_ipythons_open(obj):  # a copy would hide the built-in from the hooks that observe files
+                return getattr, (builtins, "open")
             if weights := reduce_weights(obj):
                 return weights
             if issubclass(type(obj), BaseException) and (reduce_exception := _exception_reducer.get()):
@@ -314,6 +326,11 @@ def kept_cache(name: str) -> Any:
     return _kept.get(name, (None, None))[1]
 
 
+def forget_kept_caches() -> None:
+    """Have the functions that are unpickled from now on begin with empty caches."""
+    _kept.clear()
+
+
 def _with_cache(function: Callable[..., Any], maxsize: int | None, typed: bool) -> Any:
     return functools.lru_cache(maxsize, typed)(function)
 
@@ -334,15 +351,14 @@ def _reduce_property(cached: functools.cached_property[Any]) -> tuple[Any, ...]:
 
 @functools.lru_cache(1)
 def _with_own_reducer(pickler: Any) -> Any:
-    """Return a subclass whose instances each set `reduce_code`. Making a class takes longer than pickling a small value."""
+    """Return a subclass whose instances each set `own_reducer`. Making a class takes longer than pickling a small value."""
     return _with(pickler, None)
 
 
 def _with(pickler: Any, reduce: Reducer | None) -> Any:
     class Pickler(pickler):  # type: ignore[misc]
         def reducer_override(self, obj: Any) -> Any:
-            usual = super().reducer_override
-            return (reduce or self.reduce_code)(obj, usual) if isinstance(obj, _CODE) else usual(obj)
+            return (reduce or self.own_reducer)(obj, super().reducer_override)
 
     return Pickler
 

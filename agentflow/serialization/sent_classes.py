@@ -25,6 +25,7 @@ from agentflow._util.system.forks import free_in_children
 
 __all__ = [
     "Classes",
+    "add_classes",
     "classes_in_use",
     "definition_of",
     "is_copy",
@@ -76,6 +77,12 @@ def reading_inputs(classes: Classes) -> Iterator[None]:
     """Enter a scope for unpickling the inputs of a call that was sent with `classes`."""
     with _entered(_Scope(dict(classes), is_calls=False)):
         yield
+
+
+def add_classes(classes: Classes) -> None:
+    """Add classes that were unpickled earlier to the enclosing `reading_calls`."""
+    if (scope := _scope.get()) is not None:
+        scope.classes.update(classes)
 
 
 def classes_in_use() -> Classes:

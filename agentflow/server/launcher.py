@@ -15,8 +15,10 @@ from typing import Any
 from agentflow.backends.worker_spec import MAX_TASKS
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Notice
-from agentflow.execution.admission import AdmissionGate
+from agentflow.execution.admission.gate import AdmissionGate
+from agentflow.execution.placement.placer import fixed_executor
 from agentflow.execution.processes.importer import IMPORTER
+from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.launcher import RunnerLauncher
 from agentflow.execution.worker.locks import ClusterLocks, UnsharedLocks
@@ -109,6 +111,11 @@ def worker_launcher(
             objects.forget_values()
             _log.info("%s reloads its program's modules: %s was edited", name, ", ".join(names))
 
+    def place(grown: object, table: CallTable, parent: object) -> None:
+        for asked in table.executors:
+            if asked and asked != executor:
+                raise fixed_executor(asked)
+
     levels = LevelFollower()
     call_runner = CallRunner(
         objects,
@@ -116,6 +123,7 @@ def worker_launcher(
         clock=clock,
         is_store_shared=True,
         prepare=renew,
+        place=place,
         on_read=lambda table: levels.follow(table.settings.log_levels),
     )
     projects = None

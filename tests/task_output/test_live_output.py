@@ -213,3 +213,15 @@ def test_a_mark_that_cannot_be_lowered_counts_only_if_it_rose(monkeypatch):
     meter = PeakMeter()
     meter.reset()
     assert [meter.read(1.0), meter.read(1.0), meter.read(0.0)] == [0, 130, 0]
+
+
+def test_a_process_that_serves_another_worker_counts_only_its_new_time():
+    samples = iter(
+        [{"a": Sample({7: 50.0}, 0), "b": Sample({}, 0)}, {"a": Sample({}, 0), "b": Sample({7: 51.0}, 0)}]
+    )
+    now = [0.0]
+    meter = UsageMeter(lambda: next(samples), lambda: now[0])
+    meter.refresh()
+    now[0] = 1.0
+    meter.refresh()
+    assert [each.cpu_percent for each in meter.latest.values()] == [0, 100]

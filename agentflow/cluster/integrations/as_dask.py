@@ -104,7 +104,8 @@ class DaskScheduler:
             warnings.warn(
                 f"num_workers= has no effect on a cluster; write {advice}", stacklevel=level_of_caller()
             )
-        wanted, is_sent = list(flatten([keys])), backend.sends_functions()
+        wanted = list(flatten([keys]))
+        is_sent = backend.sends_functions() or self._settings.get("executor") == "processes"
         flow, made = translate(
             graph if isinstance(graph, Mapping) else graph.__dask_graph__(),
             wanted,

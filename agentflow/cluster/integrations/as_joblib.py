@@ -26,7 +26,7 @@ except ImportError as error:
 
 __all__ = ["ClusterBackend", "joblib_config"]
 
-_OF_BATCHES: Final = frozenset({"cache", "group", "priority", "requires", "resources"})
+_OF_BATCHES: Final = frozenset({"cache", "executor", "group", "priority", "requires", "resources"})
 """The settings that mean the same for a batch as for each of its calls."""
 
 _READER_STATE: Final = frozenset({"_aborting", "_lock", "_original_iterator"})

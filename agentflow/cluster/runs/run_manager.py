@@ -284,7 +284,7 @@ class RunManager:
             memory_bytes=self._memory_bytes,
         )
         # On threads alone a task can use the future itself, as it would in a plain loop.
-        if future_types() and self.backend.sends_functions():
+        if future_types() and (self.backend.sends_functions() or "processes" in table.executors):
             mark_futures(table)
         if items:
             table.reused = ReusedItems({table.position[task + ITEMS_SUFFIX]: items[task] for task in items})
@@ -304,13 +304,16 @@ class RunManager:
         if flow.asks_for_cache and self.cache is None and reuse is None:
             warn_of_no_cache()
         check_handles(self.backend, command, table)
+        self.backend.place(command, table)
+        if table.places:
+            command = msgspec.structs.replace(command, rules=table.places.rules_for(command))
         self.lost_writes.check_all(table.calls)
         self._shortage.check(command)
         warn_of_copied_generators(command, table, sends_functions=self.backend.sends_functions)
 
         run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id
         progress = progress_of(run)
-        progress.marks, progress.definitions = marks, definitions
+        progress.marks, progress.definitions, progress.places = marks, definitions, table.places
         if not self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order
             progress.watch = self._shared_globals.watch(command, table)
         if plan is not None:
@@ -569,13 +572,17 @@ class RunManager:
         has_work = tasks or everything or not progress.ok
         if has_work and not self.backend.closed and self._has_calls(run.key):
             revise(progress, functools.partial(self._returned_payloads, run.id))
-        if self.backend.deployment.holds_nodes and self._has_calls(run.key):
-            # Pickle the calls afresh: the user may have corrected a helper or a global since.
-            self.backend.calls.objects.get(("payload", run.key)).shipped.clear()
+            self._renew_places(progress)  # the user may have corrected a helper or a global since
         # The output of the submitting cell is gone if the user has corrected the function there.
         progress.context = contextvars.copy_context()
         progress.caller.note_retry()
         return self._send_retry(progress, RetryRun(run.id, tasks, everything))
+
+    def _renew_places(self, run: RunProgress) -> None:
+        if self.backend.deployment.holds_nodes and not self.backend.moves_time:
+            returned = self._returned_payloads(run.id) if len(run.ids) > len(run.submitted) else []
+            for key in (("payload", run.key), *returned):
+                self.backend.renew_places(self.backend.calls.objects.get(key))
 
     def _send_retry(self, run: RunProgress, command: RetryRun) -> int:
         """Have the masters run tasks again, and follow their run. Return the number of tasks."""
@@ -613,6 +620,8 @@ class RunManager:
         lost = {task: attempt for task, attempt in values.items() if self._is_lost(attempt)}
         if not lost or not self._has_calls(run.key):
             return ()
+        if run.done and run.places and any(each.is_captured for each in run.places.of_run):
+            self._renew_places(run)
         self._run_again(run, lost)
         return lost
 

@@ -294,7 +294,9 @@ class Option(msgspec.Struct, frozen=True):
     value: Any
 
 
-YIELDING_OPTIONS: Final = frozenset({"cache", "concurrency", "max_running", "rate_limit", "task_seed"})
+YIELDING_OPTIONS: Final = frozenset(
+    {"cache", "concurrency", "executor", "max_running", "rate_limit", "task_seed"}
+)
 """The options that go to the function if it can take them. Each has the name of its field of `TaskNode`.
 
 Every new option belongs here, because existing programs may pass that keyword to their functions.
@@ -352,6 +354,8 @@ class TaskNode(msgspec.Struct):
         How many calls of its function run at once in the whole cluster.
     task_seed : int, optional
         The seed of its own streams of `random` and `np.random`; see `Workflow.add`.
+    executor : {"threads", "processes", "auto"}, optional
+        Where it runs; by default where the cluster runs its tasks.
 
     Raises
     ------
@@ -387,6 +391,7 @@ class TaskNode(msgspec.Struct):
     concurrency: int | None = None
     max_running: int | None = None
     task_seed: int | None = None
+    executor: str | None = None
 
     if TYPE_CHECKING:
         # More types are accepted than stored.
@@ -414,6 +419,7 @@ class TaskNode(msgspec.Struct):
             concurrency: int | None = None,
             max_running: int | None = None,
             task_seed: int | None = None,
+            executor: str | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -473,6 +479,11 @@ class TaskNode(msgspec.Struct):
             self.max_running = checked_count("max_running", self.max_running)
         if self.task_seed is not None:
             self.task_seed = count("task_seed", self.task_seed)
+        if self.executor is not None:
+            if not (isinstance(self.executor, str) and self.executor in ("threads", "processes", "auto")):
+                choices = "'threads', 'processes' or 'auto'; any other is given to af.Cluster(executor=...)"
+                refuse("executor", self.executor, f"must be {choices}")
+            self.executor = str.__str__(self.executor)
 
     def _settle_demands(self) -> None:
         for field, example in (("resources", {"gpu": 1}), ("requires", {"arch": "x86_64"})):

@@ -258,6 +258,7 @@ class Workflow(Viewable, SuggestsNames):
         concurrency: Any = None,
         max_running: Any = None,
         task_seed: Any = None,
+        executor: Any = None,
         kwargs: Mapping[str, Any] | None = None,
         **keyword_args: Any,
     ) -> TaskHandle[Result_co]:
@@ -318,6 +319,10 @@ class Workflow(Viewable, SuggestsNames):
         task_seed : int, optional
             Gives the call its own streams of `random` and `np.random`, derived from this number and the task's id, or in
             a map the item's position. As with `rate_limit`, a function that can take the keyword receives it instead.
+        executor : {"threads", "processes", "auto"}, optional
+            Where the call runs, in place of the cluster's choice. With "auto", calls begin on threads and move to
+            processes if they compute; in both they have copies of the globals of their submission. Only "processes"
+            protects the kernel from a crash. As with `rate_limit`, a function that can take the keyword receives it.
         kwargs : dict, optional
             Further keyword arguments of the function, for names that are also options.
 
@@ -405,6 +410,7 @@ class Workflow(Viewable, SuggestsNames):
         concurrency: Any = None,
         max_running: Any = None,
         task_seed: Any = None,
+        executor: Any = None,
         kwargs: Mapping[str, Any] | None = None,
         **keyword_args: Any,
     ) -> MapHandle[Result_co]:

@@ -7,6 +7,7 @@ Invariant: every batch starts eventually, even if the running ones never end, be
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -56,6 +57,8 @@ class Ticket:
     adapts: bool = True
     thread: int | None = None
     """The native id of its thread, once it has one."""
+    most_threads: float = math.inf
+    """It does not start while this many batches of its function run. With 0 it waits for a process."""
 
 
 class Line:
@@ -91,7 +94,8 @@ class Line:
         busy = [
             each.order.run for each in self.tickets() if counts[each.profile] >= 2 * each.profile.sleepers
         ]
-        return dict.fromkeys(runs, "") | dict.fromkeys(busy, "gil" if self.is_gil_bound else "cores")
+        limits = dict.fromkeys(runs, "") | dict.fromkeys(busy, "gil" if self.is_gil_bound else "cores")
+        return limits | {each.order.run: "cores" for each in self.waiting.values() if not each.most_threads}
 
     def note_sleepers(self, sleepers: Mapping[Profile, float], busy_secs: float) -> None:
         """Record how many batches of each function are asleep, after the process has computed for `busy_secs`."""
@@ -122,9 +126,11 @@ class Line:
         overdue = self._count_overdue(now, most)
         while self.waiting:
             able = list(self.waiting.values()) if len(started) < overdue else self._able(now, most)
+            counts = self._counts()
+            able = [each for each in able if counts[each.profile] < each.most_threads]
             if not able:
                 break
-            key = _take_turn(able).order.attempt
+            key = take_turn(able).order.attempt
             self.running[key], self._moved = self.waiting.pop(key), now
             started.append(key)
         return started
@@ -174,7 +180,7 @@ class Line:
         return list(filter(may_pass, self.waiting.values()))
 
 
-def _take_turn(tickets: list[Ticket]) -> Ticket:
+def take_turn(tickets: list[Ticket]) -> Ticket:
     """Choose the run whose turn it is, and its first batch in depth-first order, which frees the most memory."""
     oldest = min(tickets, key=lambda each: each.arrived - PRIORITY_SECS * each.order.priority)
     run, priority = oldest.order.run, oldest.order.priority

@@ -24,7 +24,7 @@ from agentflow.execution.processes.importer import SourceLoader
 from agentflow.executors.own_modules import module_attribute
 from agentflow.task_output.log_records import process_id
 
-__all__ = ["ENVIRONMENT", "EVERYTHING", "Ambient", "ambient_of", "doubt_here"]
+__all__ = ["ENVIRONMENT", "EVERYTHING", "Ambient", "ambient_of", "doubt_here", "is_untouched"]
 
 ENVIRONMENT: Final = ""
 """Takes the place of a module's name, for the environment."""
@@ -95,6 +95,14 @@ def doubt_here(ambient: Iterable[Ambient]) -> str:
         which = "" if EVERYTHING in each.names else f" ({', '.join(each.names)})"
         return f"the environment{which} is different in the process that ran it; pass the values as arguments"
     return ""
+
+
+def is_untouched(ambient: Iterable[Ambient], changed: Iterable[str]) -> bool:
+    """Return whether the submitting process still has these variables, given the parts that a `Watch` saw change."""
+    names = {part.strip("`") for part in changed if part}
+    return all(
+        names.isdisjoint(each.names) and _digest(each.module, each.names) == each.digest for each in ambient
+    )
 
 
 def _is_plain_import(module: str) -> bool:

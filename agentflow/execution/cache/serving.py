@@ -12,7 +12,7 @@ import os
 import time
 import zlib
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -23,7 +23,7 @@ from agentflow.core.nodes.messages import Order, sendable
 from agentflow.core.nodes.order_range import columns_of
 from agentflow.core.scheduling.handles import Call, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
-from agentflow.execution.cache.ambient import doubt_here
+from agentflow.execution.cache.ambient import doubt_here, is_untouched
 from agentflow.execution.cache.far_writes import Written
 from agentflow.execution.cache.fingerprints.cache_key import ignored_by_task
 from agentflow.execution.cache.folder import Entry, record_of_written
@@ -39,10 +39,14 @@ from agentflow.execution.cache.keys import (
 )
 from agentflow.execution.cache.observing.facts import ABSENT, Aspect, Fact
 from agentflow.execution.cache.observing.file_log import is_within
+from agentflow.execution.cache.observing.hints import Hints
+from agentflow.execution.cache.observing.memos import detached
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.pending import PendingEntries, Staged, why_unwritten
 from agentflow.execution.cache.survey import Watch
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
+from agentflow.execution.placement.contents import is_sent_by_value
+from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
 from agentflow.ids import AttemptId, TaskId
@@ -51,7 +55,7 @@ from agentflow.objects.engine_values import ON_ENGINE, EngineValue
 from agentflow.objects.temporary_values import TemporaryValue, plain_value
 from agentflow.serialization.sent_classes import reading_inputs
 
-__all__ = ["NO_VALUE", "Checks", "Serving", "checks_of"]
+__all__ = ["NO_VALUE", "Checks", "Serving", "checks_of", "for_copies"]
 
 NO_VALUE: Final = digest_of("a task without a function")
 
@@ -82,6 +86,18 @@ def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Chec
                 id(hints), Checks([], hints, is_cached=False)
             )
     return found
+
+
+def for_copies(checks: Mapping[AttemptId, Checks]) -> dict[AttemptId, Checks]:
+    """Adapt checks to calls on a snapshot in this process, whose memoized helpers have caches of their own."""
+
+    def adapted(hints: Hints) -> Hints:
+        memos = [detached(each) if is_sent_by_value(each.helper) else each for each in hints.reading_memos]
+        return msgspec.structs.replace(hints, reading_memos=tuple(memos))
+
+    distinct = {id(each): each for each in checks.values()}
+    made = {key: each._replace(hints=list(map(adapted, each.hints))) for key, each in distinct.items()}
+    return {attempt: made[id(each)] for attempt, each in checks.items()}
 
 
 class _Code(msgspec.Struct, frozen=True):
@@ -335,13 +351,23 @@ class Serving:
     def _check(self, at: int, secs: float) -> _Code:
         """Check the code of a call, for all that share it."""
         call, fn = self._calls[at], self._call_at(at).fn
-        guards = [watch for watch in call.watches if not watch.is_frozen]
-        code = _Code(fn, isinstance(fn, InBatches), self._doubt(call, secs), call.makeup(()).parts, guards)
+        place, watches = self._table.place_at(self._orders[at].call), call.watches
+        if place and place.is_as_submitted and (snapshot := place.snapshot):
+            # The call has had copies of the program's variables, but not of its modules or its environment.
+            changes = {watch: watch.change(secs, self._ended) for watch in watches}
+            if any(changes.values()) and is_untouched(call.ambient, changes.values()):
+                watches = [
+                    watch for watch in watches if not (changes[watch] and unwrapped(watch.code) in snapshot)
+                ]
+        guards = [watch for watch in watches if not watch.is_frozen]
+        code = _Code(
+            fn, isinstance(fn, InBatches), self._doubt(call, watches, secs), call.makeup(()).parts, guards
+        )
         return self._codes.setdefault(id(call.reaches), code)
 
-    def _doubt(self, call: CallKey, secs: float) -> str:
+    def _doubt(self, call: CallKey, watches: list[Watch], secs: float) -> str:
         for reach in call.reaches:
-            watch = reach.watch
+            watch = reach.watch if reach.watch in watches else None
             if part := self._keys.changed_file(reach.files) or (watch and watch.change(secs, self._ended)):
                 return f"{part} changed after the task was submitted"
             if part := reach.effect or (watch and watch.effect):

@@ -316,7 +316,7 @@ class Watch:
     """
 
     def __init__(self, code: Any, survey: Survey, digest: bytes) -> None:
-        self._code = code
+        self.code = code
         self._digest = digest
         self._folder, self._parts, self._functions = survey.folder, survey.parts, survey.functions
         self.is_frozen = survey.is_frozen
@@ -377,7 +377,7 @@ class Watch:
         if not (bound.are_same(self._functions) and bound.are_files_same()):
             bound = Bindings(self._functions)
         try:
-            digest = survey.digest_of(self._code)
+            digest = survey.digest_of(self.code)
         except Incomparable as error:  # it was comparable before, so it has changed
             survey.parts[f"`{error.variable}`" if error.variable else UNNAMED] = 0
         if digest != self._digest:

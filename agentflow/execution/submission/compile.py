@@ -16,7 +16,7 @@ import operator
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -50,6 +50,9 @@ from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.copying import CopyHints
 from agentflow.objects.shared_memory import MANY_READERS
 from agentflow.serialization.sent_classes import Classes, classes_in_use
+
+if TYPE_CHECKING:
+    from agentflow.execution.placement.places import Place, Places
 
 ITEMS_SUFFIX = "/items"
 
@@ -108,6 +111,10 @@ class CallTable:
         The packed `RunCode` of the program that submitted the run to a home; otherwise empty.
     shipped : dict
         What was sent of this table to processes and to each engine. It is a cache, which any thread may fill or clear.
+    executors : sequence
+        By position, the `executor=` of each task; empty if none has one. It is not pickled.
+    places : Places or None
+        Where the calls run, if the workers are in this process and some call may leave it. It is not pickled.
     left_on_engines : dict
         For each task that has left its result on Dask or Ray, by its position in the run, the attempt.
     snapshot_secs : float
@@ -126,9 +133,11 @@ class CallTable:
         "classes",
         "code",
         "ends",
+        "executors",
         "hints",
         "left_on_engines",
         "lent",
+        "places",
         "position",
         "retry_on",
         "reused",
@@ -162,6 +171,8 @@ class CallTable:
         self.classes: Classes = {}
         self.code = b""
         self.shipped: dict[object, Any] = {}
+        self.executors: Sequence[str | None] = ()
+        self.places: Places | None = None
         self.left_on_engines: dict[int, AttemptId] = {}
         self.snapshot_secs = 0.0
         self.with_futures: set[int] | None = None
@@ -205,7 +216,12 @@ class CallTable:
         table = CallTable(replaced, self.position, self.retry_on, self.ends, self.lent)
         table.about, table.traceparent, table.with_futures = self.about, self.traceparent, self.with_futures
         table.settings, table.classes, table.hints = self.settings, self.classes, self.hints
+        table.places = self.places
         return table
+
+    def place_at(self, at: int) -> Place | None:
+        """Return the place of the call at a position, if it has one."""
+        return self.places.at(at) if self.places else None
 
     def calls_at(self, positions: list[int]) -> Sequence[Call | None]:
         """Return the calls at these positions, of which there is at least one."""
@@ -465,6 +481,8 @@ def split_workflow(flow: Workflow) -> tuple[Parts, CallTable]:
     began = THREAD_TIME()
     kept, lent = snapshot_calls(calls, ids, again, flow.expansions)
     table = CallTable(kept, position, retry_on, ends, lent)
+    if asked := {at: node.executor for at, node in nodes.items() if node.executor}:
+        table.executors = list(map(asked.get, range(len(ids))))
     if len(calls) == 1 and lent:
         table.snapshot_secs = THREAD_TIME() - began
     return parts, table

@@ -36,8 +36,8 @@ def warn_of_copied_generators(
 ) -> None:
     """Warn once if two tasks of a run would get copies of the same generator.
 
-    Arguments are always copied. The objects that a function refers to are copied only if `sends_functions()` is
-    true, which means that tasks run in other processes.
+    Arguments are always copied. The objects that a function refers to are copied only if its place says so, or
+    without one if `sends_functions()`.
     """
     late = {at for at, _ in run.expands}
     seen: set[int] = set()
@@ -48,7 +48,8 @@ def warn_of_copied_generators(
         is_chunk = isinstance(call.fn, InBatches) and len(call.args[0]) > 1
         if len(table.calls) == 1 and not is_chunk:
             return  # a single call has no other to share a generator with
-        reached = _generators_among(call.fn, call.args, call.kwargs, sends_functions())
+        is_copied = place.may_copy if (place := table.place_at(at)) else sends_functions()
+        reached = _generators_among(call.fn, call.args, call.kwargs, is_copied)
         is_repeated = at in late or (is_chunk and _generators_among(call.fn, (), call.kwargs, False))
         if reached and (is_repeated or not seen.isdisjoint(reached)):
             warn_of_results(

@@ -25,6 +25,7 @@ __all__ = [
     "edited_names",
     "functions_called",
     "functions_in",
+    "is_named",
     "is_users_function",
     "latest",
     "layers_of",
@@ -45,15 +46,15 @@ def functions_called(code: Sequence[Any]) -> list[FunctionType]:
     """List the `functions_in` callables, without the methods that none of them names and what only those reach."""
     names = {"__call__", *map(name_of, code)}
     while True:
-        reached = reach(code, lambda each: _links_to_code(each) if _is_named(each, names) else Links())
+        reached = reach(code, lambda each: _links_to_code(each) if is_named(each, names) else Links())
         functions = list(filter(is_users_function, reached))
-        called = [fn for fn in functions if _is_named(fn, names)]
+        called = [fn for fn in functions if is_named(fn, names)]
         names.update(*(reading_of(fn.__code__).names for fn in called))
-        if len(called) == sum(_is_named(fn, names) for fn in functions):
+        if len(called) == sum(is_named(fn, names) for fn in functions):
             return called
 
 
-def _is_named(value: Any, names: set[str]) -> bool:
+def is_named(value: Any, names: set[str]) -> bool:
     """Return False for the function of a method that has none of these names."""
     return type(value) is not FunctionType or "." not in _name(value) or value.__name__ in names
 

@@ -28,7 +28,7 @@ from agentflow.executors.leaks import detector
 from agentflow.objects.temporary_values import TemporaryValue
 from agentflow.serialization.exceptions import message_of
 from agentflow.serialization.packing import pack
-from agentflow.serialization.pickling import unpack_call
+from agentflow.serialization.pickling import unpack_call, with_class_versions
 
 __all__ = ["Initializer", "initializer_of"]
 
@@ -110,7 +110,8 @@ class Initializer:
     def _pickled(self) -> bytes | Path:
         with _lock:
             if isinstance(self._source, _State):
-                self._source = pack(self._source.call, "the initializer")
+                with with_class_versions():  # as the calls are, so that both have the same classes
+                    self._source = pack(self._source.call, "the initializer")
             return self._source
 
     def __reduce__(self) -> tuple[Any, ...]:

@@ -96,23 +96,32 @@ class UsageMeter:
             samples, now = self._sample(), self._clock()
             span = now - self._sampled_at
             before = self._samples if span < STALE_SECS else {}
-            self.latest = {worker: _usage(before.get(worker), each, span) for worker, each in samples.items()}
+            # A process of the pool may have served another worker then.
+            known = {key: secs for each in before.values() for key, secs in (each.cpu_secs or {}).items()}
+            self.latest = {
+                worker: _usage(before.get(worker), known, each, span) for worker, each in samples.items()
+            }
             self._samples, self._sampled_at = samples, now
 
 
-def _usage(before: Sample | None, now: Sample, span_secs: float) -> Usage:
+def _usage(before: Sample | None, known: Mapping[Hashable, float], now: Sample, span_secs: float) -> Usage:
     if now.cpu_secs is None or before is None or before.cpu_secs is None:
         return Usage(None, now.memory_bytes, now.shares_memory, is_first=now.cpu_secs is not None)
     # A thread or process that is new has used all its time since the previous sample.
-    used = sum(max(0.0, secs - before.cpu_secs.get(key, 0.0)) for key, secs in now.cpu_secs.items())
+    used = sum(
+        max(0.0, secs - before.cpu_secs.get(key, known.get(key, 0.0))) for key, secs in now.cpu_secs.items()
+    )
     return Usage(round(100 * used / span_secs, 1), now.memory_bytes, now.shares_memory)
 
 
-def sample_runner(runner: Runner) -> Sample | None:
+def sample_runner(runner: Runner, pool_pids: Iterable[int] = ()) -> Sample | None:
     """Sample a worker in this process. Return None for the user's executors, whose resources are unknown."""
     if isinstance(runner, ProcessRunner):
         return sample_processes(runner.pids())
-    return sample_threads(runner.cpu_times()) if isinstance(runner, ThreadRunner) else None
+    if not isinstance(runner, ThreadRunner):
+        return None
+    own, pool = sample_threads(runner.cpu_times()), sample_processes(pool_pids)
+    return own._replace(cpu_secs=own.cpu_secs and {**own.cpu_secs, **(pool.cpu_secs or {})})
 
 
 def sample_threads(cpu_secs: Mapping[str, float] | None) -> Sample:

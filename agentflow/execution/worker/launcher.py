@@ -10,6 +10,7 @@ from __future__ import annotations
 import functools
 import logging
 import operator
+import sys
 import threading
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
@@ -17,7 +18,7 @@ from typing import NamedTuple, Protocol
 from agentflow._util.patching import FOR_TASKS
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Notice
-from agentflow.execution.admission import AdmissionGate
+from agentflow.execution.admission.gate import AdmissionGate
 from agentflow.execution.global_state.calls import running_calls
 from agentflow.execution.global_state.hooks import follow_global_state
 from agentflow.execution.task_context.current_task import follow_libraries
@@ -138,6 +139,8 @@ class RunnerLauncher:
         self.locks = locks
         self.losses = LossTable()
         self._workers: dict[NodeId, tuple[int, WorkerRunner]] = {}
+        self._on_threads: dict[NodeId, WorkerRunner] = {}
+        """For the calls with `executor="threads"` on a worker that has another executor."""
         self._retired: list[tuple[threading.Thread, WorkerRunner]] = []
         self._warned: dict[RunId, AttemptId] = {}
         self._is_launching = False
@@ -202,8 +205,12 @@ class RunnerLauncher:
         """Return where an attempt is. This may wait for another process, so do not call it on the loop."""
         if self._guests and (found := self._guests.stack(node_id, attempt)):
             return found
-        _, worker_runner = self._workers.get(node_id, _NO_WORKER)
+        worker_runner = self._holding(node_id, attempt)
         return OUTSIDE_CALL if worker_runner is None else worker_runner.stack(attempt)
+
+    def pool_pids(self) -> dict[int, NodeId]:
+        """Return the id of each process of the pool, with the worker that it has served last."""
+        return {pid: worker for runner, worker in self._gate.pool.runners().items() for pid in runner.pids()}
 
     def activity(self) -> Activity:
         """Return what the attempts are waiting for, including those in helper processes."""
@@ -213,7 +220,15 @@ class RunnerLauncher:
         return found
 
     def _current(self) -> list[WorkerRunner]:
-        return [worker_runner for _, worker_runner in list(self._workers.values())]
+        return [each for _, each in list(self._workers.values())] + list(self._on_threads.values())
+
+    def _holding(self, node_id: NodeId, attempt: AttemptId) -> WorkerRunner | None:
+        on_threads = self._on_threads.get(node_id)
+        return (
+            on_threads
+            if on_threads and attempt in on_threads.orders
+            else self._workers.get(node_id, _NO_WORKER)[1]
+        )
 
     def _is_idle(self) -> bool:
         return all(each.is_idle for each in self._current())
@@ -233,7 +248,14 @@ class RunnerLauncher:
             return
         current, worker_runner = self._workers.get(node_id, _NO_WORKER)
         if worker_runner is None or current != incarnation:
-            worker_runner = self._begin(node_id, incarnation, done)
+            self.retire(node_id)
+            worker_runner = self._begin(node_id, *self._make(node_id), done)
+            self._workers[node_id] = (incarnation, worker_runner)
+        if not isinstance(worker_runner.runner, ThreadRunner) and self._needs_threads(work):
+            if node_id not in self._on_threads:
+                threads = ThreadRunner(f"{node_id}/threads", sys.maxsize, clock=self._calls.clock)
+                self._on_threads[node_id] = self._begin(node_id, threads, True, done)
+            worker_runner = self._on_threads[node_id]
         if isinstance(work, Order) and work.is_capped and not work.slot:
             self._on_capped()
         self._is_launching = True
@@ -242,6 +264,10 @@ class RunnerLauncher:
             worker_runner.start(work)
         finally:
             self._is_launching = False
+
+    def _needs_threads(self, work: Order | Sequence[Order]) -> bool:
+        first = work if isinstance(work, Order) else work[0]
+        return any(each.executor == "threads" for each in self._calls.places_of([first]))
 
     def expect_calls(self) -> None:
         """Patch on the submitting thread after a pause. The loop would swap the generators while that thread draws."""
@@ -264,7 +290,7 @@ class RunnerLauncher:
         """Withdraw an attempt if it is queued; otherwise stop it if possible, and discard its result."""
         if self._guests and self._guests.abandon(node_id, incarnation, attempt):
             return
-        current, worker_runner = self._workers.get(node_id, (0, None))
+        current, worker_runner = self._workers.get(node_id, _NO_WORKER)[0], self._holding(node_id, attempt)
         if not self.is_closing and worker_runner is not None and current == incarnation:
             worker_runner.abandon(attempt)
 
@@ -272,7 +298,7 @@ class RunnerLauncher:
         """Return to the masters what has not started of an order or a batch."""
         if self._guests:
             self._guests.recall(node_id, incarnation, attempt)
-        current, worker_runner = self._workers.get(node_id, _NO_WORKER)
+        current, worker_runner = self._workers.get(node_id, _NO_WORKER)[0], self._holding(node_id, attempt)
         if not self.is_closing and worker_runner is not None and current == incarnation:
             worker_runner.recall(attempt)
 
@@ -296,11 +322,11 @@ class RunnerLauncher:
             if not self.overdue_of(run):
                 self._warned.pop(run, None)
 
-    def _begin(self, node_id: NodeId, incarnation: int, done: ReportEnds) -> WorkerRunner:
-        self.retire(node_id)
+    def _begin(self, node_id: NodeId, runner: Runner, owned: bool, done: ReportEnds) -> WorkerRunner:
         notify = None if self._notify is None else functools.partial(self._notify, node_id)
-        worker_runner = WorkerRunner(
-            *self._make(node_id),
+        return WorkerRunner(
+            runner,
+            owned,
             self._calls,
             worker=node_id,
             done=done,
@@ -311,14 +337,14 @@ class RunnerLauncher:
             losses=self.losses,
             warn=functools.partial(self._warn, node_id),
         )
-        self._workers[node_id] = (incarnation, worker_runner)
-        return worker_runner
 
     def retire(self, node_id: NodeId) -> None:
         """Close the runner of a worker that has stopped, without waiting for its running tasks."""
-        _, worker_runner = self._workers.pop(node_id, (0, None))
-        if worker_runner is None:
-            return
+        for each in (self._workers.pop(node_id, _NO_WORKER)[1], self._on_threads.pop(node_id, None)):
+            if each is not None:
+                self._retire(node_id, each)
+
+    def _retire(self, node_id: NodeId, worker_runner: WorkerRunner) -> None:
         worker_runner.forsake()
         self.board.refresh_own()
         # Stopping processes takes time, and the caller may be the event loop.
@@ -342,7 +368,7 @@ class RunnerLauncher:
         for thread, _ in self._retired:
             thread.join(timeout_secs + 5.0)
         workers = [worker_runner for _, worker_runner in self._retired] + self._current()
-        self._workers, self._retired = {}, []
+        self._workers, self._on_threads, self._retired = {}, {}, []
         left: list[str] = []
 
         def end(worker_runner: WorkerRunner) -> None:
@@ -362,5 +388,7 @@ class RunnerLauncher:
         for thread in threads:
             if thread.ident is not None:
                 thread.join()
+        for runner in self._gate.pool.runners():
+            left += runner.close(0.0)
         self.board.close()
         return left

@@ -17,7 +17,7 @@ from agentflow.observe.explaining.snapshot import ClusterSnapshot
 __all__ = ["capped", "held_back", "lock_held", "rate_limited", "why_ready"]
 
 _HELD_BACK: Final = {
-    Reason.GIL: 'the calls hold the GIL, so they take turns. af.Cluster(executor="processes") runs them in parallel',
+    Reason.GIL: 'the calls hold the GIL, so they take turns. executor="processes" runs them in parallel',
     Reason.CORES: "the running calls use all cores, so more at once would finish no sooner",
     Reason.MEMORY: "the results of more calls at once would not fit into memory_limit=",
 }

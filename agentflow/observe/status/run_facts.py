@@ -7,6 +7,7 @@ from typing import Protocol
 from agentflow.backends.backend import BackendView
 from agentflow.core.nodes.messages import TaskFailure
 from agentflow.core.scheduling import Workflow
+from agentflow.execution.placement.places import Places
 from agentflow.ids import AttemptId, RunId, TaskId
 
 
@@ -22,6 +23,7 @@ class RunFacts(Protocol):
     left: int
     done: bool
     retry_note: str
+    places: Places | None
     cache_hits: dict[AttemptId, float | None] | None
 
     @property

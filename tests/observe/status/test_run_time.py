@@ -12,7 +12,7 @@ from agentflow.backends.waiting import Cause, Reason, Stretch, Wait
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.runs.run import progress_of
 from agentflow.core.control.runs import StateCode
-from agentflow.execution.admission import AdmissionGate
+from agentflow.execution.admission.gate import AdmissionGate
 from agentflow.execution.global_state.calls import TURN
 from agentflow.execution.telemetry.losses import Losses
 from agentflow.observe.status import AttemptStatus, RunStatus, run_status
@@ -364,5 +364,7 @@ def test_only_an_option_that_saves_half_of_the_time_is_passed_to_the_progress_li
     few, many = (measured(100, 0.1, 0.1, waits=Reason.GIL, cores=cores).verdict for cores in (2, 8))
     assert (few.bottleneck, few.halving_option) == ("gil", "")
     assert many.halving_option == 'af.Cluster(executor="processes")'
+    in_kernel = measured(100, 0.1, 0.1, waits=Reason.GIL, cores=8, has_call_option=True)
+    assert in_kernel.verdict.halving_option == 'executor="processes"'
     limited = started().map(abs, range(8), duration=1, max_running=1).wait()
     assert run_status(progress_of(limited)).verdict.halving_option == ""

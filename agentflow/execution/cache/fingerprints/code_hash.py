@@ -35,6 +35,7 @@ from agentflow.execution.cache.fingerprints.code_origin import (
 from agentflow.execution.cache.fingerprints.configuration import cookies_given, part_used
 from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
+from agentflow.introspection.cells import is_ipythons_open
 from agentflow.introspection.code_reading import Use, reading_of
 from agentflow.introspection.lazy_imports import resolve_lazy_imports, resolved
 from agentflow.introspection.lookup import is_a
@@ -193,7 +194,7 @@ class CodeHash(ValueHash):
 
     def add_other(self, value: Any) -> None:
         """Add a module, function, class or other object, following the code in it."""
-        value = _as_in_a_script(value)
+        value = builtins.open if is_ipythons_open(value) else value
         kind = type(value)
         if kind is not types.FunctionType and callable(value):
             self.natives.append(value)
@@ -532,14 +533,6 @@ def _resolve(use: Use, fn: types.FunctionType, cells: dict[str, Any]) -> Any:
     if is_redirected and is_local(name):
         raise _not_imported(name)
     return value
-
-
-def _as_in_a_script(value: Any) -> Any:
-    """Return the built-in `open` for IPython's, which only adds a check of descriptors, and anything else as it is."""
-    if type(value) is not types.FunctionType or value.__code__.co_name != "_modified_open":
-        return value
-    # A worker has a copy of it, and may not have imported IPython.
-    return builtins.open if str(value.__globals__.get("__name__")).startswith("IPython.") else value
 
 
 def only_writes(value: Any) -> bool:

@@ -37,7 +37,7 @@ from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import reach
 from agentflow.serialization.pickling import kept_cache
 
-__all__ = ["Inputs", "Memo", "MemoUse", "memo_of"]
+__all__ = ["Inputs", "Memo", "MemoUse", "detached", "memo_of"]
 
 _READER: Final = re.compile(
     r"(?:\b|_)(?:open|read|load|scan)|(?:read|[fF]ile|glob|dir|[dD]ataset|txt|_map)\b"
@@ -284,7 +284,7 @@ class MemoUse:
         while self._missing:  # the call may have imported its module
             for cache in _caches_of(memo := self._missing.pop()):
                 with _lock:
-                    _accounts.setdefault(cache, _Account(_detached(memo), 0, *_counts(cache)))
+                    _accounts.setdefault(cache, _Account(detached(memo), 0, *_counts(cache)))
 
 
 def _flaw_of_loader(memo: Memo) -> str:
@@ -299,7 +299,7 @@ def _flaw_of_loader(memo: Memo) -> str:
 def _catch_up(account: _Account, memo: Memo, runs: int, hits: int) -> None:
     """Note what has happened to a helper while no observed call was using it."""
     if not runs:
-        account.memo, account.flaw = _detached(memo), ""
+        account.memo, account.flaw = detached(memo), ""
         return
     # After more calls with the same inputs the entries still fit. After a `cache_clear` they may be from any inputs.
     is_new = account.memo is None or runs < account.runs or hits < account.hits
@@ -309,7 +309,7 @@ def _catch_up(account: _Account, memo: Memo, runs: int, hits: int) -> None:
     elif is_new and _may_differ(memo):
         account.flaw = _VARIABLES
     elif is_new:
-        account.memo = _detached(memo)
+        account.memo = detached(memo)
 
 
 def _may_differ(memo: Memo) -> bool:
@@ -317,7 +317,7 @@ def _may_differ(memo: Memo) -> bool:
     return memo.inputs.reads_environment if memo.helper is None else memo.reads_variables
 
 
-def _detached(memo: Memo) -> Memo:
+def detached(memo: Memo) -> Memo:
     """Return a copy that does not keep the helper alive."""
     return dataclasses.replace(memo, helper=None, holders=dict(memo.holders), is_unchanged=bool)
 

@@ -14,14 +14,9 @@ from typing import Final, NamedTuple
 
 from agentflow._util.text import plural, seconds, short_repr, shorten
 from agentflow.backends.waiting import Cause, Reason
+from agentflow.execution.placement.choice import SENT_BYTES_PER_SEC, START_SECS
 from agentflow.observe.status.run_time.measures import COMPUTING_SHARE, GIL_CORES, MORE_SLOTS, Measures
 from agentflow.observe.status.run_time.timeline import covered_secs, critical_secs
-
-PROCESSES: Final = 'af.Cluster(executor="processes")'
-
-PROCESS_START_SECS: Final = 0.4
-SENT_BYTES_PER_SEC: Final = 3e8
-"""What moving to processes costs: their start, and sending the results."""
 
 TINY_SECS: Final = 3e-4
 TINY_UNBATCHED_SECS: Final = 5e-3
@@ -75,7 +70,7 @@ def bottlenecks(run: Measures) -> Iterator[Bottleneck]:
     yield from overheads
     # Overhead fills the slots, holds the GIL and stretches some calls, so the other rules would report its symptoms.
     if not any(each.saved_secs > run.secs / 2 for each in overheads):
-        for rule in (gil, _slots, _executor, _straggler, _chain):
+        for rule in (gil, _slots, _pool, _executor, _straggler, _chain):
             yield from rule(run)
 
 
@@ -114,10 +109,15 @@ def _overtaking(run: Measures, cause: Cause) -> str:
     return "Submitting this run first, or cancelling that one, would start them sooner"
 
 
+def _processes(run: Measures) -> str:
+    """Return the option that takes the calls to processes."""
+    return 'executor="processes"' if run.setting.has_call_option else 'af.Cluster(executor="processes")'
+
+
 def _on_processes(run: Measures) -> str:
     """Return the condition under which running more of these calls at once helps, if there is one."""
     is_mostly_busy = run.busy_secs > run.secs / 2
-    return f"; pure Python also needs {PROCESSES}" if run.fills_gils and is_mostly_busy else ""
+    return f"; pure Python also needs {_processes(run)}" if run.fills_gils and is_mostly_busy else ""
 
 
 def _retries(run: Measures) -> Iterator[Bottleneck]:
@@ -220,7 +220,7 @@ def _turns(run: Measures) -> Iterator[Bottleneck]:
         fact = (
             f"The function {losses.turn_use}, whose state all threads share, so the calls ran one at a time"
         )
-        change = PROCESSES if run.fills_gils else f"Writing {losses.turn_remedy}"
+        change = _processes(run) if run.fills_gils else f"Writing {losses.turn_remedy}"
         yield Bottleneck("global_state", saved, fact, f"{change} would run them in parallel")
 
 
@@ -248,7 +248,7 @@ def gil(run: Measures) -> Iterator[Bottleneck]:
     on_path = set(status.critical)
     serial_secs = sum(each.cpu_s for each in tries if each.task in on_path)
     saved = secs - max(secs * setting.gils / usable, serial_secs) - setting.result_bytes / SENT_BYTES_PER_SEC
-    change, start_secs = PROCESSES, PROCESS_START_SECS
+    change, start_secs = _processes(run), START_SECS
     # So many calls may also wait for something, and then one process for each core would be too few.
     if not was_held and at_once > CROWDED * setting.cores:
         change = f'af.Cluster(executor="processes", {_slot_options(run, math.ceil(at_once))})'
@@ -256,6 +256,11 @@ def gil(run: Measures) -> Iterator[Bottleneck]:
     share = f"used {used:.1f}" if status.done else f"can use {setting.gils}"
     fact = f"The calls hold the GIL, so they {share} of {setting.cores} cores"
     remedy = f"{change} would use {'them all' if usable == setting.cores else usable}"
+    places = [each for each in (setting.places.of_run if setting.places else ()) if each.name in heavy]
+    if any(each.executor in ("processes", "auto") for each in places):
+        return  # they are in processes, or their worker has weighed that
+    if any(each.asked == "auto" and each.may_share for each in places):
+        remedy, change = "They would use more if the function could be sent to processes", ""
     yield Bottleneck("gil", saved - start_secs, fact, remedy, change)
 
 
@@ -294,6 +299,15 @@ def _slots(run: Measures) -> Iterator[Bottleneck]:
     remedy += _if_slots_help(run, is_waiting=is_waiting)
     # Calls that compute may need processes as well.
     yield Bottleneck("slots", saved, fact, remedy, option if is_waiting else "")
+
+
+def _pool(run: Measures) -> Iterator[Bottleneck]:
+    """Yield the wait for the processes that threads share, if the calls only wait in them."""
+    secs, is_waiting = run.waited_for(Reason.CORES), run.is_measured and run.cpu_share < WAITING_SHARE
+    if secs and is_waiting and run.setting.executor == "processes":
+        fact = f"Tasks waited {seconds(secs)} for a free process, although the calls mostly wait"
+        remedy = f'executor="threads" would run more of them at once{_if_slots_help(run, is_waiting=True)}'
+        yield Bottleneck("slots", secs * (1 - 1 / MORE_SLOTS), fact, remedy, 'executor="threads"')
 
 
 def _if_slots_help(run: Measures, *, is_waiting: bool) -> str:

@@ -10,6 +10,7 @@ import msgspec
 
 from agentflow.backends.waiting import Cause, Reason, Stretch
 from agentflow.core.control.runs import SETTLED, StateCode
+from agentflow.execution.placement.places import Places
 from agentflow.execution.telemetry.losses import Losses
 from agentflow.observe.status.run_time.timeline import covered_secs, run_clock, without_pauses
 from agentflow.observe.status.statuses import BAD_ENDS, AttemptStatus, RunStatus
@@ -51,6 +52,10 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         Whether the cluster had finished another run before this one, so that its processes were running.
     queued_until : mapping
         For each run that it waited for and could overtake, when the last task of that run left the queue.
+    has_call_option : bool
+        Whether a call can choose its own `executor=`.
+    places : Places or None
+        Where its functions were called, if some could leave this process.
     """
 
     stretches: Sequence[Stretch] = ()
@@ -67,6 +72,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     has_engines: bool = False
     is_warm: bool = False
     queued_until: Mapping[str, float] = {}
+    has_call_option: bool = False
+    places: Places | None = None
 
 
 class Measures:

@@ -11,13 +11,14 @@ from agentflow.backends.backend import BackendView
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.policy import AGEING_PER_SECOND, BASE_SCORE
 from agentflow.core.scheduling.tasks import TaskPriority
+from agentflow.execution.placement.places import Places
 from agentflow.executors.spawning import core_count, has_gil
 from agentflow.ids import NodeId, RunId
 from agentflow.observe.status.run_time.measures import Setting
 from agentflow.observe.waits import stretches_of
 
 
-def setting_of(backend: BackendView, run_id: RunId) -> Setting | None:
+def setting_of(backend: BackendView, run_id: RunId, places: Places | None = None) -> Setting | None:
     """Return a run's setting, or None if the masters have released it. Call it inside `BackendView.read`."""
     plane, telemetry = backend.plane(), backend.telemetry()
     run = plane.runs.get(run_id)
@@ -35,7 +36,7 @@ def setting_of(backend: BackendView, run_id: RunId) -> Setting | None:
     stretches = stretches_of(backend, run)
     ahead = {wait.cause.run for each in stretches for wait in each.waits} & plane.runs.keys()
     follows_a_run = any(0 <= each.finished_at < run.submitted_at for each in plane.runs.values())
-    return replace(
+    setting = replace(
         _machine(backend, [each.id for each in workers]),
         stretches=stretches,
         workers=max(len(workers), 1),
@@ -48,7 +49,20 @@ def setting_of(backend: BackendView, run_id: RunId) -> Setting | None:
         has_engines=any(each.engine for each in plane.workers.values()),
         is_warm=plane.has_released_runs or follows_a_run,
         queued_until={each: _queued_until(plane.runs[each], run) for each in ahead},
+        has_call_option=backend.deployment.holds_nodes,
+        places=places,
     )
+    return setting if places is None else _with_options(setting, places)
+
+
+def _with_options(setting: Setting, places: Places) -> Setting:
+    """Describe what ran the calls, if `executor=` has taken all functions from their workers' executor."""
+    if all(each.is_mostly_in_processes for each in places.of_run):
+        slots = min(setting.slots, core_count()) if setting.executor == "threads" else setting.slots
+        return replace(setting, executor="processes", cores=core_count(), gils=0, slots=slots)
+    if all(each.executor == "threads" for each in places.of_run):
+        return replace(setting, executor="threads", cores=core_count(), gils=int(has_gil()))
+    return setting
 
 
 def _machine(backend: BackendView, workers: Sequence[NodeId]) -> Setting:

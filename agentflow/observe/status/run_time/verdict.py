@@ -44,6 +44,9 @@ def _verdict(run: Measures) -> Verdict:
         name, sentences = best.name, [best.fact, best.remedy]
     else:
         name, sentences = "none", _without_remedy(run)
+    places = run.setting.places
+    if where := places and places.sentence(set(run.by_function), is_done=run.run.done):
+        sentences.append(where)
     option = best.option if best is not None and best.saved_secs >= run.secs / 2 else ""
     return Verdict(name, visible(" ".join(f"{each}." for each in [*_outcome(run.run), *sentences])), option)
 

@@ -1,0 +1,8 @@
+"""Decides whether the calls of a function run on threads or in processes, and which variables they see there.
+
+- At submission, `placer` gives each function of a run one of the `places`. Unless its calls share the program's variables,
+  that has a `snapshot` of the function, whose large parts are `blobs`. `contents` finds what the calls are made of, and
+  `sharing` what a snapshot cannot separate from the program.
+- While the run lasts, `pool` takes batches from the line of `admission` to processes. For `executor="auto"` it follows the
+  rule of `choice`, after `loading` has tried the function there.
+"""

@@ -1,0 +1,278 @@
+"""Gives each function of a submission its place, and takes its snapshot.
+
+Invariant: whether the calls of `executor="auto"` see the program's variables or copies is settled here, before any runs.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable, Collection, Sequence
+from typing import Any
+
+from agentflow.core.control.commands import Grown, SubmitRun, TaskOptions
+from agentflow.core.scheduling import Call
+from agentflow.core.scheduling.signatures import name_of
+from agentflow.errors import InvalidConfig, Unpicklable
+from agentflow.errors.suspect_results import warn_of_results
+from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.execution.placement.blobs import Blobs
+from agentflow.execution.placement.choice import Choice, Job
+from agentflow.execution.placement.contents import Contents, is_sent_by_value
+from agentflow.execution.placement.places import Place, Places
+from agentflow.execution.placement.sharing import SharedState
+from agentflow.execution.placement.snapshot import Snapshot
+from agentflow.execution.submission.arguments import unwrapped
+from agentflow.execution.submission.batches import JOINED_SUFFIX
+from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.definitions import functions_in
+from agentflow.execution.task_context.once_per_process import OncePerProcess
+from agentflow.executors.choose import stays_in_process, stays_on_machine
+from agentflow.executors.spawning import core_count, has_gil
+from agentflow.objects.temporary_values import TemporaryValue
+from agentflow.serialization.packing import CREATE_IN_TASK, find_culprit
+from agentflow.serialization.pickling import forget_kept_caches, is_picklable
+
+__all__ = ["Placer", "fixed_executor"]
+
+
+class Placer:
+    """Places the runs of a cluster whose workers are in this process. Any thread may submit.
+
+    Parameters
+    ----------
+    executors_for : callable
+        Returns the executors of the workers that can take a task with some options, or with None of all workers.
+    new_path : callable
+        Returns an unused path for a temporary file.
+    """
+
+    def __init__(
+        self, executors_for: Callable[[TaskOptions | None], Collection[Any]], new_path: Callable[[], str]
+    ) -> None:
+        self._executors_for = executors_for
+        self._blobs = Blobs(new_path)
+        self._cores = core_count()
+        self._latest_files: list[TemporaryValue] = []
+        """They outlast their run, so that the next need not write the same variables again."""
+        self._warned: set[str] = set()
+
+    def place(self, run: SubmitRun | Grown, table: CallTable, parent: Places | None = None) -> None:
+        """Set the `places` of a table, or raise if an option cannot be honoured."""
+        if not table.executors and all(map(stays_in_process, self._executors_for(None))):
+            return
+        classes: dict[int, type] = {}
+        own = [
+            self._new_place(run, table, each, classes)
+            for each in _alike(run, table)
+            # The user knows of no task that joins the chunks of a map.
+            if table.calls[each[0]] is not None and not run.ids[each[0]].endswith(JOINED_SUFFIX)
+        ]
+        if not own:
+            return
+        by_position: list[Place | None] = []
+        if len(own[0].positions) < len(table.calls):
+            known = {at: place for place in own for at in place.positions}
+            by_position = list(map(known.get, range(len(table.calls))))
+        table.places = Places(own, by_position, parent.of_run if parent else [])
+        table.places.of_run += own
+
+    def renew(self, table: CallTable) -> None:
+        """Take the snapshots afresh, before tasks run again."""
+        classes: dict[int, type] = {}
+        for place in table.places.own if table.places else ():
+            place.is_as_submitted = False
+            if place.is_captured:
+                self._capture(place, table, classes)
+
+    def close(self) -> None:
+        """Free what the threads' copies of memoized functions have remembered, as the end of a process does."""
+        forget_kept_caches()
+
+    def _new_place(
+        self, run: SubmitRun | Grown, table: CallTable, positions: Sequence[int], classes: dict[int, type]
+    ) -> Place:
+        first = positions[0]
+        call, options = table.calls[first], run.options[run.option_of[first] if run.option_of else 0]
+        assert call is not None, "the caller has checked"
+        name = run.function_names[run.functions[first] if run.functions else 0]
+        executors = self._executors_for(options)
+        if asked := table.executors[first] if table.executors else None:
+            _check_option(name, asked, options, executors)
+        elif "auto" in executors:
+            asked = "auto"
+        sent = [each for each in ([asked] if asked else executors) if not stays_in_process(each)]
+        # Steps that each need the one before leave no work for a second process.
+        is_chain = len(positions) > 1 and positions[-2] in run.dependencies[positions[-1]]
+        is_serial = is_chain or (options.cap and options.cap.count == 1)
+        is_batched = not (options.cap or options.resources) and len(table.calls) > 1
+        fn = unwrapped(call.fn)
+        place = Place(
+            name,
+            (name_of(fn), getattr(fn, "__code__", None)),
+            positions,
+            asked,
+            asked,
+            Job(1 if is_serial else len(positions), is_batched=is_batched),
+            may_copy=bool(sent),
+            may_share=asked == "threads" if asked else len(sent) < len(executors) or not sent,
+            is_captured=any(map(stays_on_machine, sent)),
+        )
+        if place.is_captured and (contents := self._capture(place, table, classes)) is not None:
+            if asked:
+                self._examine(place, contents, table, options)
+            place.is_as_submitted = not place.may_share and all(map(stays_on_machine, sent))
+        if asked == "auto" and place.may_copy and all(each == "processes" for each in executors):
+            place.settle("processes", "their workers have only processes")
+        return place
+
+    def _capture(self, place: Place, table: CallTable, classes: dict[int, type]) -> Contents | None:
+        """Take the snapshot of a place. Return what its calls contain, or None if they cannot be sent.
+
+        `classes` collects those of a workflow's functions, because later ones may get their instances as results.
+        """
+        calls: Any = (
+            table.calls if len(place.positions) == len(table.calls) else table.calls_at([*place.positions])
+        )
+        contents, is_auto = Contents(is_strict=place.asked == "auto"), place.asked == "auto"
+        place.snapshot = None
+        try:
+            contents.add_calls(calls)
+            if calls[-1].has_handles:
+                contents.passed |= classes
+            if is_auto:
+                contents.namespaces = {
+                    each
+                    for each in SharedState(contents.objects).namespaces()
+                    if id(each) not in contents.passed
+                }
+            # A thread keeps its copy, so a process does too: a table that the calls fill as a memo stays filled.
+            is_kept = is_auto and len(calls) > 1
+            snapshot = Snapshot(contents, self._blobs, is_kept=is_kept) if contents.objects else None
+            if snapshot and is_auto and contents.has_objects:
+                snapshot.check()
+        except Exception as error:  # a class's own `__reduce__` may raise anything
+            if is_auto:
+                _share(place, f"{_culprit(calls[0], error)} cannot be sent to a process")
+            elif place.asked:
+                culprit = _culprit(calls[0], error)
+                raise Unpicklable(
+                    f'{place.name} was not submitted: executor="processes" needs to pickle {culprit}, which fails '
+                    f'({type(error).__name__}: {error}); {CREATE_IN_TASK}, or write executor="threads"',
+                    culprit=culprit,
+                ) from None
+            return None  # without an option, each call that goes to a process reports it
+        classes |= {key: each for key, each in contents.code.items() if _has_copied_methods(each)}
+        self._latest_files = (snapshot and snapshot.files) or self._latest_files
+        place.snapshot, place.argument_bytes = snapshot, contents.argument_bytes / len(calls)
+        place.job = place.job._replace(
+            shared_bytes=contents.argument_bytes + (snapshot.size_bytes if snapshot else 0)
+        )
+        return contents
+
+    def _examine(self, place: Place, contents: Contents, table: CallTable, options: TaskOptions) -> None:
+        """Settle the place of "auto" if no measurement could change it, and warn of writes that will be lost."""
+        code, initializer = list(contents.code.values()), table.settings.initializer
+        state = SharedState(code)
+        written = dict(state.written())
+        if place.asked == "auto":
+            place.why, place.modules = Choice.UNMEASURED.value, state.of_modules()
+            place.imports = [
+                *state.imports(),
+                *(each for each in contents.modules if each in sys.modules and not is_local(each)),
+            ]
+            shared = "the variables of the initializer" if initializer else state.beyond_copies()
+            if initializer and not is_picklable(initializer):
+                _share(place, "the initializer cannot be sent to a process")
+            elif in_module := next(filter(written.get, written), ""):
+                _share(place, f"they write to `{in_module}` of an imported module")
+            elif shared and options.share:
+                _share(place, "they are coroutines on one event loop")
+            elif shared:
+                place.settle("processes", f"threads cannot have their own copy of {shared}")
+            elif why := self._why_threads(code, options):
+                place.settle("threads", why)
+        for name in written if place.may_copy and not initializer else ():
+            self._warn(
+                f"{place.name} writes to `{name}`, but with executor={place.asked!r} the calls have copies of it, so "
+                "yours will not change; return the value instead, or write executor='threads'"
+            )
+
+    def _why_threads(self, code: Sequence[Any], options: TaskOptions) -> str:
+        if self._cores == 1 or not has_gil():
+            return "there is only one core" if self._cores == 1 else "this Python has no GIL"
+        if options.locks or options.rate or options.share:
+            return "they have a lock, a rate limit or a shared event loop"
+        loader = next((each for each in code if type(each) is OncePerProcess), None)
+        return "" if loader is None else f"every process would have to call {name_of(loader)}() again"
+
+    def _warn(self, text: str) -> None:
+        if text not in self._warned:
+            warn_of_results(text)
+            self._warned.add(text)
+
+
+def _alike(run: SubmitRun | Grown, table: CallTable) -> Collection[Sequence[int]]:
+    """Group the positions of the calls that have the same function, and the same options for where it runs."""
+    kinds = [
+        (
+            each.group,
+            each.requires,
+            each.cap,
+            each.share,
+            bool(each.locks or each.rate),
+            *dict(each.resources),
+        )
+        for each in run.options
+    ]
+    options = list(map(kinds.__getitem__, run.option_of))
+    columns = [each for each in (run.functions, options, table.executors) if len(set(each)) > 1]
+    if not columns:
+        return [range(len(table.calls))] if table.calls else []
+    groups: dict[object, list[int]] = {}
+    for at, key in enumerate(zip(*columns, strict=True)):
+        groups.setdefault(key, []).append(at)
+    return groups.values()
+
+
+def _check_option(name: str, asked: str, options: TaskOptions, executors: Collection[Any]) -> None:
+    refusal = f"{name} was not submitted: executor={asked!r} cannot be honoured, because"
+    for each in executors:
+        if each not in ("auto", "threads", "processes"):
+            raise InvalidConfig(
+                f"{refusal} the calls may go to a worker whose executor is {each!r}; leave it out, or name a group= of "
+                "workers with threads",
+                field="executor",
+            )
+        if asked == "processes" != each and options.share and not options.share.is_implied:
+            raise InvalidConfig(
+                f"{refusal} concurrency= needs a process that belongs to the worker; leave out one of the two, or use "
+                'af.Cluster(executor="processes")',
+                field="executor",
+            )
+
+
+def fixed_executor(asked: str) -> InvalidConfig:
+    """Return the refusal of a call's option by a cluster whose workers are processes of their own."""
+    return InvalidConfig(
+        f"executor={asked!r} cannot be honoured, so nothing was submitted: at a home or on several machines, each worker "
+        "has one executor. Leave it out, and name the group= of workers that have the one you want",
+        field="executor",
+    )
+
+
+def _share(place: Place, why: str) -> None:
+    """Run all calls on threads, with the program's own variables."""
+    place.settle("threads", why)
+    place.snapshot, place.is_captured, place.may_copy, place.may_share = None, False, False, True
+
+
+def _culprit(call: Call, error: Exception) -> str:
+    if isinstance(error, Unpicklable):
+        return str(error.culprit)
+    whole = functools.partial(call.fn, *call.args, **call.kwargs)
+    return find_culprit(unwrapped(call.fn))[0] or find_culprit(whole)[0] or "an argument or a variable"
+
+
+def _has_copied_methods(code: Any) -> bool:
+    return isinstance(code, type) and is_sent_by_value(code) and bool(functions_in([code]))

@@ -1,0 +1,159 @@
+"""Where the functions of a run are called, and why."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from agentflow._util.text import plural
+from agentflow.core.control.commands import CALLS, SubmitRun
+from agentflow.core.control.rules import Rules
+from agentflow.core.nodes.messages import Order
+from agentflow.core.nodes.order_range import calls_of
+from agentflow.execution.placement.choice import Choice, Job
+from agentflow.execution.placement.snapshot import Snapshot
+
+__all__ = ["Place", "Places"]
+
+_NAMED: Final = 3
+
+
+@dataclass(eq=False)
+class Place:
+    """The calls of one function in a run. The gate's lock guards the counts; other fields change in one assignment."""
+
+    name: str
+    function: object
+    """Equal for the same code in any run."""
+    positions: Sequence[int]
+    asked: str | None
+    """Their `executor=`, or else the cluster's "auto"."""
+    executor: str | None
+    """Either "threads" or "processes", "auto" if that depends on measurements, or None if it is left to their worker."""
+    job: Job
+    may_copy: bool
+    may_share: bool
+    """Whether a call may get copies of the program's variables, and whether one may get the variables themselves."""
+    is_captured: bool
+    """Whether it gets a snapshot, provided that it has code which cannot be imported."""
+    why: str = "executor= says so"
+    snapshot: Snapshot | None = None
+    is_as_submitted: bool = False
+    """Whether every call has the variables of the submission. A retry takes them afresh."""
+    argument_bytes: float = 0.0
+    """For each call."""
+    modules: Sequence[tuple[str, str]] = ()
+    imports: Sequence[str] = ()
+    """See `SharedState.of_modules` and `SharedState.imports`."""
+    on_threads: int = 0
+    in_processes: int = 0
+    """The calls that have ended, while `executor` was "auto"."""
+
+    @property
+    def way(self) -> tuple[object, ...]:
+        """What the calls of one batch must have in common."""
+        return self.asked, self.executor, self.may_share
+
+    def settle(self, executor: str, why: str) -> None:
+        """Run all further calls in one place."""
+        self.executor, self.why = executor, why
+
+    def on_thread(self, call: functools.partial[Any]) -> functools.partial[Any]:
+        """Return a call as this thread should make it."""
+        snapshot = self.snapshot
+        return snapshot.on_thread(call) if snapshot and not self.may_share else call
+
+    @property
+    def is_mostly_in_processes(self) -> bool:
+        """Whether its option has taken most calls to processes."""
+        return self.executor == "processes" or self.in_processes > self.on_threads
+
+    def where_and_why(self) -> str:
+        """Return the end of a sentence about the calls."""
+        if self.executor == "processes":
+            return f"in processes, because {self.why}"
+        if not self.in_processes:
+            why = (
+                "the processes were still starting or busy"
+                if self.why == Choice.PROCESSES.value
+                else self.why
+            )
+            return f"on threads, because {why}"
+        here, away = f"on threads ({self.on_threads:,})", f"in processes ({self.in_processes:,})"
+        # Calls may have tried a process before it was known that they wait, or have large results.
+        has_returned = (
+            self.why in (Choice.WAITING.value, Choice.SHORT.value, Choice.LARGE.value)
+            and not self.is_mostly_in_processes
+        )
+        if has_returned or self.executor == "threads":
+            return f"{away} and then {here}, because {self.why}"
+        where = f"{here} until processes were ready, and then {away}" if self.on_threads else "in processes"
+        return f"{where}, because {Choice.PROCESSES.value}"
+
+
+@dataclass(eq=False)
+class Places:
+    """The places of one workflow. Any thread may read it."""
+
+    own: list[Place]
+    by_position: Sequence[Place | None]
+    """Empty if all tasks have the same."""
+    of_run: list[Place] = field(default_factory=list)
+    """Those of the submitted workflow and of all that its tasks have returned, which share this list."""
+
+    def at(self, position: int) -> Place | None:
+        """Return the place of a call; None for a task without a function."""
+        return self.by_position[position] if self.by_position else self.own[0]
+
+    def of(self, orders: Sequence[Order]) -> list[Place]:
+        """Return the distinct places of a batch."""
+        if orders[0].kind not in CALLS:
+            return []
+        return (
+            list(filter(None, dict.fromkeys(map(self.at, calls_of(orders)))))
+            if self.by_position
+            else self.own
+        )
+
+    def rules_for(self, run: SubmitRun) -> Rules:
+        """Return the rules by which the masters should batch the calls."""
+        if len({each.way for each in self.own}) > 1:
+            return replace(run.rules, mixes_functions=False)
+        if self.own[0].executor in ("auto", "processes") and not any(run.dependencies):
+            # The pool has fewer processes than the workers have slots, and a batch costs more there than on a thread.
+            return replace(run.rules, trusted_count=1, growth=64, batches_per_slot=1, minimum_secs=0.08)
+        return run.rules
+
+    def count_alike(self, orders: Sequence[Order]) -> int:
+        """Return how many of the first orders of a batch can run together."""
+        if not (self.by_position and any(each.asked for each in self.of(orders))):
+            return len(orders)
+        ways = [place and place.way for place in map(self.at, calls_of(orders))]
+        return next((at for at, way in enumerate(ways) if way != ways[0]), len(ways))
+
+    def close(self) -> None:
+        """Free the snapshots, because the run has ended."""
+        for place in self.of_run:
+            place.is_as_submitted, place.snapshot = False, None
+
+    def sentence(self, called: set[str], *, is_done: bool) -> str:
+        """Say where the functions with these names were called, if an option has decided that."""
+        groups: dict[str, dict[str, None]] = {}
+        for place in self.of_run:
+            if place.asked and place.name in called:
+                groups.setdefault(place.where_and_why(), {})[place.name] = None
+        clauses: list[str] = []
+        for text, names in sorted(groups.items())[:_NAMED]:
+            whose = " and ".join(names) if len(names) < _NAMED else plural(len(names), "function")
+            clauses.append(
+                f"{'those' if clauses else 'The calls'} of {whose} {'ran' if is_done else 'run'} {text}"
+            )
+        if any(each.in_processes and each.on_threads for each in self.of_run):
+            clauses.append(
+                'only executor="processes" keeps every call out of the kernel, in case one crashes'
+            )
+        return "; ".join(clauses)

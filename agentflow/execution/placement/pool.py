@@ -1,0 +1,263 @@
+"""The processes that the thread workers of a cluster share, one for each core. Each starts when it is first needed.
+
+A batch waits in the line of the admission gate until either a thread or a process takes it, so the choice is made late.
+
+Invariant: a batch of `executor="auto"` is kept from the threads only while its function runs or is loaded somewhere.
+"""
+
+from __future__ import annotations
+
+import functools
+import weakref
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from agentflow.core.control.commands import CompletedRange, Ended, Settlement
+from agentflow.errors import Closed
+from agentflow.execution.admission.line import Line, Profile, Ticket, take_turn
+from agentflow.execution.placement.choice import (
+    LARGE_BYTES,
+    RECENT_SECS,
+    Choice,
+    Costs,
+    choose,
+)
+from agentflow.execution.placement.loading import loading_call, why_not_loaded
+from agentflow.execution.placement.places import Place
+from agentflow.executors import ProcessRunner
+from agentflow.executors.base import CallOutcome, Clock
+from agentflow.ids import AttemptId, NodeId
+
+__all__ = ["Offer", "ProcessPool"]
+
+MAX_FUNCTIONS: Final = 1024
+
+
+@dataclass(eq=False, slots=True)
+class Offer:
+    """A batch that may run in a process. It is measured as if all its calls were of the first function."""
+
+    worker: NodeId
+    places: Sequence[Place]
+    calls: int
+    input_bytes: float
+    """For each call, the size of the other tasks' results that it takes."""
+    move: Callable[[ProcessRunner], None]
+    """Takes the batch from its worker's threads, and starts it there."""
+    costs: Costs = field(default_factory=Costs)
+    busy_secs: float = 0.0
+    """How long it has computed on a thread."""
+
+
+@dataclass(eq=False)
+class _Process:
+    runner: ProcessRunner
+    key: int | None = None
+    """That of its batch. It is negative while the process loads a function."""
+    costs: Costs | None = None
+    worker: NodeId = ""
+    """The function and the worker that it has served last."""
+    loaded: weakref.WeakSet[Costs | Place] = field(default_factory=weakref.WeakSet)
+
+    def is_ready_for(self, offer: Offer) -> bool:
+        if offer.places[0].executor == "processes":
+            return True
+        # The program may have changed its modules since the previous run.
+        return offer.costs in self.loaded and all(
+            each in self.loaded for each in offer.places if each.modules
+        )
+
+
+class ProcessPool:
+    """Takes batches from a line to processes. The gate's lock guards it.
+
+    Parameters
+    ----------
+    line : Line
+        The batches that wait or run on threads.
+    cores : int
+        The number of processes.
+    clock : callable
+        Returns the cluster's time in seconds.
+    leave : callable
+        The gate's `leave`, which frees the process with a key.
+    """
+
+    def __init__(self, line: Line, cores: int, clock: Clock, leave: Callable[[int], None]) -> None:
+        self._line = line
+        self._cores = cores
+        self._clock = clock
+        self._leave = leave
+        self._offers: dict[AttemptId, Offer] = {}
+        self._costs: dict[object, Costs] = {}
+        self._processes: list[_Process] = []
+
+    def runners(self) -> dict[ProcessRunner, NodeId]:
+        """Return the runner of each process, with the worker that it has served last. This needs no lock."""
+        return {each.runner: each.worker for each in self._processes.copy()}
+
+    def add(self, key: AttemptId, offer: Offer) -> None:
+        """Consider a batch that has joined the line."""
+        function = offer.places[0].function
+        offer.costs = self._costs[function] = self._costs.pop(function, offer.costs)
+        if len(self._costs) > MAX_FUNCTIONS:
+            del self._costs[next(iter(self._costs))]
+        self._offers[key] = offer
+
+    def remove(self, key: int) -> None:
+        """Forget a batch, and free its process."""
+        self._offers.pop(key, None)
+        for process in self._processes:
+            if process.key == key:
+                process.key = None
+
+    # --- Measuring ------------------------------------------------------------------------------------------
+
+    def note_reading(
+        self, sleepers: Mapping[Profile, float], busy_secs: float, is_gil_bound: bool | None
+    ) -> None:
+        """Record a reading of the threads, before which the process has computed for `busy_secs`."""
+        running = self._line.running
+        for key in running.keys() & self._offers.keys():
+            offer, secs = self._offers[key], busy_secs / len(running)
+            if sleepers.get(running[key].profile):
+                offer.costs.awake_secs = 0.0
+            else:
+                offer.costs.awake_secs += secs
+                offer.busy_secs += secs
+        if is_gil_bound is not None:
+            for costs in {offer.costs for key, offer in self._offers.items() if key in running}:
+                costs.gil_trials = costs.gil_trials + 1 if is_gil_bound else 0
+
+    def note_ended(self, key: AttemptId, ends: Sequence[Ended], speed: float) -> None:
+        """Record the calls of a batch that have ended. `speed` is that of the cluster's clock."""
+        offer = self._offers.get(key)
+        if offer is None or offer.places[0].executor != "auto" or not (totals := list(_totals(ends))):
+            return
+        calls, secs, cpu_secs, result_bytes = map(sum, zip(*totals, strict=True))
+        place, is_here = offer.places[0], key in self._line.running
+        offer.costs.add(calls, cpu_secs, result_bytes + calls * (place.argument_bytes + offer.input_bytes))
+        offer.busy_secs = 0.0
+        if not is_here or len(self._line.running) == 1:
+            offer.costs.compare(secs / (speed or 1.0), cpu_secs)
+        why = self._choice(offer).value
+        for each in offer.places:
+            # A batch of a graph may have several functions, whose calls are not counted apart.
+            count = -(-calls // len(offer.places))
+            each.on_threads += count * is_here
+            each.in_processes += count * (not is_here)
+            # The last calls of a job are always few, which says nothing about the others.
+            if each.executor == "auto" and (why != Choice.ALONE.value or each.why == Choice.UNMEASURED.value):
+                each.why = why
+
+    def _choice(self, offer: Offer) -> Choice:
+        alike = [each for each in self._offers.values() if each.costs is offer.costs]
+        job = offer.places[0].job
+        # A single call runs beside others in a loop of submissions, or as a step of a graph.
+        calls = max(
+            job.calls, sum(each.calls for each in alike) if len(alike) > 1 else min(len(self._offers), 2)
+        )
+        long = [each.busy_secs / each.calls for each in alike if each.busy_secs >= RECENT_SECS]
+        job = job._replace(calls=calls, running_secs=max(long, default=0.0))
+        return choose(offer.costs, job, has_processes=bool(self._processes))
+
+    # --- Assigning ------------------------------------------------------------------------------------------
+
+    def advance(self) -> list[Callable[[], None]]:
+        """Give work to free processes, and hold back the batches that should wait. Call the results without the lock."""
+        waiting = {
+            self._line.waiting[key]: each for key, each in self._offers.items() if key in self._line.waiting
+        }
+        if not waiting:
+            return []
+        firsts = {each.places[0]: each for each in waiting.values() if each.places[0].executor == "auto"}
+        choices = {place: self._choice(offer) for place, offer in firsts.items()}
+        wanted = {
+            ticket: offer
+            for ticket, offer in waiting.items()
+            if all(each.executor != "threads" for each in offer.places)
+            and choices.get(offer.places[0], Choice.PROCESSES) is Choice.PROCESSES
+        }
+        actions = list(self._assign(wanted))
+        for ticket, offer in waiting.items():
+            ticket.most_threads = self._most_threads(
+                offer, choices.get(offer.places[0]), moves=ticket in wanted
+            )
+        return actions
+
+    def _assign(self, wanted: dict[Ticket, Offer]) -> Iterator[Callable[[], None]]:
+        left = dict(wanted)
+        while left and ((free := [each for each in self._processes if each.key is None]) or self._may_grow()):
+            offer = left.pop(ticket := take_turn(list(left)))
+            process = max(
+                free, key=lambda each: (each.is_ready_for(offer), offer.costs in each.loaded), default=None
+            )
+            is_cold = offer.places[0].executor == "auto" and (
+                process is None or offer.costs not in process.loaded
+            )
+            if is_cold and not self._may_load(len(wanted)):
+                continue
+            process = process or self._new_process()
+            process.costs, process.worker = offer.costs, offer.worker
+            if process.is_ready_for(offer):
+                process.key = ticket.order.attempt
+                del self._line.waiting[process.key]
+                yield functools.partial(offer.move, process.runner)
+            else:
+                process.key = -1 - self._processes.index(process)
+                yield functools.partial(self._load, process, process.key, offer)
+
+    def _may_grow(self) -> bool:
+        return len(self._processes) < self._cores
+
+    def _may_load(self, batches: int) -> bool:
+        """Return whether another process may start importing. One core stays with the calls, so they never lose to a loop."""
+        loading = sum(each.key is not None and each.key < 0 for each in self._processes)
+        return loading < min(self._cores - 1, batches)
+
+    def _new_process(self) -> _Process:
+        name = f"pool-{len(self._processes) + 1}"
+        self._processes.append(_Process(ProcessRunner(name, 1, clock=self._clock, processes=self._cores)))
+        return self._processes[-1]
+
+    def _load(self, process: _Process, key: int, offer: Offer) -> None:
+        places, costs = offer.places, offer.costs
+        snapshots = [each.snapshot for each in places]  # their files must outlast a run that ends meanwhile
+
+        def done(_: int, outcome: CallOutcome) -> None:
+            snapshots.clear()
+            if why := why_not_loaded(outcome):
+                for place in places:
+                    place.settle("threads", why)
+            else:
+                process.loaded.update([costs, *places])
+            self._leave(key)
+
+        try:
+            process.runner.start_prepared(key, functools.partial(loading_call, places), None, done)
+        except Closed as error:  # the interpreter is exiting
+            done(key, CallOutcome(None, error, 0.0, 0.0))
+
+    def _most_threads(self, offer: Offer, choice: Choice | None, *, moves: bool) -> float:
+        """Return how many batches of a function may run on threads."""
+        if moves:
+            is_served = any(
+                each.key is not None and each.costs is offer.costs and each.costs in each.loaded
+                for each in self._processes
+            )
+            return 0 if is_served or choice is None else 1
+        if choice is Choice.UNMEASURED:  # a call cannot move once it has begun, however long it takes
+            return 1
+        # Each thread has a copy of the variables.
+        copy_bytes = sum(snapshot.private_bytes for each in offer.places if (snapshot := each.snapshot))
+        return max(self._cores, LARGE_BYTES // (copy_bytes or 1))
+
+
+def _totals(ends: Sequence[Ended]) -> Iterator[tuple[int, float, float, int]]:
+    """Yield the number of calls, their duration, their CPU time and the size of their results."""
+    for end in ends:
+        if isinstance(end, CompletedRange):
+            yield len(end), end.totals[0], sum(end.columns()[2]), end.totals[1]
+        elif end.settlement not in (Settlement.RETURNED, Settlement.LOST) and not end.is_cached:
+            yield 1, end.finished - end.started, end.cpu, end.bytes

@@ -1,0 +1,146 @@
+"""Finds the state that a snapshot cannot separate from the program: that of its classes and of its imported modules.
+
+A thread uses the program's own classes, so that results and exceptions are their instances. Modules are imported, so a
+thread shares them and a process has its own.
+"""
+
+from __future__ import annotations
+
+import enum
+import inspect
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+from types import FunctionType, ModuleType
+from typing import Any, Final
+
+from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.execution.placement.contents import is_sent_by_value
+from agentflow.execution.submission.definitions import functions_in, is_named
+from agentflow.introspection.code_reading import Use, reading_of
+from agentflow.introspection.reach import ABSENT, CONTAINERS, cells_of, imported_name, members_along, value_of
+from agentflow.objects.sizes import is_pandas
+
+__all__ = ["SharedState"]
+
+_WRITERS: Final = frozenset({"add", "append", "appendleft", "extend", "insert", "update"})
+
+_PICKLERS: Final = ("joblib.dump", "pickle.dump", "pickle.dumps", "torch.save")
+
+
+class SharedState:
+    """What some functions and classes use. The submitting thread owns it."""
+
+    def __init__(self, code: Sequence[Any]) -> None:
+        self._code = [
+            each for each in code if isinstance(each, FunctionType | type) and is_local(each.__module__)
+        ]
+        functions = functions_in(code)
+        self._uses = list(_uses_in(functions))
+        self._names = {name for fn in functions for name in reading_of(fn.__code__).names}
+
+    def namespaces(self) -> set[type]:
+        """Return the classes that only hold settings, and that the code uses only as in `Config.rate`."""
+        uses = [(value, use.path) for _, use, value in self._uses if type(value) is type]
+        found = {cls for cls, path in uses if path} - {cls for cls, path in uses if not path}
+        return set(filter(_is_namespace, found))
+
+    def beyond_copies(self) -> str:
+        """Describe something of the program that the calls would use on a thread in spite of a snapshot, or return ""."""
+        copied = list(filter(is_sent_by_value, self._code))
+        for cls in copied:
+            for name in (*self._attributes_of(cls), *_variables_of(cls)) if isinstance(cls, type) else ():
+                return f"`{name}` of the class {cls.__name__}"
+        # Pickle refuses a function that is not the one which its module has under that name.
+        if sum(type(each) is FunctionType for each in copied) > 1:
+            for _, use, value in self._uses:
+                if type(value) is ModuleType and f"{value.__name__}.{'.'.join(use.path or ())}" in _PICKLERS:
+                    return f"the functions that {value.__name__} saves"
+        return ""
+
+    def _attributes_of(self, cls: type) -> Iterator[str]:
+        """Yield the data attributes of a class that the calls may read."""
+        on_class = {use.path[0] for _, use, value in self._uses if value is cls and use.path}
+        # Every instance has its own value of a field, and a library's base class adds attributes for itself.
+        fields, is_plain = getattr(cls, "__dataclass_fields__", ()), cls.__bases__ == (object,)
+        for name, value in () if issubclass(cls, enum.Enum) else vars(cls).items():
+            may_be_read = name in on_class or (name not in fields and (is_plain or name in self._names))
+            if may_be_read and not name.endswith("__") and _is_data(value):
+                yield name
+
+    def of_modules(self) -> list[tuple[str, str]]:
+        """List what the calls use of the user's imported modules, as the names of a module and of its variable."""
+        found = [
+            (each.__module__, each.__qualname__.partition(".")[0])
+            for each in self._code
+            if not is_sent_by_value(each)
+        ]
+        for _, use, value in self._uses:
+            members = zip(members_along(value, use.path or ()), use.path or (), strict=False)
+            found += [(module.__name__, name) for (module, _), name in members if is_local(module.__name__)]
+        return list(dict.fromkeys(found))
+
+    def imports(self) -> list[str]:
+        """List the modules that the functions import themselves, if the program has them too."""
+        return [
+            imported_name(use, fn)
+            for fn, use, value in self._uses
+            if use.path is None and value is not ABSENT
+        ]
+
+    def written(self) -> Iterator[tuple[str, bool]]:
+        """Yield each container or counter that the calls only write, and whether it belongs to an imported module."""
+        writes: dict[str, bool] = {}
+        reads = set()
+        for fn, use, variable in self._uses:
+            members, path = members_along(variable, use.path or ()), use.path or ()
+            name, value = (path[len(members) - 1], members[-1][1]) if members else (use.name, variable)
+            is_write = use.is_store or not _WRITERS.isdisjoint(path[len(members) :][:1])
+            if is_write and (
+                isinstance(value, (*CONTAINERS, int, float)) or (use.is_store and _is_array(value))
+            ):
+                is_imported = bool(members) or not is_sent_by_value(fn)
+                if is_imported or is_named(fn, self._names):  # the calls need not use every method of a class
+                    writes[name] = is_imported
+            else:
+                reads.add(name)
+        return (each for each in writes.items() if each[0] not in reads)
+
+
+def _uses_in(functions: Iterable[FunctionType]) -> Iterator[tuple[FunctionType, Use, Any]]:
+    for fn in functions:
+        cells = cells_of(fn)
+        yield from ((fn, use, value_of(use, fn, cells)) for use in reading_of(fn.__code__).uses)
+
+
+def _variables_of(cls: type) -> Iterator[str]:
+    """Yield the program's variables that the methods of a class use, also through helpers."""
+    for fn, use, value in _uses_in(filter(is_sent_by_value, functions_in([cls]))):
+        # A dataclass keeps its defaults in the closures of the methods that it generates.
+        is_generated = fn.__code__.co_qualname.startswith("__create_fn__")
+        is_variable = use.scope == "closure" or use.name in fn.__globals__
+        if (
+            is_variable
+            and not is_generated
+            and not use.name.endswith("__")
+            and (_is_data(value) or _is_namespace(value))
+        ):
+            yield use.name
+
+
+def _is_namespace(value: Any) -> bool:
+    """Return whether a value is a class of the program that has data, and no methods, bases or subclasses."""
+    if type(value) is not type or value.__bases__ != (object,) or value.__subclasses__():
+        return False
+    own = [each for name, each in vars(value).items() if not name.endswith("__")]
+    return bool(own) and all(map(_is_data, own)) and "__init__" not in vars(value) and is_sent_by_value(value)
+
+
+def _is_data(value: Any) -> bool:
+    is_code = (
+        inspect.isroutine(value) or hasattr(type(value), "__get__") or isinstance(value, ModuleType | type)
+    )
+    return not (is_code or value is ABSENT or isinstance(value, logging.Logger))
+
+
+def _is_array(value: Any) -> bool:
+    return is_pandas(value) or type(value).__name__ == "ndarray"

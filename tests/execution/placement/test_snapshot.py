@@ -1,0 +1,202 @@
+"""Calls that get copies of the notebook's variables have them as they were at submission."""
+
+import contextlib
+import multiprocessing
+import random
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+
+import pytest
+from polling import SOON, until
+
+import agentflow as af
+from agentflow.execution.placement.blobs import Blobs, read_blob
+from agentflow.objects.scratch import Scratch
+
+SWEEP = """
+    import dataclasses, functools
+    import numpy as np
+    import pandas as pd
+    settings, table, MISSING = {}, np.zeros(100_000), object()
+    class Config: rate = 0
+    @dataclasses.dataclass
+    class Fields: rate: int = 0
+    class Reader:
+        def read(self, _=None): return rate
+    class Configured:
+        def read(self): return Config.rate
+    class Model:
+        def __call__(self, _): return self.rate
+    model = Model()
+    def read(_=None): return rate
+    async def read_later(_): return rate
+    def assign(value):
+        global rate
+        rate = settings["rate"] = table[-1] = Config.rate = Fields.rate = model.rate = value
+    def submit(cluster, **options):
+        each = functools.partial(cluster.map, **options)
+        flow = af.Workflow("two steps")
+        flow.map(lambda _, reader: reader.read(), range(3), reader=flow.add(lambda: Reader(), **options), **options)
+        return {
+            "a global": each(read, range(3)),
+            "a key": each(lambda _: settings["rate"], range(3)),
+            "an array": each(lambda _: int(table[-1]), range(3)),
+            "a class": each(lambda _: Config.rate, range(3)),
+            "a dataclass": each(lambda _: Fields.rate, range(3)),
+            "a method": each(Reader().read, range(3)),
+            "a method of an item": each(lambda reader: reader.read(), [Reader()] * 3),
+            "an object": each(model, range(3)),
+            "a function in an item": each(lambda item: item["fn"] is read and item["fn"](), [{"fn": read}] * 3),
+            "a function in a Series": each(lambda fns: fns[0](), [pd.Series([read])] * 3),
+            "a keyword": each(lambda _, how: how(), range(3), how=read),
+            "a method of a result": cluster.submit(flow),
+            "a method that reads a class": each(lambda _: Configured().read(), range(3)),
+            "a sentinel": each(lambda item: item is MISSING and rate, [MISSING] * 3),
+            "a partial": each(functools.partial(lambda fn, _: fn(), read), range(3)),
+            "chunks": each(read, range(3), chunksize=2),
+            "a coroutine": each(read_later, range(3)),
+            "a lock": each(read, range(3), locks=["sweep"]),
+            "rows": cluster.apply(lambda row: rate, pd.DataFrame({"a": range(3)}), axis=1, **options),
+        }
+"""
+
+
+@pytest.mark.parametrize(
+    ("executor", "option"), [("processes", None), ("threads", "processes"), ("auto", None), ("pool", None)]
+)
+def test_a_sweep_over_globals_gives_the_answers_of_a_loop(notebook, gate, executor, option):
+    notebook.run(SWEEP)
+    with contextlib.ExitStack() as stack:
+        if executor == "pool":
+            executor = stack.enter_context(ProcessPoolExecutor(1, multiprocessing.get_context("spawn")))
+        cluster = stack.enter_context(af.Cluster(masters=1, max_workers=1, executor=executor))
+        cluster.submit(gate.passed)
+        runs = {}
+        for rate in (1, 2):
+            notebook.assign(rate)
+            runs[rate] = notebook.submit(cluster, executor=option)
+        notebook.assign(3)
+        gate.open()
+        for rate, named in runs.items():
+            assert {name: run.result(timeout=SOON) for name, run in named.items()} == {
+                name: [rate] * 3 for name in named
+            }
+
+
+@pytest.mark.parametrize("executor", ["processes", "auto"])
+def test_a_sweep_is_cached_under_the_values_of_each_submission(notebook, gate, tmp_path, executor):
+    notebook.run("def scale(x): return rate * x")
+    with af.Cluster(masters=1, max_workers=1, executor=executor, cache=tmp_path / "cache") as cluster:
+        cluster.submit(gate.passed, cache=af.Option(False))
+        for is_cached in (False, True):
+            runs = [cluster.map(notebook.scale, [1, 2]) for notebook.rate in (1, 2, 3)]
+            gate.open()
+            assert [run.result(timeout=SOON) for run in runs] == [[1, 2], [2, 4], [3, 6]]
+            assert {each for run in runs for each in run.frames.tasks().cached} == {is_cached}
+
+
+@pytest.mark.parametrize("executor", ["processes", "auto"])
+def test_a_retry_sees_a_corrected_global(notebook, threads, executor):
+    notebook.run("rate = 0\ndef divide(x): return x / rate")
+    run = threads.map(notebook.divide, [4], executor=executor, return_exceptions=True)
+    assert isinstance(run.result(timeout=SOON)[0], ZeroDivisionError)
+    notebook.rate = 2
+    run.retry()
+    assert run.result(timeout=SOON) == [2]
+
+
+def test_large_globals_are_stored_once_while_small_ones_change(notebook, auto, gate):
+    notebook.run("""
+        import numpy as np
+        table, names = np.zeros(1_000_000), {n: f"name {n}" for n in range(50_000)}
+        def look_up(n, _=None): return rate, table[n], names[n]
+    """)
+    folder = Path(auto._backend.calls.objects.scratch.new_path()).parent
+
+    def large_files():
+        return {each for each in list(folder.iterdir()) if each.stat().st_size > 100_000}
+
+    opened = auto.submit(gate.passed)
+    runs = [auto.submit(notebook.look_up, 7, opened) for notebook.rate in ("a", "bb", [])]
+    first = large_files()
+    assert len(first) == 2
+    notebook.table[7] = 1
+    runs.append(auto.submit(notebook.look_up, 7, opened))
+    assert len(large_files()) == 3
+    gate.open()
+    assert [run.result(timeout=SOON)[:2] for run in runs] == [("a", 0), ("bb", 0), ([], 0), ([], 1)]
+    until(lambda: sum(each.exists() for each in first) == 1)
+
+
+def test_a_process_loads_a_large_global_once_for_each_run(notebook):
+    notebook.run("""
+        import numpy as np
+        table = np.zeros(100_000)
+        def count(_):
+            table[0] += 1
+            return table[0]
+    """)
+    with af.Cluster(masters=1, max_workers=1, executor="processes") as cluster:
+        counts = [
+            cluster.map(notebook.count, range(20), max_running=1).result(timeout=SOON) for _ in range(2)
+        ]
+    assert [each[0] for each in counts] == [1, 1]
+    assert min(map(max, counts)) > 1
+
+
+@pytest.mark.parametrize("has_disk", [True, False])
+def test_blobs_that_differ_in_any_byte_are_told_apart(has_disk):
+    rng, data = random.Random(1), bytearray(600_001)
+    with contextlib.closing(Scratch()) as scratch:
+        if not has_disk:
+            scratch.close()
+        blobs, kept = Blobs(scratch.new_path), []
+        for at in [0, -1, *rng.sample(range(len(data)), 10)]:
+            data[at] += 1
+            kept.append((bytes(data), blobs.add(memoryview(data))))
+        assert all(wanted == bytes(read_blob(stored.path if has_disk else stored)) for wanted, stored in kept)
+
+
+@pytest.mark.parametrize("executor", ["processes", "auto"])
+def test_reuse_sees_the_first_file_that_a_copy_of_a_cells_function_opens(
+    notebook, threads, tmp_path, executor
+):
+    from IPython.core.interactiveshell import _modified_open
+
+    notebook.open = _modified_open
+    notebook.run("def read(n):\n with open(f'{FLAG}{n}') as file: return file.read()")
+    run = None
+    for text in ("1", "200"):
+        (tmp_path / "moved0").write_text(text)
+        run = threads.map(notebook.read, [0], executor=executor, reuse=run)
+        assert run.result(timeout=SOON) == [text]
+
+
+def test_tasks_with_other_timeouts_share_one_snapshot(notebook, threads):
+    notebook.run("""
+        class Counted:
+            def __reduce__(self):
+                pickles.append(1)
+                return int, ()
+        pickles, value = [], Counted()
+        def read(): return value
+    """)
+    flow = af.Workflow("timeouts")
+    for number in range(20):
+        flow.add(notebook.read, timeout=100 + number, executor="processes")
+    assert threads.submit(flow).wait(SOON).result("read-20") == 0
+    assert len(notebook.pickles) < 10
+
+
+@pytest.mark.parametrize("executor", ["processes", "auto"])
+def test_a_result_is_not_cached_if_the_environment_has_changed(
+    notebook, gate, tmp_path, monkeypatch, executor
+):
+    notebook.run("def read(_): return os.environ['RATE']")
+    monkeypatch.setenv("RATE", "1")
+    with af.Cluster(masters=1, max_workers=1, executor=executor, cache=tmp_path / "cache") as cluster:
+        run = cluster.submit(notebook.read, cluster.submit(gate.passed, cache=af.Option(False)))
+        monkeypatch.setenv("RATE", "2")
+        with pytest.warns(UserWarning, match="changed after"):  # noqa: PT031
+            gate.open()
+            run.result(timeout=SOON)
