@@ -129,15 +129,19 @@ class LongMap:
         for position in self.positions(trait):
             Path(f"gate-{position}").unlink(missing_ok=True)
 
+    @on_cluster
+    def wait(self):
+        self.open_gates("waits")
+        self.run.wait()
+        self.open_gates("hangs")
+
     def check(self):
         """Wait for the run, and compare all that it tells with the model."""
         if probes.trial.is_oracle:
             probes.trial.expected.append(model_of(self.method, self.function, self.inputs, self.options))
             return
         model = probes.trial.expected.popleft()
-        self.open_gates("waits")
-        self.run.wait()
-        self.open_gates("hangs")
+        self.wait()
         rows, attempts = tables_of(self.run)
         outcomes = {task: self.check_task(rows[task], attempts[task], items) for task, items in model.items()}
         check_overlap(itertools.chain(*attempts.values()))

@@ -8,7 +8,7 @@ import bisect
 import random
 import textwrap
 
-from programs import SEPARATOR, tuning
+from programs import SEPARATOR, moving, tuning
 from writer import Writer, listed
 
 IMPORTS = """\
@@ -117,7 +117,7 @@ def write_maps(seed, on):
     w = Writer(random.Random(f"maps {on} {seed}"), on)
     w.masters, w.has_cache = w.pick(1, 3), w.has_cache and w.chance(0.8)
     # Small thresholds make small batches, so most programs keep the real ones.
-    steps = [IMPORTS, *(tuning(seed) if w.chance(0.25) else ()), *HELPERS, opening(w)]
+    steps = [IMPORTS, *(tuning(seed) if w.chance(0.25) else ()), *moving(w), *HELPERS, opening(w)]
     for _ in range(3):
         steps += long_map(w)
     return SEPARATOR.join([*steps, f"close(cluster, {on!r})"]) + "\n"
@@ -129,7 +129,9 @@ def opening(w):
         "threads": [w.maybe(f"max_tasks={w.pick(1, 2)}", 0.5), w.maybe("codec_check=True")],
         "processes": ["executor='processes'", f"max_tasks={2 // w.workers}"],
         "home": ["home='home'"],
-    }[w.on]
+    }["threads" if w.executor == "auto" else w.executor]
+    if w.executor == "auto":
+        settings.append("executor='auto'")
     if w.has_initializer:
         settings.append("initializer=toolbox.connect, initargs=(11,)")
     if w.has_cache:
@@ -142,6 +144,9 @@ def long_map(w):
     number, count = next(w.numbers), w.rng.randrange(300, w.pick(700, 700, 700, 3000))
     method, parameters, preamble, inputs = w.pick(*FORMS)
     options = choose_options(w)
+    if own := w.own_executor():
+        options["executor"] = own
+    executor = own or w.executor
     fault = w.pick(None, None, None, "timeout", "cancel", "leader", "worker")
     is_repeated = w.has_cache or (not w.has_initializer and w.chance(0.35))
     traits = choose_traits(w, parameters, options, is_repeated)
@@ -158,8 +163,12 @@ def long_map(w):
         places = sorted(take_next(free, place) for place in choose_places(w, trait, count))
         yield f"traits{number}.update(dict.fromkeys({places}, {trait!r}))"
     # Only threads can append to the program's list, and a call that does is not stored.
-    is_counted = w.on == "threads" and not is_repeated
+    is_counted = executor == "threads" and not is_repeated
     body = ["n = 0", preamble, f"calls{number}.append(i)" * is_counted, *body_of(w, number, options, traits)]
+    assigns_global = w.has_moves and executor != "threads" and w.chance(0.7)
+    if assigns_global:
+        yield f"level{number} = 1"
+        body[0] = f"n = level{number}"
     constants = [name for name in ("scale", "shared") if name in options]
     code = textwrap.indent("\n".join(filter(None, body)), "    ")
     yield f"def f{number}({listed(parameters, *constants)}):\n{code}"
@@ -169,16 +178,19 @@ def long_map(w):
         f"cluster, {w.on!r}, {method!r}, f{number}, [{inputs.format(count=count)}], {options}, traits{number}"
     )
     yield f"{job} = LongMap({listed(arguments, f'calls{number}' * is_counted)})"
-    steps = ["submit()"]
+    steps = []
     if fault in ("cancel", "leader", "worker"):
         steps.append(f"reach({w.rng.random():.2f})")
         steps.append("cancel()" if fault == "cancel" else f"kill_{fault}()")
     if fault == "worker" and w.chance(0.3):
         steps.append("kill_leader()")
-    steps.append("check()")
+    lines = [f"{job}.{step}" for step in steps]
+    if assigns_global:
+        lines = [f"level{number} = 2", *lines, f"{job}.wait()", f"level{number} = 1"]
+    lines.append(f"{job}.check()")
     if is_repeated:
-        steps += [f"submit_again(reuse={not w.has_cache or w.chance(0.2)})", "check()"]
-    yield "\n".join(f"{job}.{step}" for step in steps)
+        lines += [f"{job}.submit_again(reuse={not w.has_cache or w.chance(0.2)})", f"{job}.check()"]
+    yield "\n".join([f"{job}.submit()", *lines])
 
 
 def choose_options(w):
@@ -200,7 +212,7 @@ def choose_traits(w, parameters, options, is_repeated):
     # Few maps can have one of these.
     shares |= dict.fromkeys([trait for trait in TRAITS if trait.startswith("changes")], 0.6)
     excluded = {"waits", "hangs"}
-    if w.on != "processes":
+    if options.get("executor", w.executor) != "processes":
         excluded.add("crashes once")
     if "own" not in parameters:
         excluded |= {"changes its item", "changes its item and fails once"}

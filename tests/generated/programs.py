@@ -2,11 +2,12 @@
 
 import random
 
-from scenes import SCENES, SHARED_SCENES, talking_tasks
-from thresholds import ALLOWANCE, THRESHOLDS
+from scenes import MOVING_SCENES, SCENES, SHARED_SCENES, talking_tasks
+from thresholds import ALLOWANCE, FREE_MOVES, THRESHOLDS
 from writer import Writer, listed
 
-PLACES = ("threads", "processes", "home", "dask")
+PLACES = ("threads", "processes", "home", "dask", "auto", "mixed")
+"""With "mixed", the cluster and each function draw their own `executor=`."""
 SEPARATOR = "\n\n"
 """An empty line ends a cell."""
 
@@ -44,7 +45,7 @@ CLOSE = "audit(cluster)\ncluster.shutdown()"
 
 def write_program(seed, on):
     w = Writer(random.Random(f"{on} {seed}"), on)
-    steps = [IMPORTS, *tuning(seed), *HELPERS, *(each.format(1) for each in INPUTS)]
+    steps = [IMPORTS, *tuning(seed), *moving(w), *HELPERS, *(each.format(1) for each in INPUTS)]
     session = list(interleaved_scenes(w))
     if on != "dask" and seed % 3 == 0:
         session += talking_tasks(w)
@@ -67,16 +68,29 @@ def tuning(seed):
             yield f"shrink({name!r}, {own.choice(values)})"
 
 
+def moving(w):
+    """Yield the cells that make `executor="auto"` use processes for brief calls."""
+    if not w.has_moves:
+        return
+    if w.chance(0.2):
+        yield from (f"shrink({name!r}, 0)" for name in FREE_MOVES)
+    else:
+        pattern = w.pick("tp", "tp", "pt", "ttppp")
+        yield f"import moves\nmoves.alternate({pattern!r}, waits={w.chance(0.7)})"
+
+
 def opening(w):
     settings = [f"masters={w.masters}", f"workers={w.workers}"]
     if w.on == "dask":
         settings.append("executor=dask_client()")
-    elif w.on == "processes" or (w.on == "home" and w.chance(0.2)):
+    elif w.executor == "processes" or (w.on == "home" and w.chance(0.2)):
         settings.append(f"executor='processes', max_tasks={2 // w.workers}")
     else:
         settings.append(w.maybe(f"max_tasks={w.pick(1, 2)}"))
     if w.workers == 1 and "max_tasks" in settings[-1] and w.chance(0.5):
         settings[1:] = [settings[-1].replace("max_tasks", "max_workers")]
+    if w.executor == "auto":
+        settings.append("executor='auto'")
     if w.has_initializer:
         settings.append(f"initializer=set_up, initargs=({next(w.numbers)},)")
     if w.on == "home":
@@ -99,6 +113,8 @@ def interleaved_scenes(w):
     playing = [scene(w) for scene in w.rng.choices(list(SCENES), list(SCENES.values()), k=w.pick(2, 3, 3, 4))]
     w.shared_scenes = [scene for scene in SHARED_SCENES.get(w.on, ()) if w.chance(0.5)]
     playing += [scene(w) for scene in w.shared_scenes]
+    if w.has_moves:
+        playing += [scene(w) for scene in MOVING_SCENES if w.chance(0.6)]
     while playing:
         scene = w.pick(*playing)
         if (step := next(scene, None)) is None:

@@ -5,6 +5,8 @@
     python tests/generated/run.py --on home --seeds 7 --print > program.py
     python tests/generated/run.py --as ipython program.py
 
+With `--on auto`, moves.py makes calls move between threads and processes. With `--on mixed`, each function also draws an `executor=`.
+
 A seed fixes a program, but not its timing. A program that fails is shrunk and printed; pass it as a file to run it again.
 
 To cover a feature, add a scene to scenes.py, or a trait or an option to writer.py, and give it its meaning as a plain
@@ -46,7 +48,7 @@ def main():
     parser.add_argument("--print", action="store_true", help="print the programs instead of running them")
     args = parser.parse_args()
     if args.maps and args.on == "dask":
-        parser.error("--maps runs on threads, processes or a home")
+        parser.error("--maps does not run on Dask")
 
     prefix, write = ("maps-", write_maps) if args.maps else ("", write_program)
     programs = [(args.mode or "script", path.stem, path.read_text()) for path in args.files] or [

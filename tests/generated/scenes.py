@@ -119,7 +119,7 @@ def chunked_map(w):
 @scene(0.7)
 def wide_map(w):
     """Threads get slots beyond their default number, for as long as the calls last."""
-    if w.on == "threads":
+    if w.on in ("threads", "auto"):
         option = f"max_running={w.pick(17, 24)}"
         f = yield from w.function(lines=["time.sleep(0.05)"], returns="n", option=option)
         run = w.name("run")
@@ -256,7 +256,7 @@ def other_libraries(w):
 @scene(1)
 def nested_submission(w):
     # Only a thread can reach the cluster, and a function that does cannot be cached.
-    if w.on == "threads" and not w.has_cache:
+    if w.executor in ("threads", "auto") and not w.has_cache:
         inner = yield from w.function(is_plain=True)
         outer = yield from w.function(is_plain=True, returns=f"cluster.map({inner.name}, [n, x]).result()")
         yield f"show(cluster.map({outer.name}, range(5)).result)"
@@ -291,7 +291,7 @@ def late_readers(w):
 def draws_after_a_seed(w):
     """A seed that stayed in each worker process would make them all draw the same numbers."""
     # On threads, as in a loop, the seeds of other scenes carry over and may repeat.
-    if w.on != "threads":
+    if w.executor not in ("threads", "auto"):
         yield (
             "cluster.map(roll, [7] * 6, cache=False).wait()\n"
             "show(lambda: len(set(cluster.map(lambda _: random.random(), range(12), cache=False).result())))"
@@ -618,6 +618,47 @@ def talking_tasks(w):
     yield f"store.set('term', 1)\n{run} = {call}).wait()"
     yield from read(w, run)
     yield f"store.set('term', 2)\nshow({listed(call, w.maybe(f'reuse={run}', 0.5))}).wait().result)"
+
+
+# --- calls in several places ------------------------------------------------------------------------------
+
+
+def assigned_after_submission(w):
+    """Each map sees a global as it was at its submission. Only `executor="threads"` shares the program's own."""
+    name, runs = w.name("LEVEL"), w.name("runs")
+    first, edit, line = w.pick(
+        ("0", f"{name} = level", f"n += {name}"),
+        ("{'rates': [0]}", f"{name}['rates'][0] = level", f"n += {name}['rates'][0]"),
+        ("make('array', 40_000, 0)", f"{name}[-1] = level", f"n += int({name}[-1])"),
+        ("make('record', 3, 0)", f"{name}.rows[0] = level", f"n += {name}.rows[0]"),
+        ("lambda: 0", f"{name} = lambda level=level: level", f"n += {name}()"),
+    )
+    yield f"{name} = {first}"
+    f = yield from w.function(lines=[line], returns="n", is_plain=True)
+    option = w.executor_option(("processes", "auto"))
+    call = listed(w.mapping(f, f"range({w.pick(3, 40, 90)})"), option, w.maybe("chunksize=2"))
+    yield (
+        f"{runs} = []\nfor level in (1, 2):\n    {edit}\n    {runs}.append({call}))\n"
+        f"level = 3\n{edit}\nshow(lambda: [run.result() for run in {runs}])"
+    )
+
+
+def relay(w):
+    """One function makes every stage of a graph, and each stage draws its own executor."""
+    f, flow, run = (yield from w.function(is_plain=True)), w.name("flow"), w.name("run")
+    yield f"{flow} = af.Workflow('relay')"
+    handles, items = [w.name("t") for _ in range(3)], f"range({w.pick(2, 30)})"
+    for each in handles:
+        yield f"{each} = {flow}.map({listed(f.name, items, f'id={each!r}', w.executor_option())})"
+        items = each
+    handles.append(last := w.name("t"))
+    yield f"{last} = {flow}.add({listed(f.name, items, f'id={last!r}', w.executor_option())})"
+    yield f"{run} = cluster.submit({flow})"
+    yield from read(w, run, *handles)
+
+
+MOVING_SCENES = (assigned_after_submission, relay)
+"""The scenes that most programs on "auto" and "mixed" have, besides the others."""
 
 
 # --- workers that outlive a program -----------------------------------------------------------------------

@@ -65,6 +65,12 @@ THRESHOLDS = {
 }
 """The small values to try, by "module:name" under `agentflow`."""
 
+FREE_MOVES = [
+    f"execution.placement.choice:{name}"
+    for name in ("START_SECS", "JOB_SECS", "ITEM_SECS", "SINGLE_SECS", "WAITING_SHARE")
+]
+"""With all of these at 0, the real rule of `executor="auto"` sends brief calls to processes."""
+
 originals = {}
 """The real values of the thresholds that are shrunk at present."""
 
@@ -87,6 +93,7 @@ def _replace(threshold, value):
     if isinstance(owner, msgspec.Struct):
         msgspec.structs.force_setattr(owner, name, value)
         return old
+    setattr(owner, name, value)
     # A module that has imported the name has its own reference.
     for key, each in list(sys.modules.items()):
         if key.startswith("agentflow.") and vars(each).get(name) is old:

@@ -44,6 +44,7 @@ OPTIONS = [
     [f"rate_limit='8/{RATE_PERIOD_SECS * 1000:.0f}ms'"],
     ["locks=['db']"],
 ]
+EXECUTORS = ("threads", "processes", "auto")
 PLACEMENTS = ["group='special'", "resources={'licence': 1}", "requires={'disk': 'ssd'}"]
 
 
@@ -89,6 +90,8 @@ class Writer:
         self.outputs = []
         """Expressions for results of other runs, which any scene may pass."""
         self.shared_scenes = []
+        self.executor = self.pick("threads", "auto", *EXECUTORS) if on == "mixed" else on
+        """Where the calls without an `executor=` run."""
 
     def chance(self, probability):
         return self.rng.random() < probability
@@ -105,6 +108,20 @@ class Writer:
     @property
     def sees_environment(self):
         return self.on != "dask"
+
+    @property
+    def has_moves(self):
+        return self.on in ("auto", "mixed")
+
+    def own_executor(self, choices=EXECUTORS):
+        """Choose the `executor=` of a call, or None if the cluster's is among the choices and applies."""
+        if self.on != "mixed" or (self.executor in choices and self.chance(0.25)):
+            return None
+        return self.pick(*choices)
+
+    def executor_option(self, choices=EXECUTORS):
+        executor = self.own_executor(choices)
+        return f"executor={executor!r}" if executor else ""
 
     def value(self, number, without=()):
         kind = self.pick(*(each for each in self.kinds if each not in without))
@@ -171,6 +188,9 @@ class Writer:
             body.insert(0, "await asyncio.sleep(0.001)")
             if self.on != "dask":
                 options.append(self.maybe("concurrency=3"))
+        # The processes of the pool refuse `concurrency=`.
+        needs_loop = "concurrency=3" in options and self.executor != "processes"
+        options.append(self.executor_option(("threads", "auto") if needs_loop else EXECUTORS))
         text = textwrap.indent("\n".join([*body, *lines, f"return {returns or self.value('n')}"]), " " * 8)
         source = f"{keyword} {name}(x, y=None):\n    with called(HERE, {name!r}, x, y) as n:\n{text}"
         yield source

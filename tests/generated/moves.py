@@ -1,0 +1,58 @@
+"""Makes the calls of `executor="auto"` move between threads and processes, and records where they ran.
+
+The real rule would keep the brief calls of generated programs on threads. No rule may change an answer, so any can replace it.
+"""
+
+import collections
+import re
+
+import probes
+from comparing import require
+from thresholds import shrink
+
+from agentflow.execution.placement.choice import Choice
+from agentflow.execution.placement.pool import ProcessPool
+
+routes = collections.defaultdict(str)
+"""For each function of each run, "t" or "p" for every batch that ended on a thread or in a process. The gate's lock guards it."""
+
+
+def alternate(pattern, *, waits):
+    """Send the batches of each function to the places of a repeating pattern, such as "ttp", until the program ends.
+
+    With `waits`, no thread takes a batch while a process loads its function. Otherwise a short map may end before that.
+    """
+    steps = collections.Counter()
+    real_note_ended, real_most_threads = ProcessPool.note_ended, ProcessPool._most_threads
+
+    def next_place(costs):
+        return pattern[steps[costs] % len(pattern)]
+
+    def choose(costs, job, **_):
+        return Choice.PROCESSES if next_place(costs) == "p" else Choice.SHORT
+
+    def note_ended(pool, key, *args):
+        offer = pool._offers.get(key)
+        if offer and offer.places[0].executor == "auto":
+            where = "t" if key in pool._line.running else "p"
+            routes[offer.places[0]] += where
+            steps[offer.costs] += where == next_place(offer.costs)
+        real_note_ended(pool, key, *args)
+
+    def most_threads(pool, *args, moves):
+        return 0 if moves else real_most_threads(pool, *args, moves=moves)
+
+    routes.clear()
+    # With one core nothing moves, and with many each program would start as many processes.
+    shrink("executors.spawning:core_count", lambda: 2)
+    shrink("execution.placement.choice:choose", choose)
+    shrink("execution.placement.pool:ProcessPool.note_ended", note_ended)
+    if waits:
+        shrink("execution.placement.pool:ProcessPool._most_threads", most_threads)
+
+
+def require_round_trip():
+    """Require that some map has gone from threads to processes and back."""
+    found = [(place.name, route) for place, route in routes.items()]
+    has_returned = any(re.search("tp+t", route) for _, route in found)
+    require(probes.trial.is_oracle or has_returned, "no round trip", f"the batches ran in {found}")
