@@ -1,11 +1,12 @@
 """Compare jobs with the tools that they replace, with every default on both sides. Linux only.
 
-    python tests/benchmarks/bench_defaults.py [--only chains,rows] [--rounds 5] [--write | --against COMMIT]
+    python tests/benchmarks/bench_defaults.py [--only chains,rows] [--rounds 5] [--auto] [--write | --against COMMIT]
 
 It needs the `bench` extra. Each side has its own process, and runs a small job first. A time includes building the graph,
 and a ratio is the median over alternating rounds. Memory is the peak above the idle level during three runs in a row,
 summed over a side's processes. Every result is compared with the other side's.
 
+`--auto` compares `executor="auto"` with the default threads instead of the other tools.
 `--write` updates the table on the manual's page of figures. `--against` compares this checkout with an older commit
 instead, and fails if a job has become more than a fifth slower.
 """
@@ -30,6 +31,7 @@ from data_engines import Engine
 from figures_page import write_rows
 
 HEADER = "| Job | Compared with | Its time and memory | agentflow |"
+AUTO_HEADER = '| Job | Compared with | Its time and memory | `"auto"` |'
 
 
 class Case(NamedTuple):
@@ -104,6 +106,15 @@ def cases(folder: Path) -> Iterator[Case]:
     )
 
 
+def with_auto(case: Case) -> Case:
+    engines = (
+        ("Cluster(auto, cache)", "Cluster(cache)")
+        if "cache" in case.engines[0]
+        else ("Cluster(auto)", "Cluster()")
+    )
+    return case._replace(peer="threads", theirs=case.ours, engines=engines)
+
+
 def measure(case: Case, rounds: int) -> list[str]:
     """Run a case on both sides in turns, and return its row of the table."""
     with Engine(case.engines[0]) as own, Engine(case.engines[1]) as other:
@@ -133,16 +144,16 @@ def ratio_to_older(case: Case, source: Path, rounds: int) -> float:
 
 
 def main() -> None:
-    options = older_commit.parse_options(__doc__, rounds=5)
+    options = older_commit.parse_options(__doc__, rounds=5, flags=["--auto"])
     with tempfile.TemporaryDirectory() as folder, older_commit.comparison(options.against) as older:
         for case in older_commit.chosen(cases(Path(folder)), options.only):
             if older is not None:
                 older.report(case.words, ratio_to_older(case, older.source, options.rounds))
                 continue
-            row = measure(case, options.rounds)
+            row = measure(with_auto(case) if options.auto else case, options.rounds)
             print(" | ".join(row), flush=True)
             if options.write:
-                write_rows(HEADER, [row])
+                write_rows(AUTO_HEADER if options.auto else HEADER, [row])
 
 
 if __name__ == "__main__":

@@ -32,7 +32,7 @@ def compute(steps):
 
 def gil(start, advice):
     """Pure Python on threads: `executor="processes"`."""
-    return start(**options_in(advice)).map(compute, [1_000_000] * 100)
+    return start().map(compute, [1_000_000] * 100, **options_in(advice))
 
 
 def slots(start, advice):

@@ -1,4 +1,4 @@
-"""Compare jobs that people run in parallel with a loop, joblib and Dask, on threads and on processes.
+"""Compare jobs that people run in parallel with a loop, joblib and Dask, with their defaults and at their best.
 
     python tests/benchmarks/bench_ordinary.py [--only fits,tokens] [--rounds 3] [--write | --against COMMIT]
 
@@ -28,7 +28,7 @@ from bench_data import spin_rate
 from data_engines import Engine
 from figures_page import write_rows
 
-HEADER = "| Job | A loop | Threads: agentflow | joblib | Dask | Processes: agentflow | joblib | Dask |"
+HEADER = '| Job | A loop | `"auto"` | joblib: default | best | Dask: default | best | `"threads"` | `"processes"` |'
 
 
 class Job(NamedTuple):
@@ -99,6 +99,9 @@ class Calls(NamedTuple):
         options = {"scheduler": "threads", "num_workers": self.threads} if client is None else {}
         return self._finish(dask.bag.from_sequence(self.items).map(self.fn).compute(**options))
 
+    def on_dask_defaults(self, _: None) -> list[Any]:
+        return self._replace(threads=None).on_dask(None)
+
     def _finish(self, results: list[Any]) -> list[Any]:
         return [jobs.report(each, 0) for each in results] if self.is_rerun else results
 
@@ -142,16 +145,26 @@ def clusters_for(job: Job) -> tuple[str, str]:
 def beside_peers(job: Job, engine: Callable[[str], Engine], rounds: int) -> list[str]:
     """Return a job's row of the table."""
     plain, threads, processes = map(engine, ("none", *clusters_for(job)))
-    sides = [(plain, Calls.in_loop)]
-    sides += [(threads, Calls.on_cluster), (plain, Calls.on_joblib_threads), (plain, Calls.on_dask)]
-    sides += [
-        (processes, Calls.on_cluster),
-        (plain, Calls.on_joblib_processes),
-        (engine("Client()"), Calls.on_dask),
-    ]
-    times = measure(job, sides, rounds)
+    sides: dict[str, Side] = {
+        "loop": (plain, Calls.in_loop),
+        "auto": (engine("Cluster(auto, cache)" if job.is_rerun else "Cluster(auto)"), Calls.on_cluster),
+        "joblib": (plain, Calls.on_joblib_processes),
+        "joblib's threads": (plain, Calls.on_joblib_threads),
+        "threads": (threads, Calls.on_cluster),
+        "processes": (processes, Calls.on_cluster),
+        "Dask": (plain, Calls.on_dask_defaults),
+        "Dask's client": (engine("Client()"), Calls.on_dask),
+    }
+    if job.threads:
+        sides["Dask with more threads"] = plain, Calls.on_dask
+    times = measure(job, list(sides.values()), rounds)
+    ratios = {name: ratio(times, at) for at, name in enumerate(sides)}
+    cells = [ratios["auto"]]
+    for tool in ("joblib", "Dask"):
+        cells += [ratios[tool], min(each for name, each in ratios.items() if name.startswith(tool))]
+    cells += [ratios["threads"], ratios["processes"]]
     loop_secs = statistics.median(each[0] for each in times)
-    return [job.words, f"{loop_secs:.1f} s", *(f"{ratio(times, side):.2f}" for side in range(1, len(sides)))]
+    return [job.words, f"{loop_secs:.1f} s", *(f"{each:.2f}" for each in cells)]
 
 
 def main() -> None:

@@ -185,6 +185,10 @@ ENGINES: dict[str, Callable[[], contextlib.AbstractContextManager[Prepare]]] = {
     "Cluster(processes, cache)": lambda: as_typed(
         "agentflow", "Cluster", executor="processes", cache=Path(tempfile.gettempdir(), "cache")
     ),
+    "Cluster(auto)": lambda: as_typed("agentflow", "Cluster", executor="auto"),
+    "Cluster(auto, cache)": lambda: as_typed(
+        "agentflow", "Cluster", executor="auto", cache=Path(tempfile.gettempdir(), "cache")
+    ),
     "Client()": lambda: as_typed("distributed", "Client"),
     "ThreadPoolExecutor()": lambda: as_typed("concurrent.futures", "ThreadPoolExecutor"),
     "none": lambda: as_typed("contextlib", "nullcontext"),

@@ -17,13 +17,15 @@ SLOWER = 1.2
 """A smaller ratio is within the noise of a shared machine."""
 
 
-def parse_options(description: str, *, rounds: int) -> argparse.Namespace:
+def parse_options(description: str, *, rounds: int, flags: Iterable[str] = ()) -> argparse.Namespace:
     """Read the command line of such a benchmark."""
     parser = argparse.ArgumentParser(
         description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--only", default="", help="comma-separated keys of the jobs to run")
     parser.add_argument("--rounds", type=int, default=rounds)
+    for flag in flags:
+        parser.add_argument(flag, action="store_true")
     either = parser.add_mutually_exclusive_group()
     either.add_argument("--write", action="store_true")
     either.add_argument("--against", metavar="COMMIT")
