@@ -126,8 +126,9 @@ class Line:
         overdue = self._count_overdue(now, most)
         while self.waiting:
             able = list(self.waiting.values()) if len(started) < overdue else self._able(now, most)
-            counts = self._counts()
-            able = [each for each in able if counts[each.profile] < each.most_threads]
+            if any(each.most_threads <= len(self.running) for each in able):
+                counts = self._counts()
+                able = [each for each in able if counts[each.profile] < each.most_threads]
             if not able:
                 break
             key = take_turn(able).order.attempt
