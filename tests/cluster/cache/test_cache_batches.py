@@ -33,7 +33,7 @@ def test_items_are_written_in_batches_before_they_are_reported(book, cluster, mo
         writes.append(len(records))
         add(packs, records)
 
-    def count_reports(runner, ends):
+    def count_reports(runner, ends, *rest):
         reported.update(
             attempt
             for each in ends
@@ -41,7 +41,7 @@ def test_items_are_written_in_batches_before_they_are_reported(book, cluster, mo
             if getattr(each, "has_value", True)
         )
         unwritten.append(len(reported) - len(CacheFolder(str(book.cache)).results()))
-        report(runner, ends)
+        report(runner, ends, *rest)
 
     add, report, writes, reported, unwritten = PackSet.add, WorkerRunner._report, [], set(), []
     monkeypatch.setattr(PackSet, "add", count_writes)
