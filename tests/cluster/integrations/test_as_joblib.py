@@ -221,7 +221,7 @@ def test_a_shared_array_is_not_pickled_for_each_call(processes):
     shared = CountsPickles(np.ones(200_000))
     with processes.as_joblib():
         assert Parallel()(delayed(np.take)(shared, x) for x in range(50)) == [1.0] * 50
-    assert CountsPickles.count <= 4  # three of them only measure its size
+    assert CountsPickles.count <= 5  # one searches it for code, and three only measure its size
 
 
 @pytest.mark.parametrize("batch_size", [1, 2])
