@@ -10,7 +10,6 @@ or moved.
 
 from __future__ import annotations
 
-import builtins
 import functools
 import hashlib
 import io
@@ -176,8 +175,6 @@ def _pickler() -> Any:
         def reducer_override(self, obj: Any) -> Any:
             if module := module_of_generator(obj):
                 return global_generator, (module,)
-            if is_ipythons_open(obj):  # a copy would hide the built-in from the hooks that observe files
-                return getattr, (builtins, "open")
             if weights := reduce_weights(obj):
                 return weights
             if issubclass(type(obj), BaseException) and (reduce_exception := _exception_reducer.get()):
@@ -199,6 +196,9 @@ def _pickler() -> Any:
                     sent.update(_other_globals(obj, sent))
                     for failed in [name for name in sent if type(sent[name]) is LAZY_IMPORT]:
                         del sent[failed]
+                    # The built-in is looked up at each call, whereas a copy would miss the hooks that observe files.
+                    if is_ipythons_open(sent.get("open")):
+                        del sent["open"]
             return reduced
 
     return functools.reduce(_with, _reducers, Pickler)

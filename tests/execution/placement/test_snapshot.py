@@ -158,18 +158,20 @@ def test_blobs_that_differ_in_any_byte_are_told_apart(has_disk):
 
 
 @pytest.mark.parametrize("executor", ["processes", "auto"])
-def test_reuse_sees_the_first_file_that_a_copy_of_a_cells_function_opens(
-    notebook, threads, tmp_path, executor
+@pytest.mark.parametrize("has_cache", [False, True])
+def test_the_first_file_that_a_copy_of_a_cells_function_opens_is_observed(
+    notebook, tmp_path, executor, has_cache
 ):
     from IPython.core.interactiveshell import _modified_open
 
     notebook.open = _modified_open
     notebook.run("def read(n):\n with open(f'{FLAG}{n}') as file: return file.read()")
     run = None
-    for text in ("1", "200"):
-        (tmp_path / "moved0").write_text(text)
-        run = threads.map(notebook.read, [0], executor=executor, reuse=run)
-        assert run.result(timeout=SOON) == [text]
+    with af.Cluster(masters=1, cache=tmp_path / "cache" if has_cache else None) as cluster:
+        for text in ("1", "200"):
+            (tmp_path / "moved0").write_text(text)
+            run = cluster.map(notebook.read, [0], executor=executor, reuse=None if has_cache else run)
+            assert run.result(timeout=SOON) == [text]
 
 
 def test_tasks_with_other_timeouts_share_one_snapshot(notebook, threads):
