@@ -142,6 +142,11 @@ def clusters_for(job: Job) -> tuple[str, str]:
     )
 
 
+def start_processes(cluster: Any) -> None:
+    """Start the processes of "auto", which a few items would not do. Then a row does not depend on the jobs before it."""
+    cluster.map(jobs.final_price, range(16), executor="processes").wait(progress=False)
+
+
 def beside_peers(job: Job, engine: Callable[[str], Engine], rounds: int) -> list[str]:
     """Return a job's row of the table."""
     plain, threads, processes = map(engine, ("none", *clusters_for(job)))
@@ -157,6 +162,7 @@ def beside_peers(job: Job, engine: Callable[[str], Engine], rounds: int) -> list
     }
     if job.threads:
         sides["Dask with more threads"] = plain, Calls.on_dask
+    sides["auto"][0].time(start_processes)
     times = measure(job, list(sides.values()), rounds)
     ratios = {name: ratio(times, at) for at, name in enumerate(sides)}
     cells = [ratios["auto"]]
