@@ -134,7 +134,8 @@ class Placer:
         calls: Any = (
             table.calls if len(place.positions) == len(table.calls) else table.calls_at([*place.positions])
         )
-        contents, is_auto = Contents(is_strict=place.asked == "auto"), place.asked == "auto"
+        is_auto = place.asked == "auto"
+        contents = Contents(is_strict=is_auto)
         place.snapshot = None
         try:
             contents.add_calls(calls)

@@ -16,13 +16,7 @@ from typing import Final
 from agentflow.core.control.commands import CompletedRange, Ended, Settlement
 from agentflow.errors import Closed
 from agentflow.execution.admission.line import Line, Profile, Ticket, take_turn
-from agentflow.execution.placement.choice import (
-    LARGE_BYTES,
-    RECENT_SECS,
-    Choice,
-    Costs,
-    choose,
-)
+from agentflow.execution.placement.choice import LARGE_BYTES, RECENT_SECS, Choice, Costs, choose
 from agentflow.execution.placement.loading import loading_call, why_not_loaded
 from agentflow.execution.placement.places import Place
 from agentflow.executors import ProcessRunner
@@ -212,7 +206,7 @@ class ProcessPool:
         return len(self._processes) < self._cores
 
     def _may_load(self, batches: int) -> bool:
-        """Return whether another process may start importing. One core stays with the calls, so they never lose to a loop."""
+        """Return whether another process may start importing. One core is left for the calls on threads."""
         loading = sum(each.key is not None and each.key < 0 for each in self._processes)
         return loading < min(self._cores - 1, batches)
 
