@@ -56,6 +56,7 @@ TOLD = {
         "dough and rise first: 125",
         "strict: +0 of 20",
         "with ageing: +20 of 20 newsletters delivered after 75 to",
+        r"the first alarm waited \d s\nnewsletters started after \[7\d, 16\d\] seconds",
         "pizza delivered · .* attempt 4",
         "the root of it: bake",
         "> · generated",

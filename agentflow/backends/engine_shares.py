@@ -13,7 +13,6 @@ from typing import Final
 
 from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.control.commands import EngineOffer
-from agentflow.core.control.placement import Demand
 from agentflow.core.control.plane import Plane
 from agentflow.executors.adapter import Capacity, has_resources
 from agentflow.ids import NodeId
@@ -57,7 +56,9 @@ class Backlog:
         """Return the depth after a poll. `workers` are those that use the engine."""
         own = [state for name, state in plane.workers.items() if state.alive and name in workers]
         others = [state for name, state in plane.workers.items() if state.alive and name not in workers]
-        waiting = [each for each in plane.admitted(_queued(plane)) if any(one.meets(each) for one in own)]
+        waiting = [
+            each for each in plane.admitted(plane.queue.demands()) if any(one.meets(each) for one in own)
+        ]
         entered = [lane.tasks[0].at for each in waiting for lane in plane.queue.lanes_of(each)]
         has_waited = min(entered, default=math.inf) <= self._polled_at[0]
         self._polled_at.append(plane.at)
@@ -81,7 +82,7 @@ def with_wanted_resources(capacity: Capacity, plane: Plane, workers: Mapping[Nod
         *(state.total for name, state in plane.workers.items() if state.alive and name not in workers),
     )
     wanted: dict[str, float] = {}
-    for demand in _queued(plane):
+    for demand in plane.queue.demands():
         for name, amount in demand[1]:
             if name not in declared:
                 wanted[name] = max(amount, wanted.get(name, 0.0))
@@ -102,8 +103,3 @@ def trouble_of(plane: Plane, worker: NodeId, spec: WorkerSpec, capacity: Capacit
         if asked and not any(has_resources(node, asked) for node in capacity.nodes):
             return f"no worker with resources={asked}, so a task waits until one arrives"
     return ""
-
-
-def _queued(plane: Plane) -> list[Demand]:
-    # Not `ReadyQueue.demands`, which prunes the queue: only a command from the log may change the plane.
-    return list({demand: None for demand, _ in plane.queue.demand_lanes()})

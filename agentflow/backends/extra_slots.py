@@ -65,7 +65,7 @@ class ExtraSlots:
         plane = self._plane()
         running = plane.caps.counts - Counter(function for function, _ in plane.caps.given_up.values())
         self._caps = {demand: cap for demand, cap in self._caps.items() if cap.function in running}
-        for demand, _ in plane.queue.demand_lanes():
+        for demand in plane.queue.shapes():
             *_, share, cap = demand
             if cap is not None and share is None:
                 self._caps[demand] = cap

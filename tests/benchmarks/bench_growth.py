@@ -11,6 +11,7 @@ memory, and acknowledge once a majority has them. A killed master's disk survive
 * kill: the leader is killed when half of the tasks are done. Reports the completions per time slice
   around that moment, and the time until the next task is assigned by the new leader (with three masters)
   or by the same master, which is restarted at once.
+* locks: the CPU time of `--submit` / 10 simulated tasks with a lock key each, and with two, beside that with 16 keys in all.
 * montage: the largest recorded trace, with all durations zero, if its file exists (`--trace`).
 * ways: the CPU time per item of every public way to submit and to read (`growth_ways.py`), on a default cluster, at one
   size and at `--factor` times that size. The exit status is 1 if an item of any way costs more than twice as much at the
@@ -100,6 +101,24 @@ def montage(masters: int, trace: str) -> dict[str, float]:
     return run_through(af.Workflow.from_wfformat(trace, scale=0), masters)
 
 
+LOCKS = {
+    "16 keys": lambda at: [f"key-{at % 16}"],
+    "a key each": lambda at: [f"file-{at}"],
+    "a key each and one of 16": lambda at: [f"file-{at}", f"key-{at % 16}"],
+    "two of 100 keys": lambda at: [f"key-{key}" for key in random.Random(at).sample(range(100), 2)],
+}
+
+
+def locks(keys: str, size: int) -> dict[str, float]:
+    """The CPU time of a simulated run whose tasks take locks."""
+    flow = af.Workflow("files")
+    for at in range(size):
+        flow.add(noop, id=f"t{at}", locks=LOCKS[keys](at), duration=1)
+    sim, began = af.Simulation(masters=1, workers=WORKERS), time.process_time()
+    assert sim.submit(flow).wait(10 * size).ok
+    return {"cpu_s": time.process_time() - began}
+
+
 def submit(masters: int, size: int) -> dict[str, float]:
     """The rate of a submission alone, and the memory of what waits."""
     with af.Cluster(masters=masters, workers=0) as cluster:
@@ -167,6 +186,7 @@ def way(name: str, factor: int, repeats: int) -> dict[str, float]:
 PARTS: dict[str, Callable[..., dict[str, Any]]] = {
     "growth": growth,
     "submit": submit,
+    "locks": locks,
     "kill": kill,
     "montage": montage,
     "ways": way,
@@ -266,6 +286,16 @@ def show_submit(size: int, repeats: int) -> None:
         )
 
 
+def show_locks(size: int, repeats: int) -> None:
+    """CPU time by the choice of lock keys."""
+    print(f"\nCPU time of {size:,} simulated tasks with locks; least of {repeats}")
+    for keys in LOCKS:
+        print(
+            f"  {keys:<26} {min(child('locks', keys, size)['cpu_s'] for _ in range(repeats)):6.1f} s",
+            flush=True,
+        )
+
+
 def show_kill(size: int, repeats: int, slice_ms: float) -> None:
     """The dead time, and ends a slice of time around it."""
     print(f"\nthe leader dies in the middle of {size:,} tasks; medians of {repeats}")
@@ -356,6 +386,8 @@ def main() -> None:
         show_growth(options.sizes, options.repeats, options.plot)
     if options.only in (None, "submit"):
         show_submit(options.submit, options.repeats)
+    if options.only in (None, "locks"):
+        show_locks(options.submit // 10, options.repeats)
     if options.only in (None, "kill"):
         show_kill(options.kill, options.repeats, options.slice_ms)
     if options.only in (None, "montage"):

@@ -18,7 +18,7 @@ The path of a task:
 
 1. `Plane._submit` creates the run's columns with `runs.start_run`. `Tables.make_all_ready` puts the tasks without
    dependencies into the `ReadyQueue` of `placement`; the others are PENDING.
-2. After each log entry, `Plane._place` assigns ready tasks to free workers. Each becomes RUNNING with a
+2. After each log entry, `assigning.assign_tasks` assigns ready tasks to free workers. Each becomes RUNNING with a
    `Live` attempt, and the leader collects its `Start` with `Plane.take_effects`. If the task is short,
    `batching.BatchPlan` chooses other tasks to follow it in the same slot.
 3. The worker's `Report` reaches `Plane._report` through the log. `Tables.complete_all` handles ordinary
@@ -31,7 +31,7 @@ The path of a task:
 The package `limits` holds back tasks for locks, `max_running=` and `rate_limit=`.
 
 Other modules: `rules` (the scheduler's constants), `ranges` (the records of a map's items as columns),
-`attempts` (the running ones), `priorities` (changing them during a run),
+`attempts` (the running ones), `priorities` (changing them during a run), `turns` (which one is served), `lock_index`,
 `graph` (dependents and ranks), `added_tasks` (tasks added during a run), `retry` (rerunning settled tasks), `lineage` (what
 must rerun with them), `retention` (releasing values), `ticks` (scheduled runs), `identity` (telling histories apart),
 `snapshot` (serialization) and `prefetch` (only for replaying logs of disk format 1).

@@ -104,6 +104,7 @@ def _decline(tables: Tables, completion: Completion) -> None:
     run.tries[task] -= 1
     run.move(task, StateCode.READY)
     tables.queue.put_back(run, task, tables.entered_at(run, task), live.order)
+    tables.turns.refund(completion.attempt)
     reason = "" if completion.error is None else completion.error.message
     if locks := run.option(task).locks:
         tables.gate.delay(locks, tables.at, run.rules.ask_again_secs, reason)

@@ -10,7 +10,9 @@ Invariant: a recall changes no replicated state and stops no call, so it may be 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
+from agentflow.core.control.assigning import has_free_locks
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.placement import Demand, Lane
 from agentflow.core.control.plane import Plane
@@ -67,16 +69,15 @@ class Recalls:
         self._lowest = min(
             (each.run.priority(each.task) for each in works.values()), default=len(queue.depth)
         )
+        heads = queue.heads(queue.shapes(), partial(has_free_locks, plane.tables), plane.gate.wanted)
         lanes = [
-            (demand, lane)
-            for demand, lane in queue.demand_lanes()
-            if lane.priority > self._lowest or demand[0] in groups
+            (demand, lane) for _, demand, lane in heads if lane.priority > self._lowest or demand[0] in groups
         ]
         admitted = set(plane.admitted([demand for demand, _ in lanes]))
         found: dict[NodeId, list[AttemptId]] = {}
         for key, live in works.items():
             if any(
-                _goes_first(plane, demand, lane, live)
+                _goes_first(plane, demand, lane, key, live)
                 and _may_gain(demand, lane, live, is_admitted=demand in admitted)
                 for demand, lane in lanes
             ):
@@ -87,7 +88,7 @@ class Recalls:
 def _contested_groups(plane: Plane) -> set[str | None]:
     """Return the groups with queued tasks whose workers may hold tasks without a group."""
     groups = {each.group for each in plane.workers.values() if each.prefers_group and not each.is_dedicated}
-    return {demand[0] for demand, _ in plane.queue.demand_lanes()} & groups if groups else set()
+    return {shape[0] for shape in plane.queue.shapes()} & groups if groups else set()
 
 
 def _works(plane: Plane) -> Iterator[tuple[AttemptId, Live]]:
@@ -100,12 +101,17 @@ def _works(plane: Plane) -> Iterator[tuple[AttemptId, Live]]:
             yield live.batch or attempt, live
 
 
-def _goes_first(plane: Plane, demand: Demand, lane: Lane, live: Live) -> bool:
-    """Return whether the head of a lane precedes an assigned task: by its group, or by its priority after ageing."""
+def _goes_first(plane: Plane, demand: Demand, lane: Lane, attempt: AttemptId, live: Live) -> bool:
+    """Return whether the head of a lane precedes an assigned task: by its group, or by its priority."""
     run, task = live.run, live.task
     is_preferred = live.worker.prefers(demand[0])
     if is_preferred != live.worker.prefers(run.option(task).group):
         return is_preferred
+    if run.rules.turn_secs:
+        # A priority whose turns were recalled would starve.
+        return lane.priority > run.priority(task) and not plane.tables.turns.has_passed(
+            attempt, lane.priority
+        )
     lead = lane.base_score - entry_score(run.priority(task), run.failures.get(task, 0))
     younger_secs = lane.tasks[0].at - plane.tables.entered_at(run, task)
     return lane.priority > run.priority(task) and lead > AGEING_PER_SECOND * younger_secs

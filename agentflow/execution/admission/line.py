@@ -69,7 +69,11 @@ class Line:
         self.waiting: dict[AttemptId, Ticket] = {}
         self.is_gil_bound = False
         self._cores = cores
-        self._moved = self._gil_bound_since = self._alone_until = 0.0
+        self._begun: dict[AttemptId, int] = {}
+        """The priorities of the batches that have left the line, for a thread or for a process, and have not ended."""
+        self._served: dict[int, float] = {}
+        """When a batch of each priority last started or ended."""
+        self._now = self._moved = self._gil_bound_since = self._alone_until = 0.0
 
     def tickets(self) -> list[Ticket]:
         """Return the running and the waiting batches."""
@@ -116,12 +120,16 @@ class Line:
 
     def remove(self, key: AttemptId, now: float) -> None:
         """Remove a batch, whether it is running, waiting or unknown."""
+        self._now = now
         self.waiting.pop(key, None)
+        if key in self._begun:
+            self._served[self._begun.pop(key)] = now
         if self.running.pop(key, None) is not None:
             self._moved = now
 
     def advance(self, now: float, most: float) -> list[AttemptId]:
         """Start the batches that may start, and return them. `most` is the number that fit into memory."""
+        self._now = now
         started: list[AttemptId] = []
         overdue = self._count_overdue(now, most)
         while self.waiting:
@@ -131,10 +139,32 @@ class Line:
                 able = [each for each in able if counts[each.profile] < each.most_threads]
             if not able:
                 break
-            key = take_turn(able).order.attempt
-            self.running[key], self._moved = self.waiting.pop(key), now
+            key = self.take_turn(able).order.attempt
+            self.running[key], self._moved = self.begin(key), now
             started.append(key)
         return started
+
+    def take_turn(self, tickets: list[Ticket]) -> Ticket:
+        """Choose the run whose turn it is, and its first batch in depth-first order, which frees the most memory."""
+        oldest = min(tickets, key=self._position)
+        run, priority = oldest.order.run, oldest.order.priority
+        alike = [each for each in tickets if each.order.run == run and each.order.priority == priority]
+        first = min(alike, key=lambda each: (each.order.place, each.order.task))
+        # The run has used its oldest position. If it kept it, other runs would never get a turn.
+        oldest.arrived = first.arrived
+        return first
+
+    def begin(self, key: AttemptId) -> Ticket:
+        """Remove a waiting batch that starts, and return it."""
+        ticket = self.waiting.pop(key)
+        self._begun[key] = ticket.order.priority
+        self._served[ticket.order.priority] = self._now
+        return ticket
+
+    def _position(self, ticket: Ticket) -> tuple[float, float]:
+        # As in the masters' queue, a batch ages from when its priority was last served.
+        since = max(ticket.arrived, self._served.get(ticket.order.priority, -math.inf))
+        return since - PRIORITY_SECS * ticket.order.priority, ticket.arrived
 
     def _counts(self) -> Counter[Profile]:
         return Counter(ticket.profile for ticket in self.running.values())
@@ -179,14 +209,3 @@ class Line:
             return counts[profile] < growth * int(profile.sleepers)
 
         return list(filter(may_pass, self.waiting.values()))
-
-
-def take_turn(tickets: list[Ticket]) -> Ticket:
-    """Choose the run whose turn it is, and its first batch in depth-first order, which frees the most memory."""
-    oldest = min(tickets, key=lambda each: each.arrived - PRIORITY_SECS * each.order.priority)
-    run, priority = oldest.order.run, oldest.order.priority
-    alike = [each for each in tickets if each.order.run == run and each.order.priority == priority]
-    first = min(alike, key=lambda each: (each.order.place, each.order.task))
-    # The run has used its oldest position. If it kept it, other runs would never get a turn.
-    oldest.arrived = first.arrived
-    return first

@@ -15,7 +15,7 @@ from typing import Final
 
 from agentflow.core.control.commands import CompletedRange, Ended, Settlement
 from agentflow.errors import Closed
-from agentflow.execution.admission.line import Line, Profile, Ticket, take_turn
+from agentflow.execution.admission.line import Line, Profile, Ticket
 from agentflow.execution.placement.choice import LARGE_BYTES, RECENT_SECS, Choice, Costs, choose
 from agentflow.execution.placement.loading import loading_call, why_not_loaded
 from agentflow.execution.placement.places import Place
@@ -183,7 +183,7 @@ class ProcessPool:
     def _assign(self, wanted: dict[Ticket, Offer]) -> Iterator[Callable[[], None]]:
         left = dict(wanted)
         while left and ((free := [each for each in self._processes if each.key is None]) or self._may_grow()):
-            offer = left.pop(ticket := take_turn(list(left)))
+            offer = left.pop(ticket := self._line.take_turn(list(left)))
             process = max(
                 free, key=lambda each: (each.is_ready_for(offer), offer.costs in each.loaded), default=None
             )
@@ -196,7 +196,7 @@ class ProcessPool:
             process.costs, process.worker = offer.costs, offer.worker
             if process.is_ready_for(offer):
                 process.key = ticket.order.attempt
-                del self._line.waiting[process.key]
+                self._line.begin(process.key)
                 yield functools.partial(offer.move, process.runner)
             else:
                 process.key = -1 - self._processes.index(process)

@@ -7,12 +7,13 @@ from typing import Any, Final
 from agentflow._util.text import plural
 from agentflow.backends.waiting import Account, Cause, Reason
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
-from agentflow.core.control.placement import Waiting, WorkerState, demand_of
+from agentflow.core.control.limits.reserved_locks import reserved_for
+from agentflow.core.control.placement import Head, Waiting, WorkerState, demand_of
 from agentflow.core.control.runs import RunState
-from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.observe.explaining.findings import Finding, some
 from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
+from agentflow.observe.explaining.tasks_ahead import queued_task, tasks_ahead
 
 __all__ = ["capped", "held_back", "lock_held", "rate_limited", "why_ready"]
 
@@ -33,6 +34,8 @@ def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bo
     facts: dict[str, Any] = {"task": name, "waited_s": waited_s}
     if cause.reason is Reason.LOCK and not plane.gate.is_open(options.locks, plane.at):
         return lock_held(snapshot, run, task, waits)
+    if options.locks and (waiter := reserved_for(plane.tables, queued_task(plane, run, task))):
+        return _lock_reserved(waiter, options.locks, waits, facts)
     if cause.reason is Reason.MAX_RUNNING and options.cap and not plane.caps.is_open(options.cap):
         return capped(snapshot, options.cap, waits, facts)
     if cause.reason is Reason.RATE_LIMIT and options.rate and not plane.rates.is_open(options.rate):
@@ -69,10 +72,12 @@ def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bo
             {**facts, "workers": names},
         )
     able = [each for each in fitting if not each.draining]
-    found = _occupied(snapshot, run, task, waited, facts, able, placed)
+    ahead = tasks_ahead(snapshot, queued_task(plane, run, task), able) if placed else None
+    found = _occupied(snapshot, run, task, waited, facts, able, ahead.counts.total() if ahead else None)
+    text = found.said
     if why := held_back(account, cause):  # the slots are taken but idle, so more of them would not help
-        return Finding(found.cause, f"{waited}: {why}.", found.facts)
-    return found
+        text = f"{waited}: {why}."
+    return Finding(found.cause, text + (ahead.sentences(plane) if ahead else ""), found.facts)
 
 
 def held_back(account: Account, cause: Cause) -> str:
@@ -150,6 +155,17 @@ def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -
         return Finding("lock_asked", f"{waits}: its worker is acquiring it.", facts)
     text = f"{waits}: {held.reason}, for {max(0.0, snapshot.now - held.since):.1f} s now.{until}"
     return Finding("lock", text, {**facts, "reason": held.reason})
+
+
+def _lock_reserved(waiter: Head, locks: tuple[str, ...], waits: str, facts: dict[str, Any]) -> Finding:
+    run, wanted = waiter.waiting.run, waiter.demand[3]
+    other, key = run.ids[waiter.waiting.task], next(each for each in locks if each in wanted)
+    return Finding(
+        "reserved",
+        f"{waits} for the lock {key!r}. It is kept free for {other!r} of {run.id}, which goes first and needs "
+        f"{some(wanted)} together.",
+        {**facts, "locks": locks, "reserved_for": other},
+    )
 
 
 _PLAIN = TaskOptions()
@@ -244,16 +260,14 @@ def _occupied(
     waited: str,
     facts: dict[str, Any],
     able: list[WorkerState],
-    placed: bool,
+    ahead: int | None,
 ) -> Finding:
     """Explain why none of the suitable workers can start the task now."""
     demand = demand_of(run.option(task), run.level)
     facts |= {"workers": tuple(worker.id for worker in able)}
     place = ""
-    if placed:
-        account = snapshot.account()
-        ahead = _ahead(snapshot, run, task) + sum(count for _, _, count in account.assigned())
-        facts |= {"place": ahead + 1, "queue": sum(account.depth())}
+    if ahead is not None:
+        facts |= {"place": ahead + 1, "queue": sum(snapshot.account().depth())}
         tasks = "no task is" if not ahead else "1 task is" if ahead == 1 else f"{ahead} tasks are"
         place = f"; {tasks} ahead of it (position {ahead + 1} of {facts['queue']} in the queue)"
     with_slot = [worker for worker in able if worker.busy < worker.slots and worker.admits(demand[4])]
@@ -283,10 +297,9 @@ def _occupied(
             if len(able) == 1
             else f"all {slots} slots of the {len(able)} workers that could run it are busy"
         )
-        first = " Tasks with a higher priority= go first." if facts.get("place", 1) > 1 else ""
         return Finding(
             "full",
-            f"{waited}: {busy}{waits}{place}. {_add_worker_call(snapshot)} adds slots.{first}",
+            f"{waited}: {busy}{waits}{place}. {_add_worker_call(snapshot)} adds slots.",
             {**facts, "slots": slots},
         )
     if not any(worker.has_room(demand) for worker in with_slot):
@@ -299,16 +312,6 @@ def _occupied(
             {**facts, "reserved_for": larger},
         )
     return Finding("next", f"{waited}: one is free, and the task is about to start there{place}.", facts)
-
-
-def _ahead(snapshot: ClusterSnapshot, run: RunState, task: int) -> int:
-    """Count the unassigned tasks that are ahead of this one."""
-    ranks = {}
-    for entry, priority, retries in snapshot.plane.queue.waiting():
-        score = entry_score(priority, retries) - AGEING_PER_SECOND * entry.at
-        ranks[entry.run.id, entry.task] = (-score, -entry.rank, entry.order)
-    mine = ranks.get((run.id, task))
-    return 0 if mine is None else sum(rank < mine for rank in ranks.values())
 
 
 def _in_use(

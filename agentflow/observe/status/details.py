@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import datetime
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -12,6 +12,7 @@ from agentflow._util.text import short_repr
 from agentflow.backends.backend import BackendView
 from agentflow.backends.waiting import Account
 from agentflow.core.agents.messages import AgentMessage
+from agentflow.core.control.placement import position_of
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.core.scheduling import WorkerRegistry
 from agentflow.core.scheduling.queue import TaskQueue, waiting_times
@@ -77,15 +78,20 @@ class LeaseStatus(msgspec.Struct, frozen=True):
 def waiting_in_cluster(cluster: Source) -> QueueStatus:
     """Read the tasks that wait in the cluster's queue."""
 
-    def look() -> list[tuple[int, int, float]]:
+    def look() -> tuple[tuple[int, float, float], ...]:
         now, plane = cluster.now, cluster.plane()
         found = []
         for run, task, count in Account(plane, cluster.telemetry().unstarted()).ready():
             waited = now - plane.tables.entered_at(run, task)
             found += [(run.priority(task), run.failures.get(task, 0), waited)] * count
-        return found
+        heads = plane.queue.heads(plane.queue.shapes())
+        turns, ages = plane.tables.turns.as_of(plane.live, now), dict[int, float]()
+        highest = max((each.lane.priority for each in heads), default=0)
+        for head in sorted(heads, key=position_of):
+            ages.setdefault(head.lane.priority, now - turns.ages_from(head, highest))
+        return _scored(found, ages)
 
-    return QueueStatus(getattr(cluster, "name", None) or type(cluster).__name__, _scored(cluster.read(look)))
+    return QueueStatus(getattr(cluster, "name", None) or type(cluster).__name__, cluster.read(look))
 
 
 def waiting_in_queue(queue: TaskQueue) -> QueueStatus:
@@ -93,19 +99,23 @@ def waiting_in_queue(queue: TaskQueue) -> QueueStatus:
     stats = queue.stats()  # first, because it moves delayed tasks that are due into the queue
     return QueueStatus(
         "queue",
-        _scored(waiting_times(queue)),
+        _scored(waiting_times(queue), {}),
         tuple(task.id for task in queue.tasks()[:10]),
         stats.delayed,
         stats.dead_letters,
     )
 
 
-def _scored(entries: Iterable[tuple[int, int, float]]) -> tuple[tuple[int, float, float], ...]:
-    """Add the score that determines each task's position in the queue."""
+def _scored(
+    entries: Iterable[tuple[int, int, float]], ages: Mapping[int, float]
+) -> tuple[tuple[int, float, float], ...]:
+    """Add each task's score. `ages` has the most seconds that count for a priority, because it has been served."""
     found = []
     for priority, retries, seconds in entries:
         waited = max(0.0, seconds)
-        score = entry_score(priority, retries) + AGEING_PER_SECOND * waited
+        score = entry_score(priority, retries) + AGEING_PER_SECOND * min(
+            waited, max(0.0, ages.get(priority, waited))
+        )
         found.append((priority, score, waited))
     return tuple(found)
 

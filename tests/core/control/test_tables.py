@@ -1,6 +1,5 @@
 """Batches in the tables: what is done to many tasks at once is what would be done to one after the other."""
 
-import heapq
 import random
 
 import msgspec
@@ -38,7 +37,7 @@ class OneByOneTables(Tables):
 
 
 class OneByOne(Plane):
-    """The same law without loops over many: each completion, each entry and each placing alone."""
+    """The same law without loops over many: each completion and each entry alone."""
 
     def _report(self, report):
         worker = self.workers[report.worker]
@@ -48,17 +47,6 @@ class OneByOne(Plane):
                 self.tables.refused_completions += 1
             else:
                 finish_attempt(self.tables, completion)
-
-    def _place_uniform(self, demand, workers):
-        heap = [(each.load, len(each.running), each.id, each) for each in workers if each.meets(demand)]
-        heapq.heapify(heap)
-        while heap and (best := self.queue.best((demand,))) is not None:
-            waiting, _, lane = best
-            worker = heapq.heappop(heap)[3]
-            self.queue.serve(waiting, lane)
-            self.tables.assign(waiting, worker)
-            if len(worker.running) < worker.limit:
-                heapq.heappush(heap, (worker.load, len(worker.running), worker.id, worker))
 
 
 plain = st.builds(

@@ -172,3 +172,15 @@ def test_runs_take_turns_in_order_of_arrival_and_each_goes_depth_first(seed):
     for run in "ab":
         served = [places[key] for key in order if runs[key] == run]
         assert served == sorted(served)
+
+
+def test_old_batches_do_not_go_before_urgent_ones_but_get_turns():
+    profile = Profile()
+    line = waiting_line(*batches(profile, 10, priority=1))
+    [key], served = line.advance(0, 1), []
+    line.waiting |= {each.order.attempt: each for each in batches(profile, 10, now=500.0, priority=4)}
+    for now in range(500, 640, 20):
+        line.remove(key, now)
+        [key] = line.advance(now, 1)
+        served.append(line.running[key].order.priority)
+    assert served == [4, 4, 4, 4, 1, 4, 4]

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from agentflow.backends.backend import BackendView
 from agentflow.core.control.runs import RunState, StateCode
-from agentflow.core.policy import AGEING_PER_SECOND, BASE_SCORE
 from agentflow.core.scheduling.tasks import TaskPriority
 from agentflow.execution.placement.places import Places
 from agentflow.executors.spawning import core_count, has_gil
@@ -85,9 +84,7 @@ def _machine(backend: BackendView, workers: Sequence[NodeId]) -> Setting:
 def _queued_until(other: RunState, run: RunState) -> float:
     """Return when the last task of another run started, or 0 if no priority would put `run` before it."""
     theirs, ours = (max(each.priority for each in one.options) for one in (other, run))
-    # Waiting raises a task's score, until even an urgent task no longer passes it.
-    aged_score = BASE_SCORE[theirs] + AGEING_PER_SECOND * max(0.0, run.submitted_at - other.submitted_at)
-    if ours > theirs or aged_score >= BASE_SCORE[TaskPriority.URGENT]:
+    if ours > theirs or theirs == TaskPriority.URGENT:
         return 0.0
     if other.counts[StateCode.READY]:
         return math.inf

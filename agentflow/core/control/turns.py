@@ -1,0 +1,125 @@
+"""Decides which priority is served next. Within a priority, the order is that of `placement`.
+
+The first tasks of the priorities compete by score, but a task gains no age while its priority is being served.
+Otherwise every task of an old backlog would outscore an urgent one.
+
+Law: between two tasks of the highest waiting priority, at most one of each lower priority starts on the same kind of worker.
+Law: a lower priority gets a turn once it has gone unserved for 25 s per level longer than the highest one.
+
+Runs whose rules lack `turn_secs` age from their entry, and leave no record here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from copy import copy
+from typing import TypeAlias
+
+import msgspec
+
+from agentflow.core.control.attempts import LiveAttempts
+from agentflow.core.control.placement import Demand, Head, Position, position_of
+from agentflow.core.policy import AGEING_PER_SECOND
+from agentflow.ids import AttemptId
+
+Contest: TypeAlias = tuple[str | None, tuple[tuple[str, str | float | bool], ...], int, int]
+"""The group and attributes that a task asked for, its priority, and the highest priority that competed with it."""
+
+
+class Turn(msgspec.Struct, array_like=True):
+    """The latest task that won a contest. `attempt` is None once it has ended, and its service lasted `until` then."""
+
+    demand: Demand
+    position: Position
+    attempt: AttemptId | None
+    started: float
+    until: float
+
+
+class Turns:
+    """When each priority was last served."""
+
+    __slots__ = ("latest",)
+
+    def __init__(self, latest: Iterable[tuple[Contest, Turn]] = ()) -> None:
+        self.latest = dict(latest)
+
+    def choose(self, heads: Sequence[Head]) -> tuple[Head, int]:
+        """Return the head that goes first, and the highest priority among them."""
+        firsts: dict[int, Head] = {}
+        for head in sorted(heads, key=position_of):
+            firsts.setdefault(head.lane.priority, head)
+        highest = max(firsts)
+        return min(
+            firsts.values(), key=lambda head: position_of(head, self.ages_from(head, highest))
+        ), highest
+
+    def ages_from(self, head: Head, highest: int) -> float:
+        """Return the time from which a task's age counts while it competes with priorities up to `highest`."""
+        waiting, demand, lane = head
+        since = waiting.at
+        if not waiting.run.rules.turn_secs:
+            return since
+        won = self.latest.get(_contest(head, highest))
+        was_skipped = won is not None and position_of(head) < won.position
+        if lane.priority == highest:
+            # From the start, not the end: otherwise lower priorities could alternate beside one long urgent task.
+            return since if won is None or was_skipped else max(since, won.started)
+        # A task that has to collect resources or locks keeps its turn when a later task starts in the meantime.
+        keeps_turn = was_skipped and (bool(demand[1]) or len(demand[3]) > 1)
+        if won is not None and not keeps_turn:
+            since = max(since, won.until)
+        # Tasks with another demand may run all the time beside those of a higher priority that block this one.
+        unopposed = self.latest.get(_contest(head, lane.priority))
+        if unopposed is not None and unopposed.demand == demand:
+            since = max(since, unopposed.until)
+        return since
+
+    def due_at(self, head: Head, higher: Head) -> float:
+        """Return when a task reaches the score with which one of a higher priority enters."""
+        lead = higher.lane.base_score - head.lane.base_score
+        return self.ages_from(head, higher.lane.priority) + lead / AGEING_PER_SECOND
+
+    def begin(self, head: Head, highest: int, attempt: AttemptId, now: float) -> None:
+        """Record that the choice of this head has led to an attempt."""
+        if head.waiting.run.rules.turn_secs:
+            self.latest[_contest(head, highest)] = Turn(head.demand, position_of(head), attempt, now, now)
+
+    def extend(self, attempts: LiveAttempts, now: float) -> None:
+        """Count the time since the previous log entry as service for the turns that were running."""
+        for turn in self.latest.values():
+            if turn.attempt is None:
+                continue
+            live = attempts.get(turn.attempt)
+            if live is None:
+                turn.attempt, turn.until = None, now
+            elif turn.attempt not in live.worker.lent:  # it may be waiting for tasks of its own priority
+                turn.until = min(now, turn.started + live.run.rules.turn_secs)
+
+    def as_of(self, attempts: LiveAttempts, now: float) -> Turns:
+        """Return a copy for a reader, whose time may be later than the last log entry."""
+        turns = Turns((contest, copy(turn)) for contest, turn in self.latest.items())
+        turns.extend(attempts, now)
+        return turns
+
+    def refund(self, attempt: AttemptId) -> None:
+        """Forget the turn of an attempt that could not start. Its task would otherwise waste all turns of its priority."""
+        self.latest = {contest: turn for contest, turn in self.latest.items() if turn.attempt != attempt}
+
+    def has_passed(self, attempt: AttemptId, priority: int) -> bool:
+        """Return whether an attempt won its turn against a priority at least this high."""
+        return any(
+            turn.attempt == attempt and highest >= priority > own
+            for (_, _, own, highest), turn in self.latest.items()
+        )
+
+    def move(self, seconds: float) -> None:
+        """Shift all times after a clock step."""
+        for turn in self.latest.values():
+            turn.started += seconds
+            turn.until += seconds
+            turn.position = (turn.position[0] + AGEING_PER_SECOND * seconds, *turn.position[1:])
+
+
+def _contest(head: Head, highest: int) -> Contest:
+    return head.demand[0], head.demand[2], head.lane.priority, highest

@@ -1,0 +1,117 @@
+"""Finds the waiting tasks that start before a given one, if no others arrive."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from agentflow.core.control.assigning import has_free_locks
+from agentflow.core.control.placement import Head, WorkerState, demand_of, position_of
+from agentflow.core.control.plane import Plane
+from agentflow.core.control.runs import RunState
+from agentflow.observe.explaining.snapshot import ClusterSnapshot
+
+MAX_NAMED: Final = 3
+
+EARLIER: Final = "earlier in the queue"
+HIGHER: Final = "with a higher priority"
+TURN: Final = "whose lower priority is due a turn"
+ASSIGNED: Final = "already assigned"
+
+
+@dataclass
+class Ahead:
+    """The tasks ahead at one worker, by their run's id and the reason. After `turn_in_s` its priority passes higher ones."""
+
+    counts: Counter[tuple[str, str]] = field(default_factory=Counter)
+    turn_in_s: float | None = None
+
+    def sentences(self, plane: Plane) -> str:
+        """Name the runs with the most such tasks. Each sentence follows a space."""
+        named = self.counts.most_common(MAX_NAMED)
+        parts = [f"{count} of {run} ({plane.runs[run].name}), {why}" for (run, why), count in named]
+        if rest := self.counts.total() - sum(count for _, count in named):
+            parts.append(f"{rest} more")
+        text = f" Ahead: {'; '.join(parts)}." if parts else ""
+        if self.turn_in_s is not None:
+            text += f" One task of its priority may pass the higher ones in {self.turn_in_s:.0f} s or later."
+        elif any(why == EARLIER for _, why in self.counts):
+            text += " run.reprioritize() changes the order."
+        return text
+
+
+def queued_task(plane: Plane, run: RunState, task: int) -> Head:
+    """Return the position of a task that is in the queue."""
+    demand = demand_of(run.option(task), run.level)
+    return next(
+        Head(each, demand, lane)
+        for lane in plane.queue.lanes_of(demand)
+        for each in lane.waiting()
+        if each.run is run and each.task == task
+    )
+
+
+def tasks_ahead(snapshot: ClusterSnapshot, mine: Head, workers: list[WorkerState]) -> Ahead:
+    """Return what is ahead of a task on the worker where that is least. All `workers` could run it."""
+    plane = snapshot.plane
+    heads = [Head(lane.tasks[0], demand, lane) for demand, lane in plane.queue.demand_lanes()]
+    # A task that waits for a lock or a limit is in nobody's way.
+    rivals = [each for each in heads if plane.admitted([each.demand]) and has_free_locks(plane.tables, each)]
+    distinct = {(worker.group, *(worker.meets(each.demand) for each in rivals)): worker for worker in workers}
+    found = [_queued_ahead(snapshot, mine, rivals, worker) for worker in distinct.values()]
+    ahead = min(found, key=lambda each: each.counts.total())
+    for run, count in _assigned_ahead(snapshot, mine, workers):
+        ahead.counts[run.id, ASSIGNED] += count
+    return ahead
+
+
+def _queued_ahead(snapshot: ClusterSnapshot, mine: Head, rivals: list[Head], worker: WorkerState) -> Ahead:
+    ahead, priority = Ahead(), mine.lane.priority
+    firsts = {priority: mine}
+    for rival in sorted(rivals, key=position_of):
+        _, demand, lane = rival
+        is_preferred = worker.prefers(demand[0])
+        if not worker.meets(demand) or (worker.prefers(mine.demand[0]) and not is_preferred):
+            continue
+        if is_preferred and not worker.prefers(mine.demand[0]):
+            why = f"in the group {worker.group!r}, which {worker.id} serves first whatever the priority"
+            ahead.counts.update((each.run.id, why) for each in lane.positions())
+            continue
+        firsts[lane.priority] = min(firsts.get(lane.priority, rival), rival, key=position_of)
+        if lane.priority > priority:
+            ahead.counts.update((each.run.id, HIGHER) for each in lane.positions())
+        elif lane.priority == priority or not rival.waiting.run.rules.turn_secs:
+            earlier = (each for each in lane.waiting() if _is_earlier(Head(each, demand, lane), mine))
+            ahead.counts.update((each.run.id, EARLIER) for each in earlier)
+    turns = snapshot.plane.tables.turns.as_of(snapshot.plane.live, snapshot.now)
+    for first in firsts.values():
+        takes_turns = first.lane.priority < priority and first.waiting.run.rules.turn_secs
+        if takes_turns and turns.choose([first, firsts[priority]])[0] is first:
+            ahead.counts[first.waiting.run.id, TURN] += 1
+    if max(firsts) > priority:
+        ahead.turn_in_s = max(0.0, turns.due_at(firsts[priority], firsts[max(firsts)]) - snapshot.now)
+    return ahead
+
+
+def _is_earlier(other: Head, mine: Head) -> bool:
+    share_order = other.waiting.run is mine.waiting.run and other.lane.base_score == mine.lane.base_score
+    if share_order and other.place_in_run()[0] and mine.place_in_run()[0]:
+        return other.place_in_run() < mine.place_in_run()
+    return position_of(other) < position_of(mine)
+
+
+def _assigned_ahead(
+    snapshot: ClusterSnapshot, mine: Head, workers: list[WorkerState]
+) -> Iterator[tuple[RunState, int]]:
+    """Yield the tasks that these workers hold and have not started, unless the leader will ask for them back."""
+    names, priority = {each.id for each in workers}, mine.lane.priority
+    for attempt, (live, count) in snapshot.account().started.waiting.items():
+        is_recalled = (
+            live.run.priority(live.task) < priority
+            and live.worker.can_return(attempt)
+            and not snapshot.plane.tables.turns.has_passed(attempt, priority)
+        )
+        if live.worker.id in names and not live.run.waiting[live.task] and not is_recalled:
+            yield live.run, count

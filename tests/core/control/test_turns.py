@@ -1,0 +1,238 @@
+"""The laws of priorities, on generated loads over hours of virtual time."""
+
+import heapq
+import itertools
+import random
+from collections import Counter
+from typing import NamedTuple
+
+import msgspec
+import pytest
+
+from agentflow.core.control.commands import (
+    Batch,
+    ClientOp,
+    Completion,
+    RegisterWorker,
+    Report,
+    Settlement,
+    SubmitRun,
+    TaskOptions,
+    Waits,
+)
+from agentflow.core.control.plane import Plane
+from agentflow.core.control.rules import RULES
+from agentflow.core.control.snapshot import load, save
+from agentflow.core.nodes.recalls import Recalls
+
+LOW, MEDIUM, HIGH, URGENT = 1, 2, 3, 4
+HOUR = 3600.0
+
+
+class Began(NamedTuple):
+    name: str
+    priority: int
+    ready: float
+    at: float
+    ends: float
+
+
+class Load:
+    """Submits runs to a plane at given times, and completes each task after its `duration`."""
+
+    def __init__(self, *workers, slots=1, rules=RULES):
+        self.plane, self.rules, self.events, self.numbers = Plane(), rules, [], itertools.count(1)
+        for worker in workers or [RegisterWorker("w", 1, slots=slots, cpu_cores=slots)]:
+            self.add(0.0, worker)
+
+    def add(self, at, op):
+        heapq.heappush(self.events, (at, next(self.numbers), op))
+
+    def submit(self, at, name, priority, count, secs, *, width=None, own_locks=False, **more):
+        """With `width`, the tasks form so many chains."""
+        option = TaskOptions(priority=priority, duration=secs, **more)
+        options = [msgspec.structs.replace(option, locks=(f"{name}{i}",)) for i in range(count * own_locks)]
+        before = tuple((i - width,) if width and i >= width else () for i in range(count))
+        option_of = tuple(range(count)) if own_locks else (0,) * count
+        ids = tuple(map(str, range(count)))
+        work = SubmitRun("", name, ids, before, tuple(options or [option]), option_of, rules=self.rules)
+        self.add(at, ClientOp("c", next(self.numbers), 1, work))
+
+    def run(self, *, reload_every=0):
+        began = []
+        for step in itertools.takewhile(lambda _: self.events, itertools.count()):
+            if reload_every and step % reload_every == 0:
+                self.plane = load(save(self.plane))
+            now, _, op = heapq.heappop(self.events)
+            self.plane.apply(Batch(now, (op,)))
+            for start in self.plane.take_effects()[0]:
+                run, task = start.run, start.task
+                ends = now + run.option(task).duration
+                began.append(Began(run.name, run.priority(task), run.ready_at[task], now, ends))
+                self.add(
+                    ends,
+                    Report(start.worker, 1, (Completion(start.attempt, Settlement.COMPLETED, now, ends),)),
+                )
+        assert all(run.done for run in self.plane.runs.values())
+        return began
+
+
+def starts(began, name):
+    return [each.at for each in began if each.name == name]
+
+
+def generated(seed, rules=RULES):
+    """Return three hours of maps, graphs and single calls that overload the slots, and the longest duration."""
+    rng = random.Random(seed)
+    slots, longest = rng.choice([1, 2, 4]), rng.choice([30.0, 200.0])
+    made, work = Load(slots=slots, rules=rules), 0.0
+    while work < 3 * HOUR * slots:
+        count, secs = rng.choice([1, 1, 10, 60]), rng.uniform(1, longest)
+        kind = rng.choice([{}, {}, {"width": 3}, {"own_locks": True}])
+        made.submit(rng.uniform(0, HOUR), f"run {work}", rng.randint(LOW, URGENT), count, secs, **kind)
+        work += count * secs
+    return made, longest
+
+
+def most_that_pass_urgent_work(began):
+    most, passed = 0, []
+    for each in began:
+        if each.priority == URGENT:
+            most = max([most, *Counter(other.priority for other in passed if other.at > each.ready).values()])
+            passed = []
+        else:
+            passed.append(each)
+    return most
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_urgent_work_goes_first_nothing_starves_and_each_priority_keeps_its_order(seed):
+    made, longest = generated(seed)
+    began = made.run()
+    assert most_that_pass_urgent_work(began) <= 1
+    for priority in LOW, MEDIUM, HIGH, URGENT:
+        own, served = [each for each in began if each.priority == priority], 0.0
+        assert [each.ready for each in own] == sorted(each.ready for each in own)
+        for each in own:
+            # When its turn is due, a slot has to become free, and one task of each other priority may go first.
+            assert each.at - max(each.ready, served) <= 25 * (URGENT - priority) + 4 * longest
+            served = max(served, each.ends)
+
+
+def test_a_run_from_an_older_log_still_ages_from_its_entry():
+    made, _ = generated(1, msgspec.structs.replace(RULES, turn_secs=0.0))
+    assert most_that_pass_urgent_work(made.run()) > 10
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_master_that_loads_snapshots_takes_the_same_turns(seed):
+    assert generated(seed)[0].run(reload_every=37) == generated(seed)[0].run()
+
+
+@pytest.mark.parametrize("slots", [1, 4])
+def test_a_short_urgent_map_is_not_interleaved_with_long_low_tasks(slots):
+    made = Load(slots=slots)
+    made.submit(0, "backlog", LOW, 40, 1000.0)
+    made.submit(1500, "report", URGENT, 50, 1.0)
+    assert max(starts(made.run(), "report")) < 2050
+
+
+def test_a_task_that_never_ends_does_not_starve_its_priority():
+    made = Load(slots=2)
+    made.submit(0, "service", LOW, 1, HOUR)
+    made.submit(1, "flood", URGENT, 200, 5.0)
+    made.submit(2, "low", LOW, 1, 1.0)
+    assert starts(made.run(), "low")[0] <= RULES.turn_secs + 75 + 10
+
+
+@pytest.mark.parametrize("scarce", [{"locks": ("a",)}, {"resources": (("gpu", 1.0),)}, {"group": "g"}])
+def test_a_priority_that_is_served_elsewhere_still_gets_what_urgent_tasks_use(scarce):
+    made = Load(
+        RegisterWorker("g", 1, group="g", slots=1, is_dedicated=True),
+        RegisterWorker("w", 1, slots=4, resources=(("gpu", 1.0),)),
+    )
+    made.submit(0, "elsewhere", LOW, 300, 3.0, width=1)
+    made.submit(1, "flood", URGENT, 200, 5.0, **scarce)
+    made.submit(2, "low", LOW, 3, 1.0, **scarce)
+    assert all(75 <= b - a <= 90 for a, b in itertools.pairwise([2, *starts(made.run(), "low")]))
+
+
+@pytest.mark.parametrize("mine", [LOW, MEDIUM, URGENT])
+@pytest.mark.parametrize("theirs", [LOW, URGENT])
+def test_a_task_gets_two_locks_that_others_take_in_turn(mine, theirs):
+    made = Load(slots=4)
+    for at, key in enumerate("ab"):
+        made.submit(2 * at, "holder", theirs, 1, 5.0, locks=(key,))
+        made.submit(4, "rival", theirs, 100, 5.0, locks=(key,))
+        made.submit(4, "later", mine, 100, 5.0, locks=(key,))
+    made.submit(3, "both", mine, 1, 1.0, locks=("a", "b"))
+    assert starts(made.run(), "both")[0] <= 25 * max(0, theirs - mine) + 25
+
+
+def test_a_large_low_task_keeps_its_turn_while_it_collects_resources():
+    made = Load(RegisterWorker("w", 1, slots=2, cpu_cores=2))
+    for at in 0, 2:
+        made.submit(at, "flood", URGENT, 1 + 200 * at, 5.0, resources=(("cpu", 1.0),))
+    made.submit(3, "large", LOW, 1, 1.0, resources=(("cpu", 2.0),))
+    made.submit(3.5, "small", LOW, 100, 1.0)
+    assert starts(made.run(), "large")[0] <= 100
+
+
+def submit(bench, names, priority, at=None, **more):
+    options = dict.fromkeys(names, TaskOptions(priority=priority, **more))
+    return bench.submit({name: [] for name in names}, options, rules=RULES, at=at)
+
+
+def test_a_lock_is_not_reserved_while_the_holder_of_the_other_waits_for_a_run(bench):
+    bench.workers()
+    submit(bench, ["parent"], LOW, locks=("a",))
+    submit(bench, ["both"], URGENT, locks=("a", "b"))
+    child = submit(bench, ["child"], LOW, locks=("b",))
+    [parent] = bench.take()
+    bench.apply(Waits("worker-1", 1, ((parent.attempt, child),)))
+    assert bench.names() == ["child"]
+
+
+def test_a_task_that_no_worker_can_run_reserves_no_lock(bench):
+    bench.workers()
+    submit(bench, ["holder"], LOW, locks=("a",))
+    submit(bench, ["both"], URGENT, locks=("a", "b"), group="absent")
+    submit(bench, ["other"], LOW, locks=("b",))
+    assert bench.names() == ["holder", "other"]
+
+
+def low_turn(bench):
+    """Return the attempt with which a low task passes urgent ones."""
+    bench.workers(slots=1, takes_batches=True)
+    submit(bench, "uvwx", URGENT, resources=(("cpu", 0.1),))
+    submit(bench, ["locked"], LOW, locks=("a",))
+    submit(bench, ["plain"], LOW)
+    for at in 80.0, 81.0:
+        bench.report(bench.take()[0], at=at)
+    [turn] = bench.take()
+    assert turn.run.ids[turn.task] == "locked"
+    return turn
+
+
+def test_the_leader_does_not_recall_a_turn(bench):
+    low_turn(bench)
+    assert Recalls().find(bench.plane) == {}
+
+
+def test_a_task_whose_lock_is_held_outside_leaves_the_turn_to_the_next(bench):
+    bench.report(low_turn(bench), Settlement.DECLINED)
+    assert bench.names() == ["plain"]
+
+
+def test_a_step_of_the_clock_gives_no_turn(bench):
+    bench.report(low_turn(bench), at=82.0)
+    bench.plane.apply(Batch(82.0 + HOUR, (), step=HOUR))
+    bench.report(bench.take()[0], at=83.0 + HOUR)
+    assert bench.names() == ["x"]
+
+
+def test_the_leader_recalls_an_old_backlog_for_an_urgent_task(bench):
+    bench.workers(slots=1, takes_batches=True)
+    submit(bench, "ab", LOW)
+    submit(bench, "u", URGENT, at=HOUR)
+    assert Recalls().find(bench.plane) == {"worker-1": [bench.take()[0].attempt]}

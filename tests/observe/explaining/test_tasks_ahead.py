@@ -1,0 +1,64 @@
+"""What `explain` says is ahead of a task, compared with what then starts before it."""
+
+import pytest
+
+import agentflow as af
+from agentflow.observe.status.details import waiting_in_cluster
+
+
+def explained(sim, run):
+    """Return the explanation of a run's only task, after checking its position against what happens."""
+    sim.run_for(1)
+    said, asked = run.explain("int"), sim.now
+    mine = run.wait().frames.tasks().iloc[0]
+    others = sim.frames.tasks().query("worker == @mine.worker")
+    assert said.place - 1 == others.started_s.between(asked, mine.started_s, inclusive="neither").sum()
+    return said
+
+
+@pytest.mark.parametrize(
+    ("lowered", "priority", "words"),
+    [
+        (False, "urgent", "no task is ahead of it"),
+        (True, "urgent", "Ahead: 1 of run-1 (map abs), whose lower priority is due a turn."),
+        (False, "medium", "Ahead: 3 of run-1 (map abs), earlier in the queue."),
+        (False, "low", "with a higher priority. One task of its priority may pass the higher ones in 24 s"),
+    ],
+)
+def test_the_position_behind_an_old_backlog_is_true(lowered, priority, words):
+    sim = af.Simulation(masters=1, workers=1, max_tasks=1, seed=1)
+    backlog = sim.map(abs, range(20), duration=7)
+    sim.run_until(lambda _: backlog.counts["COMPLETED"] == 16, 200)
+    if lowered:
+        backlog.reprioritize("low")
+    assert words in explained(sim, sim.submit(int, priority=priority, duration=1))
+
+
+@pytest.mark.parametrize(("workers", "place"), [({"gpu": 1}, 10), ({"gpu": 1, "default": 1}, 1)])
+def test_a_group_is_ahead_unless_another_worker_can_take_the_task(workers, place):
+    sim = af.Simulation(masters=1, workers=workers, max_tasks=1, seed=1)
+    sim.run_for(3)
+    sim.map(abs, range(10), duration=5, group="gpu", priority="low")
+    sim.submit(abs, 1, duration=5, group="default")
+    said = explained(sim, sim.submit(int, priority="urgent", duration=1))
+    assert said.place == place
+    assert ("9 of run-1 (map abs), in the group 'gpu'" in said) == (place > 1)
+
+
+def test_a_reserved_lock_names_the_task_that_it_is_kept_for():
+    sim = af.Simulation(masters=1, workers=1, seed=1)
+    sim.submit(int, locks=["orders"], duration=20)
+    sim.run_for(3)
+    sim.submit(int, id="both", locks=["orders", "stock"], priority="urgent")
+    said = sim.submit(int, locks=["stock"]).explain("int")
+    assert (said.cause, said.reserved_for) == ("reserved", "both")
+
+
+def test_the_scores_that_are_shown_put_an_urgent_task_above_an_old_backlog():
+    sim = af.Simulation(masters=1, workers=1, max_tasks=1, seed=1)
+    sim.map(abs, range(3), duration=250, priority="low")
+    sim.run_for(100)
+    sim.submit(int, priority="urgent")
+    sim.run_for(10)
+    scores = {priority: score for priority, score, _ in waiting_in_cluster(sim._backend).tasks}
+    assert scores == {1: 250, 4: pytest.approx(1100, abs=5)}
