@@ -102,11 +102,14 @@ def test_a_planted_bottleneck_is_named_and_its_remedy_helps(name, words, job, sl
     assert status_of(after).elapsed < 0.8 * status_of(before).elapsed
 
 
-def test_a_priority_is_not_advised_behind_tasks_that_have_aged_past_it():
+@pytest.mark.parametrize(
+    ("ahead", "advice"), [("medium", 'priority="urgent"'), ("urgent", "cancelling that one")]
+)
+def test_a_priority_is_advised_behind_an_old_backlog_unless_that_is_urgent(ahead, advice):
     sim = started()
-    sim.submit(flow_of([10] * 80))
-    sim.run_for(55)
-    assert "cancelling that one" in sim.submit(abs, 1).wait().explain()
+    sim.submit(flow_of([10] * 80)).reprioritize(ahead)
+    sim.run_for(85)
+    assert advice in sim.submit(abs, 1).wait().explain()
 
 
 def status_of(run):
