@@ -21,6 +21,9 @@ from agentflow.ids import AttemptId, NodeId
 
 NOTHING: frozenset[str] = frozenset()
 
+MANY_SHAPES = 32
+"""From this number on, the shapes that cannot fit are dropped together. Each task may ask for its own amount of memory."""
+
 
 def assign_tasks(tables: Tables) -> None:
     """Assign queued tasks to workers until no task fits a free slot."""
@@ -104,21 +107,13 @@ class Round:
         draining: list[AttemptId] = []
         preferred: Choice | None = None
         while any(map(_has_room, self._workers)) and (choice := preferred or self._choose(shapes)):
-            (waiting, demand, _), preferred = choice.head, None
-            takes = frozenset(name for name, _ in demand[1])
-            free = [each for each in self._workers if not takes & self._reserved.get(each.id, NOTHING)]
+            demand, preferred = choice.head.demand, None
+            free = self._unreserved(demand)
             worker, slot = sharing.slot_to_join(free, demand, draining) or (least_loaded(free, demand), 0)
             if worker is None:
                 if (emptiest := sharing.slot_to_drain(free, demand)) is not None:
                     draining.append(emptiest)
-                rules = waiting.run.rules
-                has_waited = waiting.at + rules.reserve_after_secs <= self._tables.at
-                has_reserved = bool(takes) and has_waited and self._reserve(demand, takes)
-                # A task with other locks fits no better, but it may reserve a further worker. Older logs try them all.
-                if demand[3] and (has_reserved or not rules.turn_secs):
-                    self._unplaced.add(demand)
-                else:
-                    shapes.remove(shape_of(demand))
+                shapes = self._pass_over(choice.head, shapes)
                 continue
             if worker.prefers_group and demand[0] is None:
                 preferred = self._choose([each for each in shapes if each[0] == worker.group])
@@ -149,24 +144,43 @@ class Round:
     def _may_start(self, head: Head) -> bool:
         return head.demand not in self._unplaced and has_free_locks(self._tables, head)
 
-    def _reserve(self, demand: Demand, takes: frozenset[str]) -> bool:
-        """Reserve a task's resources on one worker that is large enough. Return whether there was one.
+    def _unreserved(self, demand: Demand) -> list[WorkerState]:
+        """Return the workers on which none of a task's resources is reserved for another."""
+        names = dict(demand[1])
+        return [each for each in self._workers if self._reserved.get(each.id, NOTHING).isdisjoint(names)]
 
-        Otherwise small tasks would take each resource as it becomes free, and a large task would starve.
-        """
-        reserved = self._reserved
-        able = [each for each in self._tables.workers.values() if each.alive and not each.draining]
-        able = [
-            each for each in able if each.meets(demand) and each.admits(demand[4]) and each.id not in reserved
+    def _pass_over(self, head: Head, shapes: list[Demand]) -> list[Demand]:
+        """Handle a task that fits nowhere, and return the shapes that remain to be tried."""
+        demand, is_old_log = head.demand, not head.waiting.run.rules.turn_secs
+        reservable = self._reservable(head)
+        if reservable:
+            # Otherwise small tasks would take each resource as it becomes free, and a large task would starve.
+            worker = max(reservable, key=lambda each: _free_share(each, demand))
+            self._reserved[worker.id] = frozenset(dict(demand[1]))
+        # A task with other locks fits no better, but it may reserve a further worker. Older logs try them all.
+        if demand[3] and (reservable or is_old_log):
+            self._unplaced.add(demand)
+            return shapes
+        shapes.remove(shape_of(demand))
+        if reservable or is_old_log or len(shapes) < MANY_SHAPES:
+            return shapes
+        return list(filter(self._is_worth_trying, shapes))
+
+    def _is_worth_trying(self, shape: Demand) -> bool:
+        has_resources = any(each.meets(shape) and each.has_room(shape) for each in self._unreserved(shape))
+        return has_resources or any(map(self._reservable, self._heads([shape])))
+
+    def _reservable(self, head: Head) -> list[WorkerState]:
+        """Return the workers on which a task may reserve its resources, if it has waited long enough."""
+        waiting, demand, _ = head
+        if not demand[1] or self._tables.at < waiting.at + waiting.run.rules.reserve_after_secs:
+            return []
+        workers = [each for each in self._tables.workers.values() if each.alive and not each.draining]
+        return [
+            each
+            for each in workers
+            if each.id not in self._reserved and each.meets(demand) and each.admits(demand[4])
         ]
-        if able:
-            # Choose the first worker on which the largest fraction of the request is already free.
-            shares = [
-                min((each.free.get(name, 0.0) / amount for name, amount in demand[1] if amount), default=1.0)
-                for each in able
-            ]
-            reserved[able[shares.index(max(shares))].id] = takes
-        return bool(able)
 
     def _serve(self, choice: Choice, worker: WorkerState, slot: AttemptId = 0) -> None:
         """Assign the head of a lane to a shared `slot` or to a free one, there possibly as the first task of a batch."""
@@ -189,3 +203,8 @@ class Round:
 
 def _has_room(worker: WorkerState) -> bool:
     return worker.open_slots > 0 or (bool(worker.shared) and not worker.draining)
+
+
+def _free_share(worker: WorkerState, demand: Demand) -> float:
+    """Return the fraction of a task's resources that is already free."""
+    return min((worker.free.get(name, 0.0) / amount for name, amount in demand[1] if amount), default=1.0)

@@ -23,6 +23,7 @@ from agentflow.core.control.commands import (
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.rules import RULES
 from agentflow.core.control.snapshot import load, save
+from agentflow.core.control.turns import Turns
 from agentflow.core.nodes.recalls import Recalls
 
 LOW, MEDIUM, HIGH, URGENT = 1, 2, 3, 4
@@ -236,3 +237,14 @@ def test_the_leader_recalls_an_old_backlog_for_an_urgent_task(bench):
     submit(bench, "ab", LOW)
     submit(bench, "u", URGENT, at=HOUR)
     assert Recalls().find(bench.plane) == {"worker-1": [bench.take()[0].attempt]}
+
+
+def test_the_one_task_that_fits_is_found_among_many_sizes_in_a_few_searches(bench, monkeypatch):
+    bench.workers(cpu_cores=4)
+    sizes = {f"t{at}": 3 + at / 1000 for at in range(200)} | {"small": 1.0}
+    options = {name: TaskOptions(resources=(("cpu", size),)) for name, size in sizes.items()}
+    searches, choose = [], Turns.choose
+    monkeypatch.setattr(Turns, "choose", lambda *given: searches.append(given) or choose(*given))
+    bench.submit({name: [] for name in options}, options, rules=RULES)
+    assert bench.names() == ["t0", "small"]
+    assert len(searches) < 10
