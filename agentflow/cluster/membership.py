@@ -7,7 +7,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from agentflow._util.numeric import seconds, whole
 from agentflow.backends.backend import Backend
@@ -22,6 +22,7 @@ from agentflow.core.custom_nodes.topology import naming_hint
 from agentflow.core.nodes.messages import sendable
 from agentflow.errors import AgentflowError, InvalidConfig, NoSuchNode, Refused, TimedOut
 from agentflow.ids import CLIENT, NodeId, TaskId
+from agentflow.introspection.late_annotations import signature_of
 
 __all__ = ["Adaptive", "Membership"]
 
@@ -354,8 +355,18 @@ POLL_SECS = 0.1
 class _Scalable(Protocol):
     """The cluster's own methods. `Adaptive` calls these, so that a subclass can override them."""
 
-    def add_worker(self, group: str) -> object: ...
+    def add_worker(self, group: str, *, dedicated: bool = False) -> object: ...
     def remove_worker(self, worker: Any, *, timeout: float) -> None: ...
+
+
+class _Group(NamedTuple):
+    """A group without its drained and unhealthy workers. `size` includes those that are starting or down."""
+
+    size: int
+    serving: set[NodeId]
+    idle: list[NodeId]
+    waiting: int
+    is_dedicated: bool
 
 
 class Adaptive:
@@ -410,27 +421,51 @@ class Adaptive:
                 self._adapt()
 
     def _adapt(self) -> None:
-        backend = self._backend
-        specs = backend.deployment.worker_specs.copy()  # the loop may be adding a worker
-        workers = [each for each, spec in specs.items() if spec.group == self.group]
-        waiting, idle = backend.read(lambda: demand_of(backend.plane(), self.group, workers))
-        if len(workers) < self.least or (waiting and len(workers) < self.most):
-            _log.info("%d tasks wait for group %r: one more worker", waiting, self.group)
-            self._cluster.add_worker(self.group)
+        group = self._backend.read(self._read_group)
+        if group.size < self.least or (group.waiting and group.size < self.most):
+            _log.info("%d tasks wait for group %r: one more worker", group.waiting, self.group)
+            self._add_worker(is_dedicated=group.is_dedicated)
             return
         now = time.monotonic()
-        self._idle_since = {each: self._idle_since.get(each, now) for each in idle}
-        if waiting or len(workers) <= self.least:
+        self._idle_since = {each: self._idle_since.get(each, now) for each in group.idle}
+        if group.waiting:
             return
         for worker, since in self._idle_since.items():
-            if now - since >= self.idle_secs:
+            is_spare = group.size > self.least and len(group.serving - {worker}) >= self.least
+            if is_spare and now - since >= self.idle_secs:
                 self._cluster.remove_worker(worker, timeout=5.0)
                 return
 
+    def _read_group(self) -> _Group:
+        deployment, plane = self._backend.deployment, self._backend.plane()
+        specs = {each: spec for each, spec in deployment.worker_specs.items() if spec.group == self.group}
+        known = [each for each in plane.workers.values() if each.group == self.group]
+        is_dedicated = any(spec.dedicated for spec in specs.values())
+        if known and not specs:  # a group that has shrunk to nothing stays what it was
+            is_dedicated = max(known, key=lambda each: each.lost_at).is_dedicated
+        drained = {each.id for each in known if each.awaits_resume}
+        workers = [each for each in specs if each not in drained]
+        waiting, idle = demand_of(plane, self.group, workers, dedicated=is_dedicated)
+        up = {each for each in workers if deployment.host.state(each) == "up"}
+        serving = up & {each.id for each in known if each.takes_tasks}
+        return _Group(len(workers), serving, idle, waiting, is_dedicated)
 
-def demand_of(plane: Plane, group: str, workers: list[NodeId]) -> tuple[int, list[NodeId]]:
+    def _add_worker(self, *, is_dedicated: bool) -> None:
+        add = self._cluster.add_worker
+        # An override that lacks the option decides for itself what kind of worker it adds.
+        parameters = signature_of(add).parameters.values()
+        has_option = any(each.name == "dedicated" or each.kind is each.VAR_KEYWORD for each in parameters)
+        if is_dedicated and has_option:
+            add(self.group, dedicated=True)
+        else:
+            add(self.group)
+
+
+def demand_of(
+    plane: Plane, group: str, workers: list[NodeId], *, dedicated: bool = False
+) -> tuple[int, list[NodeId]]:
     """Return the number of waiting tasks that a default worker of the group could run, and the group's idle workers."""
-    plain = new_worker_state(WorkerSpec(group).registration("plain", 0), 0.0)
+    plain = new_worker_state(WorkerSpec(group, dedicated=dedicated).registration("plain", 0), 0.0)
     waiting = sum(
         lane.size
         for demand in plane.admitted(plane.queue.demands())

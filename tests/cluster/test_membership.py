@@ -121,6 +121,65 @@ def test_workers_come_when_work_waits_and_go_when_there_is_none(kind, tmp_path, 
         cluster.shutdown()
 
 
+@pytest.fixture(params=["kernel", "home"])
+def pair(request, tmp_path):
+    """A cluster with two registered workers."""
+    home = {"home": tmp_path / "home"} if request.param == "home" else {}
+    cluster = af.Cluster(masters=1, workers=2, **home)
+    until(lambda: len(cluster.plane().workers) == 2)
+    yield cluster
+    cluster.shutdown()
+
+
+def adapt_once(cluster, *limits, **options):
+    """Make one decision in this thread, and return the workers after it."""
+    adaptive = cluster.adapt(*limits, idle_secs=0.0, **options)
+    adaptive.stop()
+    adaptive._adapt()
+    return list(cluster.workers)
+
+
+def test_adapt_replaces_drained_and_unhealthy_workers_and_leaves_them_for_resume(pair):
+    pair.mark_unhealthy("worker-2", "disk full")
+    until(lambda: pair.plane().workers["worker-2"].draining)
+    assert adapt_once(pair, 1, 2) == ["worker-1", "worker-2"]
+    pair.drain("worker-1")
+    pair.adapt(1, 1, idle_secs=0.0)
+    assert pair.submit(abs, -1).wait(SOON).frames.tasks().worker[0] == "worker-3"
+    pair.resume("worker-1")
+    until(lambda: len(pair.workers) == 2)
+    assert "worker-2" in pair.workers
+
+
+@pytest.mark.parametrize("pair", ["kernel"], indirect=True)
+def test_adapt_does_not_keep_a_dead_worker_in_place_of_a_live_one(pair):
+    pair.kill("worker-2")
+    assert "worker-1" in adapt_once(pair, 1, 2)
+
+
+def test_a_dedicated_group_stays_dedicated_and_grows_only_for_its_own_tasks(pair):
+    pair.drain("worker-1")
+    pair.drain("worker-2")
+    pair.add_worker("api", dedicated=True)
+    pair.submit(abs, -1, group="api").wait(SOON)
+    other = pair.submit(abs, -1)
+    assert adapt_once(pair, 0, 2, group="api") == ["worker-1", "worker-2"]
+    pair.adapt(0, 1, group="api")
+    worker = pair.submit(abs, -1, group="api").wait(SOON).frames.tasks().worker[0]
+    assert pair.plane().workers[worker].is_dedicated
+    other.cancel()
+
+
+def test_adapt_accepts_an_override_that_dedicates_its_workers_itself():
+    class Dedicating(af.Cluster):
+        def add_worker(self, group):
+            return super().add_worker(group, dedicated=True)
+
+    with Dedicating(masters=1, workers=0) as cluster:
+        cluster.add_worker("api")
+        assert len(adapt_once(cluster, 2, 2, group="api")) == 2
+
+
 def test_adapt_calls_the_methods_that_a_subclass_overrides():
     calls = []
 
