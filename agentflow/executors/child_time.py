@@ -31,7 +31,7 @@ class ChildTime:
     def __init__(self) -> None:
         self._fresh_until = -math.inf
         self._total_secs = 0.0
-        self._cores = os.cpu_count() or 1
+        self._cores = os.cpu_count() or 1  # an upper bound: under a quota, a burst can use every core
         self._unclaimed: deque[tuple[float, float]] = deque(maxlen=256)
         """When each increase was seen, and its seconds."""
         self._lock = free_in_children(threading.Lock())

@@ -13,6 +13,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from agentflow._util.system import cgroups
+
 __all__ = ["BusyPolling", "is_requested"]
 
 GAP_SECS: Final = 0.0015
@@ -25,7 +27,9 @@ IN_A_ROW: Final = 4
 def is_requested() -> bool:
     """Return whether the environment asks for busy polling, and this process may use more than one core (Linux only)."""
     is_set = os.environ.get("AGENTFLOW_BUSY_POLLING") == "1"
-    return is_set and hasattr(os, "sched_getaffinity") and len(os.sched_getaffinity(0)) > 1
+    if not is_set or not hasattr(os, "sched_getaffinity"):
+        return False
+    return min([len(os.sched_getaffinity(0)), *cgroups.core_limits()]) > 1
 
 
 class BusyPolling:

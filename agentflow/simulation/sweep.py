@@ -8,7 +8,6 @@ from __future__ import annotations
 import functools
 import gc
 import math
-import os
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
@@ -27,6 +26,7 @@ from agentflow.core.record import without_messages
 from agentflow.errors import InvalidConfig, InvariantViolated
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.errors.tracebacks import text_of
+from agentflow.executors.spawning import core_count
 from agentflow.observe.tables.elections import candidacies
 from agentflow.runtime.callback_guard import CallbackGuard
 from agentflow.runtime.nemesis import landed
@@ -238,11 +238,11 @@ def trials(
     seeds : iterable of int
         The seeds.
     processes : int, optional
-        The number of processes; 1 means the current one. By default, the number of CPUs.
+        The number of processes; 1 means the current one. By default, the number of usable cores.
     properties, measure
         As for `try_seed`.
     """
-    count = (os.cpu_count() or 1) if processes is None else integer("processes", processes, minimum=1)
+    count = core_count() if processes is None else integer("processes", processes, minimum=1)
     if count == 1:
         yield from _each(scenario, properties, measure, seeds)
         return

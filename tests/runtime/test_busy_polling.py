@@ -58,6 +58,7 @@ def test_it_sleeps_as_soon_as_the_processor_is_needed():
 )
 def test_polling_needs_the_setting_and_a_second_core(setting, cores, expected, monkeypatch):
     monkeypatch.setattr(os, "sched_getaffinity", lambda pid: set(range(cores)), raising=False)
+    monkeypatch.setattr("agentflow._util.system.cgroups.core_limits", list)
     monkeypatch.delenv("AGENTFLOW_BUSY_POLLING", raising=False)
     if setting is not None:
         monkeypatch.setenv("AGENTFLOW_BUSY_POLLING", setting)

@@ -38,10 +38,12 @@ def memory_limits() -> dict[Path, int]:
 
 
 def used_bytes(group: Path) -> int:
-    """Return the private memory of all processes in a group. Cached files do not count, since the system can evict them."""
+    """Return a group's private and shared memory, tmpfs included. Cached files do not count: the system can evict them."""
     words = _words(group, "memory.stat")
     counters = dict(zip(words[::2], words[1::2], strict=False))
-    return int(counters.get("anon") or counters.get("total_rss") or 0)
+    # Version 1 has "shmem" too, but only its totals include the descendants.
+    names = ("anon", "shmem") if "anon" in counters else ("total_rss", "total_shmem")
+    return sum(int(counters.get(name, 0)) for name in names)
 
 
 def _groups(controller: str) -> Iterator[Path]:

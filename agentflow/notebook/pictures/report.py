@@ -14,6 +14,7 @@ from agentflow.backends.backend import BackendView
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.cluster.runs.run import Run, progress_of
 from agentflow.errors import InvalidConfig
+from agentflow.executors.spawning import core_count
 from agentflow.notebook.as_of import as_of
 from agentflow.notebook.html import escape, image, remark, table
 from agentflow.notebook.pictures import panel
@@ -133,7 +134,8 @@ def _around(status: ClusterStatus) -> list[str]:
         for s in status.candidacies
     )
     workers = (
-        (w.id, w.group, w.status.lower(), w.running, w.slots, w.reason or None) for w in status.workers
+        (w.id, w.group, w.status.lower(), w.running, w.slots, w.reason or w.note or None)
+        for w in status.workers
     )
     return [
         "<h2>Elections</h2>",
@@ -159,7 +161,7 @@ def provenance(backend: BackendView) -> str:
         ("agentflow", agentflow.__version__),
         ("Python", platform.python_version()),
         ("system", f"{platform.system()} {platform.machine()}"),
-        ("cores", os.cpu_count()),
+        ("cores", core_count()),
     ]
     return "<h2>Environment</h2>" + table("environment", ("name", "value"), rows)
 

@@ -6,6 +6,7 @@ from agentflow._util.system import cgroups
 from agentflow.executors.spawning import core_count
 from agentflow.objects import memory_limit
 from agentflow.objects.memory_limit import MemoryLimit
+from agentflow.runtime import busy_polling
 
 
 @pytest.fixture
@@ -69,3 +70,15 @@ def test_results_spill_earlier_while_other_processes_fill_the_group(join, monkey
     assert automatic.excess(0) == -2000
     join("0::/lab", {"lab/memory.stat": f"file 1000\n{counter} 9000"})
     assert (automatic.excess(0), chosen.excess(0)) == (1000, -2000)
+
+
+@pytest.mark.parametrize("stat", ["anon 5 file 90 shmem 20", "rss 1 shmem 2 total_rss 5 total_shmem 20"])
+def test_shared_memory_counts_as_used(tmp_path, stat):
+    (tmp_path / "memory.stat").write_text(stat)
+    assert cgroups.used_bytes(tmp_path) == 25
+
+
+def test_a_quota_of_one_core_prevents_busy_polling(join, monkeypatch):
+    monkeypatch.setenv("AGENTFLOW_BUSY_POLLING", "1")
+    join("0::/", {"cpu.max": "100000 100000"})
+    assert not busy_polling.is_requested()
