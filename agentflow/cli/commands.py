@@ -357,12 +357,22 @@ def worker(
         ),
     ] = None,
     gpus: Annotated[int, typer.Option(min=0, help="Number of GPUs, offered as the resource gpu.")] = 0,
+    cores: Annotated[float, typer.Option(help="Cores for its load, offered as the resource cpu.")] = 4.0,
+    resource: Annotated[
+        list[str] | None, typer.Option(metavar="NAME=AMOUNT", help="For tasks with resources=; repeatable.")
+    ] = None,
+    attribute: Annotated[
+        list[str] | None, typer.Option(metavar="NAME=VALUE", help="For tasks with requires=; repeatable.")
+    ] = None,
     executor: Annotated[
         str,
         typer.Option(help="threads, processes, or MODULE:NAME of an executor or Dask client."),
     ] = "threads",
     locks: Annotated[
-        str | None, typer.Option(help="Lock database: postgresql+psycopg://..., mysql+pymysql://...")
+        str | None,
+        typer.Option(
+            envvar="AGENTFLOW_LOCKS", help="Lock database: postgresql+psycopg://..., mysql+pymysql://..."
+        ),
     ] = None,
     wait: Annotated[
         float,
@@ -375,25 +385,30 @@ def worker(
     log_json: Annotated[bool, _LOG_JSON] = False,
 ) -> int:
     """Run a worker of a cluster on several machines."""
-    from agentflow.backends.checks import slots_of
+    from agentflow.backends.checks import checked_spec, slots_of
     from agentflow.backends.worker_spec import WorkerSpec
+    from agentflow.cli.worker_options import read_attributes, read_resources
     from agentflow.server.standalone import run_worker
     from agentflow.transport.tcp.addresses import read_address, read_addresses
 
     # A console script lacks this entry, unlike `python -m`. Tasks and --executor import from it.
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
+    spec = WorkerSpec(
+        group,
+        slots or slots_of(executor),
+        cpu_cores=cores,
+        gpu_count=gpus,
+        resources=read_resources(resource or (), has_gpus=gpus > 0),
+        attributes=read_attributes(attribute or ()),
+        executor=named_executor(executor),
+        dedicated=dedicated,
+    )
     return run_worker(
         name,
         masters=read_addresses(masters),
         listen=read_address(listen, free=True) if listen else None,
-        spec=WorkerSpec(
-            group,
-            slots or slots_of(executor),
-            gpu_count=gpus,
-            executor=named_executor(executor),
-            dedicated=dedicated,
-        ),
+        spec=checked_spec(spec),
         objects=objects,
         locks=locks,
         tls=tls,

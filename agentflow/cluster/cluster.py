@@ -437,6 +437,9 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
     ) -> Adaptive:
         """Add workers to a group while tasks are waiting, and remove them when they are idle.
 
+        Drained and unhealthy workers are neither counted nor removed. If the group has a dedicated worker, the new
+        ones are dedicated too.
+
         Parameters
         ----------
         least, most : int
@@ -743,7 +746,7 @@ def connect(
     objects : str, optional
         The URL of the object store; by default the one that the workers report.
     locks : str, optional
-        The URL of the lock database, which must be the same as the workers'.
+        The URL of the lock database, which must be the same as the workers'; by default `AGENTFLOW_LOCKS`.
     lock_ttl_secs, keep_bytes, keep_runs, trace_limit
         As for `Cluster`.
     timeout : float
@@ -776,6 +779,8 @@ def connect(
 
     checked_type("name", name, str, '"etl"')
     checked_type("objects", objects, str, '"s3://bucket/values"')
+    if locks is None:
+        locks = os.environ.get("AGENTFLOW_LOCKS") or None
     contact: Any = Contact(read_addresses(masters), path_of(tls, "tls"), objects, checked_timeout(timeout))
     return Cluster(
         home=contact,

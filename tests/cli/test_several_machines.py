@@ -45,7 +45,8 @@ def machines(nothing_left_behind, tmp_path_factory, machines_at):
         assert made.await_words(*MASTERS) == [
             f"{name} listens at {place}" for name, place in made.places.items()
         ]
-        made.worker("w1", "--group", "cpu", "--slots", "3")
+        offers = "--cores=16", "--resource=ram=64", "--attribute=arch=arm64", "--attribute=cuda=12"
+        made.worker("w1", "--group", "cpu", "--slots", "3", *offers)
         assert made.await_words("w1") == ["w1 works for m1, m2, m3"]
         yield made
     finally:
@@ -66,6 +67,19 @@ def test_another_client_sees_inside_a_running_task(machines, tmp_path):
         assert seen.attempts().stdout[0] == "so far\n"
         assert other.frames.workers().memory_bytes[0] > 10 << 20
         (tmp_path / "stop").touch()
+        run.wait(SOON).release()
+
+
+def test_a_worker_offers_what_its_command_line_declares(machines):
+    with machines.connect() as cluster:
+        run = cluster.submit(
+            abs, -1, resources={"cpu": 16, "ram": 64}, requires={"arch": "arm64", "cuda": 12}
+        )
+        assert run.result(timeout=SOON) == 1
+        run.release()
+        run = cluster.submit(abs, -1, resources={"ram": 65}, requires={"cuda": "12"})
+        assert """--resource ram=65.0 --attribute 'cuda="12"'`""" in run.explain("abs")
+        run.cancel()
         run.wait(SOON).release()
 
 

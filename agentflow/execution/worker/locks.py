@@ -191,7 +191,7 @@ class UnsharedLocks(ClusterLocks):
     def _opened(self) -> DistributedLock:
         raise InvalidConfig(
             "the machines of this cluster share no lock database; pass the same one to all of them: "
-            "`agentflow worker --locks postgresql+psycopg://...`, af.connect(..., locks=...)",
+            "`agentflow worker --locks postgresql+psycopg://...`, af.connect(..., locks=...), or AGENTFLOW_LOCKS for both",
             field="locks",
         )
 

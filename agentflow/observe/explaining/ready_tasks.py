@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Any, Final
 
 from agentflow._util.text import plural
@@ -219,8 +220,11 @@ def _distance(worker: WorkerState, options: TaskOptions) -> tuple[int, float]:
 def _add_worker_call(snapshot: ClusterSnapshot, options: TaskOptions = _PLAIN) -> str:
     """Return the call, or for separate machines the command, that adds a worker able to run the task."""
     if not snapshot.deployment.starts_nodes:
-        group = "" if options.group is None else f" --group {options.group}"
-        return f"`agentflow worker ...{group}` on another machine"
+        words = ["..."] if options.group is None else ["...", "--group", options.group]
+        for option, pairs in (("--resource", options.resources), ("--attribute", options.requires)):
+            for name, value in pairs:
+                words += [option, f'{name}="{value}"' if isinstance(value, str) else f"{name}={value}"]
+        return f"`agentflow worker {shlex.join(words)}` on another machine"
     wanted = dict(options.resources)
     given = [] if options.group is None else [repr(options.group)]
     if "cpu" in wanted:
