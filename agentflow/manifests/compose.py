@@ -22,7 +22,7 @@ READY: Final = (
 
 
 def compose_files(plan: Plan, *, user: str) -> dict[str, str]:
-    """Return the manifest, and placeholder files for the folders that its containers mount, by path.
+    """Return the manifest, and placeholder files for the folders that its containers use, by path.
 
     Parameters
     ----------
@@ -59,7 +59,7 @@ def compose_files(plan: Plan, *, user: str) -> dict[str, str]:
         fill("compose/notebook.yaml", volumes=[_certificate(NOTEBOOK), *values, "./notebooks:/notebooks"]),
         *(f"  {name}:\n" for name in plan.master_names),
     ]
-    folders = ["notebooks", *(["values"] if values else [])]
+    folders = ["notebooks", "secrets", *(["values"] if values else [])]
     return {"compose.yaml": "".join(text), **{f"{each}/.gitignore": "*\n" for each in folders}}
 
 

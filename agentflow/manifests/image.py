@@ -51,7 +51,8 @@ def image_files(plan: Plan, *, python: tuple[int, int], wheel: str | None = None
             f"{wheel!r} is not a wheel of agentflow; `pip wheel --no-deps .` in a checkout makes one",
             field="wheel",
         )
-    package = f"./{wheel or DEFAULT_WHEEL}[files]"
+    # The URL of the lock database is a secret that only the running containers see, so both drivers are needed.
+    package = f"./{wheel or DEFAULT_WHEEL}[files,postgres,mysql]"
     store = STORES.get(plan.objects.partition("://")[0])
     return {
         "Dockerfile": fill("image/Dockerfile", base="python:{}.{}-slim-bookworm".format(*python)),

@@ -19,15 +19,23 @@ def container(folder, name, service):
     for volume in service["volumes"]:
         source, path, *_ = volume.split(":")
         mounts[path] = folder / source if source.startswith(".") else folder / "disks" / source
-    return Container(name, [each.replace("$$", "$") for each in service["command"]], mounts)
+    variables = dict(
+        line.split("=", 1)
+        for file in service.get("env_file", ())
+        for line in (folder / file["path"]).read_text().splitlines()
+    )
+    return Container(name, [each.replace("$$", "$") for each in service["command"]], mounts, variables)
 
 
-def test_a_run_from_the_machine_itself_completes(tmp_path, monkeypatch):
+def test_a_run_from_the_machine_itself_completes_with_the_lock_database_of_the_secret(tmp_path, monkeypatch):
     certify(
         tmp_path,
         agentflow("deploy", "compose", "--masters", "1", "--workers", "1", "--out", ".", cwd=tmp_path),
     )
     services = yaml.safe_load((tmp_path / "compose.yaml").read_text())["services"]
+    locks = f"sqlite:///{tmp_path}/locks.db"
+    (tmp_path / "secrets/environment").write_text(f"AGENTFLOW_LOCKS={locks}\n")
+    monkeypatch.setenv("AGENTFLOW_LOCKS", locks)
     made = Containers("master-0", "worker-0")
     try:
         for name in made.addresses:
@@ -42,5 +50,8 @@ def test_a_run_from_the_machine_itself_completes(tmp_path, monkeypatch):
         with made.connect("certs/notebook", objects="values") as cluster:
             assert cluster.submit(pow, 2, 10).result(timeout=SOON) == 1024
             assert cluster.submit(sum, range(10**6)).result(timeout=SOON) == 499999500000
+            assert cluster.submit(abs, -1, locks=["etl"]).result(timeout=SOON) == 1
+            with cluster.lock("etl") as held:
+                assert held.token == 2
     finally:
         made.close()

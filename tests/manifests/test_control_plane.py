@@ -131,3 +131,14 @@ def test_docker_compose_reads_its_file(programs, tmp_path):
     read = json.loads(done.stdout)["services"]
     assert len(read) == 8
     assert "--objects=s3://b/$x ${y}: #" in [each.replace("$$", "$") for each in read["worker-0"]["command"]]
+
+
+def test_docker_compose_gives_the_secrets_to_the_workers_and_the_notebook(programs, tmp_path):
+    agentflow("deploy", "compose", "--workers", "1", "--out", ".", cwd=tmp_path)
+    url = "postgresql+psycopg://etl:a%24b@db/locks?sslmode=require"
+    (tmp_path / "secrets/environment").write_text(f"AGENTFLOW_LOCKS={url}\n")
+    read = json.loads(
+        subprocess.check_output([programs / "docker-compose", "config", "--format=json"], cwd=tmp_path)
+    )
+    given = {name: each["environment"] for name, each in read["services"].items() if each.get("environment")}
+    assert given == {name: {"AGENTFLOW_LOCKS": url} for name in ("worker-0", "notebook")}

@@ -166,7 +166,9 @@ def test_masters_that_are_added_later_do_not_count_as_founders(tmp_path, target,
 
 def test_without_a_wheel_the_image_asks_for_one_and_takes_none_from_an_index(tmp_path):
     printed = agentflow("deploy", "compose", "--out", ".", cwd=tmp_path)
-    wheel = re.fullmatch(r"\./(\S+\.whl)\[files\]\n", (tmp_path / "packages/agentflow.txt").read_text())[1]
+    wheel = re.fullmatch(
+        r"\./(\S+\.whl)\[files,postgres,mysql\]\n", (tmp_path / "packages/agentflow.txt").read_text()
+    )[1]
     assert f"first put {wheel} into" in printed
     (tmp_path / "packages" / wheel).touch()
     assert wheel not in agentflow("deploy", "compose", "--out", ".", cwd=tmp_path)

@@ -21,4 +21,9 @@ x-ready: &ready
   timeout: 5s
   start_period: 30s
 
+# Variables for the workers and the notebook, such as AGENTFLOW_LOCKS and AWS_ACCESS_KEY_ID.
+x-environment: &environment
+  - path: ./secrets/environment
+    required: false
+
 services:

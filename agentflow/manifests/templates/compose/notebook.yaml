@@ -5,6 +5,7 @@
     entrypoint:
       [jupyter, lab, --no-browser, --ip=0.0.0.0, --port=8888, --ServerApp.root_dir=/notebooks, --allow-root]
     ports: ["127.0.0.1:8888:8888"]
+    env_file: *environment
     volumes: @{volumes}
 
 # The masters' disks. `docker compose down` keeps them, `docker compose down --volumes` deletes them.

@@ -3,5 +3,6 @@
     command: @{command}
     healthcheck: *ready
     depends_on: @{masters}
+    env_file: *environment
     volumes: @{volumes}
 

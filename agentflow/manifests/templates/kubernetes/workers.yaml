@@ -56,7 +56,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-          # Credentials for the bucket and for tasks, such as AWS_ACCESS_KEY_ID.
+          # Credentials for the bucket, the lock database and tasks, such as AWS_ACCESS_KEY_ID and AGENTFLOW_LOCKS.
           envFrom:
             - secretRef:
                 name: environment
