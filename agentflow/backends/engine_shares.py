@@ -55,8 +55,8 @@ class Backlog:
 
     def follow(self, capacity: Capacity, plane: Plane, workers: Collection[NodeId]) -> int:
         """Return the depth after a poll. `workers` are those that use the engine."""
-        own = [state for name, state in plane.workers.items() if state.alive and name in workers]
-        others = [state for name, state in plane.workers.items() if state.alive and name not in workers]
+        own = [state for name, state in plane.workers.items() if state.takes_tasks and name in workers]
+        others = [state for name, state in plane.workers.items() if state.takes_tasks and name not in workers]
         waiting = [each for each in plane.admitted(_queued(plane)) if any(one.meets(each) for one in own)]
         entered = [lane.tasks[0].at for each in waiting for lane in plane.queue.lanes_of(each)]
         has_waited = min(entered, default=math.inf) <= self._polled_at[0]

@@ -88,7 +88,8 @@ class EngineSlots:
             }
             capacity = with_wanted_resources(capacity, plane, workers)
             depth = backlog.follow(capacity, plane, workers)
-            following = sum(spec.follows_engine for spec in workers.values())
+            drained = {each.id for each in plane.workers.values() if each.draining}
+            following = sum(workers[each].follows_engine for each in workers.keys() - drained) or 1
             for worker, spec in workers.items():
                 if trouble := trouble_of(plane, worker, spec, capacity):
                     troubles[worker] = f"{adapter.name} has {trouble}"

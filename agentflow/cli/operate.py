@@ -183,12 +183,16 @@ def _master(status: Any) -> dict[str, Any]:
 
 
 def _worker(status: Any) -> dict[str, Any]:
-    details = f"{status.running} of {status.slots} slots, group {status.group}"
+    details = status.reason or f"{status.running} of {status.slots} slots, group {status.group}"
+    if status.is_unhealthy:
+        details = f"marked unhealthy: {details}"
+    elif status.is_dedicated:
+        details += ", dedicated"
     return {
         "node": status.id,
         "kind": "worker",
         "state": status.status.lower(),
-        "details": status.reason or details,
+        "details": details,
     }
 
 

@@ -190,8 +190,10 @@ def _registered(plane: Plane) -> Iterator[Sample]:
         alive = [worker for worker in workers if worker.group == group and worker.alive]
         for state in _WORKER_STATES:
             yield Sample("workers", (group, state), standing[group, state])
-        yield Sample("worker_slots", (group,), sum(worker.slots for worker in alive))
-        yield Sample("worker_slots_used", (group,), sum(min(worker.busy, worker.slots) for worker in alive))
+        used = sum(min(worker.busy, worker.slots) for worker in alive)
+        free = sum(max(worker.slots - worker.busy, 0) for worker in alive if worker.takes_tasks)
+        yield Sample("worker_slots", (group,), used + free)
+        yield Sample("worker_slots_used", (group,), used)
 
 
 def _worker_samples(worker: Worker, unstarted: Collection[AttemptId]) -> Iterator[Sample]:

@@ -44,10 +44,10 @@ def cluster_rich(cluster: ClusterAPI) -> RenderableType:
         parts.append(_masters(status))
     if status.workers:
         rows = (
-            (w.id, w.group, w.status.lower(), "" if w.absent else f"{w.running}/{w.slots}")
+            (w.id, w.group, w.status.lower(), "" if w.absent else f"{w.running}/{w.slots}", w.note)
             for w in status.workers
         )
-        parts.append(_table(("worker", "group", "status", "slots"), rows, len(status.workers)))
+        parts.append(_table(("worker", "group", "status", "slots", ""), rows, len(status.workers)))
     parts += [Text(f"! {clean(alert)}", style="red") for alert in status.alerts[:4]]
     return Group(*parts)
 

@@ -42,3 +42,9 @@ def test_the_depth_doubles_up_to_the_backlog_while_tasks_wait_and_falls_back_aft
 )
 def test_an_engine_gets_no_backlog_of_tasks_that_do_not_wait_for_it_alone(options):
     assert set(depths(Backlog(), plane_with(500, options))) == {4}
+
+
+def test_a_drained_worker_does_not_keep_a_backlog_from_an_engine():
+    plane = plane_with(500, TaskOptions())
+    plane.workers["near"].draining = True
+    assert depths(Backlog(), plane)[-1] == 54

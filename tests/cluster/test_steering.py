@@ -2,11 +2,13 @@
 
 import time
 
+import joblib
 import pytest
 from polling import until
 
 import agentflow as af
 from agentflow.execution.telemetry import memory_load
+from agentflow.observe.status import cluster_status
 
 
 def status_of(cluster, worker):
@@ -72,6 +74,36 @@ def test_a_waiting_task_is_explained_by_the_workers_that_do_not_take_it():
     assert "resume('worker-1')" in str(sim.submit(abs, 1, group="api").explain("abs"))
 
 
+def test_a_drain_is_an_alert_only_when_it_leaves_a_task_without_a_worker():
+    sim = af.Simulation(masters=1, workers=1)
+    sim.drain("worker-1")
+    assert sim.diagnose().startswith("worker-1 is drained: it takes no tasks.")
+    assert cluster_status(sim._backend).alerts == ()
+    sim.submit(abs, -1)
+    (alert,) = cluster_status(sim._backend).alerts
+    assert "resume('worker-1')" in alert
+
+
+def test_only_the_slots_that_take_tasks_are_counted():
+    with af.Cluster(masters=1, workers=3, max_tasks=3) as cluster:
+        until(lambda: len(cluster.plane().workers) == 3)
+        cluster.drain("worker-1")
+        cluster.mark_unhealthy("worker-2", "disk full")
+        cluster.add_worker("api", max_tasks=5, dedicated=True)
+        with cluster.as_executor() as pool:
+            assert pool._max_workers == 3
+        with cluster.as_joblib():
+            assert joblib.effective_n_jobs(-1) == 3
+        assert 'agentflow_worker_slots{group="default"} 3' in cluster.metrics()
+
+
+def test_a_stream_fills_the_slots_of_a_dedicated_group():
+    sim = af.Simulation(masters=1, workers=0)
+    sim.add_worker("api", max_tasks=40, dedicated=True)
+    assert list(sim.imap(abs, range(40), group="api", duration=100)) == list(range(40))
+    assert sim.now < 200
+
+
 def test_a_finished_run_does_not_blame_the_slots_for_a_drain():
     sim = af.Simulation(masters=1, workers=1, max_tasks=1)
     for _ in range(20):
@@ -86,7 +118,7 @@ def test_a_full_group_is_advised_a_worker_of_that_group():
     sim = af.Simulation(masters=1, workers=1)
     sim.add_worker("api", max_tasks=1, dedicated=True)
     run = sim.map(abs, range(4), duration=10, group="api")
-    assert "add_worker('api', max_tasks=3)" in str(run.wait().explain())
+    assert "add_worker('api', max_tasks=3, dedicated=True)" in str(run.wait().explain())
 
 
 def test_a_drain_waits_for_a_worker_that_is_slow_to_register():

@@ -235,7 +235,7 @@ class Moment:
 
     def _is_open(self, worker: WorkerState) -> bool:
         if self._past is None:
-            return worker.alive and not worker.draining
+            return worker.takes_tasks
         if bisect(worker.drain_times, self._past) % 2:
             return False
         was_registered = worker.registered_at <= self._past and (worker.alive or self._past < worker.lost_at)

@@ -100,8 +100,8 @@ class ClusterBackend(ParallelBackendBase):  # type: ignore[misc]
         self._runs.backend.check_open()
         return n_jobs if n_jobs > 0 else max(self._slots() + 1 + n_jobs, 2)
 
-    def _slots(self) -> int:
-        return count_slots(self._runs.backend, self._settings.get("group"))
+    def _slots(self, *, with_drained: bool = False) -> int:
+        return count_slots(self._runs.backend, self._settings.get("group"), with_drained=with_drained)
 
     # --- One call of the Parallel object --------------------------------------------------------------------
 
@@ -113,7 +113,8 @@ class ClusterBackend(ParallelBackendBase):  # type: ignore[misc]
             self._call.start()
 
     def _plan(self) -> Plan:
-        parallel, slots = self.parallel, self._slots()
+        # A positive `n_jobs` must still limit the calls if a worker is resumed meanwhile.
+        parallel, slots = self.parallel, self._slots(with_drained=self.parallel.n_jobs > 0)
         jobs = min(parallel.n_jobs, slots) if parallel.n_jobs > 0 else max(slots + 1 + parallel.n_jobs, 1)
         if str(parallel.pre_dispatch).replace(" ", "") != "2*n_jobs":
             ahead = 0

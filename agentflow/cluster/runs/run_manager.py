@@ -141,7 +141,9 @@ class RunManager:
         self._shortage = SlotShortage(backend)
         self._spare = SpareResults()
         self.lost_writes = LostWrites()
-        self._shared_globals = SharedGlobals(backend.sends_functions, functools.partial(count_slots, backend))
+        self._shared_globals = SharedGlobals(
+            backend.sends_functions, functools.partial(count_slots, backend, with_drained=True)
+        )
         self._commands = commands
         self._undeleted: dict[RunId, tuple[RunState, set[AttemptId]]] = {}
         """The released runs that still have objects in the store, with the attempts of their values."""

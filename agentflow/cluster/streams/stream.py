@@ -343,7 +343,7 @@ class _Buffer:
 
     def _resize(self) -> None:
         if self._is_adaptive and not self._source.has_ended:
-            window, slots = self._window, count_slots(self._backend, None)
+            window, slots = self._window, count_slots(self._backend, self._limits.get("group"))
             window.slots = min(calls_at_once(self._limits, slots), self._most_at_once)
             # Half of the buffer is refilled at a time, so it must hold twice what runs at once.
             self._least_size = max(MIN_SIZE, ITEMS_PER_SLOT * slots, 2 * window.slots)

@@ -37,7 +37,8 @@ class SlotShortage:
                 self._compare(cap, wanted, options.group)
 
     def _compare(self, cap: Cap, wanted: int, group: str | None) -> None:
-        slots, remedy = count_slots(self._backend, group), "Add workers, raise max_workers= or max_tasks="
+        slots = count_slots(self._backend, group, with_drained=True)
+        remedy = "Add workers, raise max_workers= or max_tasks="
         if self._backend.adds_slots(group):
             slots, remedy = max(slots, MAX_THREADS), "Set max_tasks="
         if slots < wanted:
@@ -52,16 +53,19 @@ class SlotShortage:
             )
 
 
-def count_slots(backend: Backend, group: str | None) -> int:
-    """Return the slots of the live workers of a group, or of all; at least 1."""
+def count_slots(backend: Backend, group: str | None, *, with_drained: bool = False) -> int:
+    """Return the slots of the workers that take the tasks of a group, or those without one; at least 1.
+
+    `with_drained` adds the slots that `resume` would bring back, for a decision that lasts as long as a run.
+    """
 
     def count() -> int:
         specs, workers = backend.deployment.worker_specs, backend.plane().workers
-        if specs.keys() <= workers.keys():
-            able = [each for each in workers.values() if each.alive and each.serves(group)]
-            # The slots of an engine's backlog do not count, or a stream would grow to fill them, and they with it.
-            return sum(min(each.slots, MAX_DEPTH * each.parallelism) for each in able)
-        # Workers register a moment after the cluster has started.
-        return sum(each.max_tasks for each in specs.values() if each.serves(group))
+        able = [each for each in workers.values() if each.takes_tasks or (with_drained and each.alive)]
+        # The slots of an engine's backlog do not count, or a stream would grow to fill them, and they with it.
+        slots = sum(min(each.slots, MAX_DEPTH * each.parallelism) for each in able if each.serves(group))
+        # Workers register a moment after they have started.
+        starting = [specs[each] for each in specs.keys() - workers.keys()]
+        return slots + sum(each.max_tasks for each in starting if each.serves(group))
 
     return max(1, backend.read(count))

@@ -92,7 +92,7 @@ def cluster_line(status: ClusterStatus) -> ClusterLine:
         return ClusterLine(status.title, "closed", 0, (plural(len(status.runs), "run"),), (), "")
     leads = next((master for master in status.masters if master.id == status.leader), None)
     there = [worker for worker in status.workers if not worker.absent]
-    busy, slots = sum(worker.running for worker in there), sum(worker.slots for worker in there)
+    busy, slots = sum(worker.running for worker in there), sum(worker.usable_slots for worker in there)
     facts = [
         f"{status.up - len(status.cut_off)} of {plural(len(status.masters), 'master')}",
         f"{len(there)} of {plural(len(status.workers), 'worker')}",

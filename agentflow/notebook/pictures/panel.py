@@ -269,7 +269,7 @@ _WorkerRow = tuple[str, str, float, str, str, str]
 def workers(found: Sequence[WorkerStatus], width: float, singly: int = MAX_UNGROUPED) -> tuple[str, float]:
     """Draw the slots in use for each worker or, with more than `singly` workers, for each group."""
     alive = sum(1 for worker in found if not worker.absent)
-    slots = sum(worker.slots for worker in found if not worker.absent)
+    slots = sum(worker.usable_slots for worker in found if not worker.absent)
     running = sum(worker.running for worker in found if not worker.absent)
     if not found:
         return svg.caption(0, 11, "workers") + svg.text(0, 40, "no workers", "m", 12), 50
@@ -347,7 +347,7 @@ def _groups(found: Sequence[WorkerStatus]) -> list[_WorkerRow]:
     rows = []
     for name, members in sorted(by_group.items()):
         up = [worker for worker in members if not worker.absent]
-        slots, running = sum(w.slots for w in up), sum(w.running for w in up)
+        slots, running = sum(w.usable_slots for w in up), sum(w.running for w in up)
         share = running / slots if slots else 0.0
         cls = "absent" if not up else "s-retrying" if share >= 1 else "s-completed"
         tip = f"group {name}: {len(up)} of {len(members)} workers up, {running} of {slots} slots in use"

@@ -26,6 +26,7 @@ function workers(state, ui, act) {
   const all = data.workers.map(([id, group, status, busy, room, , cpu, memory, note]) => ({ cpu, memory, note, key: id, node: id, group, name: grouped ? `${group} ${id}` : id, status, busy, room, gone: ["STARTING", "UNKNOWN"].includes(status) || status in REVIVE }));
   const up = all.filter((each) => !each.gone);
   const sum = (list, name) => list.reduce((total, each) => total + each[name], 0);
+  const usable = (list) => list.reduce((total, each) => total + (each.status === "DRAINING" ? Math.min(each.busy, each.room) : each.room), 0);
   let rows = all;
   if (all.length > SINGLY && !ui.listsWorkers) {
     // One row for each group, followed by the workers that need attention.
@@ -33,12 +34,12 @@ function workers(state, ui, act) {
       const mine = all.filter((each) => each.group === group);
       const there = mine.filter((each) => !each.gone);
       const measured = (name) => (there.some((each) => each[name] !== null) ? sum(there, name) : null);
-      return { cpu: measured("cpu"), memory: measured("memory"), note: mine.every((each) => each.note === mine[0].note) ? mine[0].note : "", key: `group ${group}`, name: group, status: "ACTIVE", busy: sum(there, "busy"), room: sum(there, "room"), text: `, ${there.length} of ${mine.length} up` };
+      return { cpu: measured("cpu"), memory: measured("memory"), note: mine.every((each) => each.note === mine[0].note) ? mine[0].note : "", key: `group ${group}`, name: group, status: "ACTIVE", busy: sum(there, "busy"), room: usable(there), text: `, ${there.length} of ${mine.length} up` };
     });
     rows = [...groups, ...all.filter((each) => each.status in REVIVE || each.status === "DRAINING").slice(0, ABSENT)].slice(0, 12);
   }
   return h("div", { key: "workers", class: "af-part" },
-    caption("workers", !all.length ? "" : `${up.length} of ${all.length + data.more_workers} up, ${count(sum(up, "busy"))} of ${count(sum(up, "room"))} slots in use`),
+    caption("workers", !all.length ? "" : `${up.length} of ${all.length + data.more_workers} up, ${count(sum(up, "busy"))} of ${count(usable(up))} slots in use`),
     rows.length ? h("div", { class: "af-workers" }, rows.map((each) => workerRow(each, ui, act))) : h("div", { class: "af-soft" }, "no workers"),
     all.length > SINGLY ? button(ui.listsWorkers ? "▴ by group" : "▾ each worker", { key: "each", class: "af-mini", onClick: () => { ui.listsWorkers = !ui.listsWorkers; state.paint(); } }) : null,
     data.shared_memory ? h("small", { key: "shared" }, `memory of this process: ${megabytes(data.shared_memory)}`) : null);

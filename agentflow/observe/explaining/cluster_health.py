@@ -196,7 +196,9 @@ def _worker(snapshot: ClusterSnapshot, worker_id: NodeId, leader: NodeId | None)
         return [Finding("worker_unhealthy", text, {**facts, "reason": worker.error})]
     if worker.draining:
         running = len(worker.running)
-        text = f"{worker_id} is draining: it finishes {plural(running, 'task')} and takes no new ones."
+        text = f"{worker_id} is drained: it takes no tasks."
+        if running:
+            text = f"{worker_id} is draining: it finishes {plural(running, 'task')} and takes no new ones."
         if worker.awaits_resume:
             text += f" cluster.resume({worker_id!r}) ends that."
         return [Finding("worker_draining", text, {**facts, "running": running})]
@@ -254,7 +256,7 @@ def _waiting(snapshot: ClusterSnapshot) -> list[Finding]:
     if kept:
         return [slot_deadlock(snapshot, kept)]
     plane = snapshot.plane
-    has_workers = any(worker.alive for worker in plane.workers.values())
+    has_workers = any(worker.takes_tasks for worker in plane.workers.values())
     used_up = [
         rate for rate in dict.fromkeys(plane.queue.rates()) if has_workers and not plane.rates.is_open(rate)
     ]

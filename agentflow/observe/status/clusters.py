@@ -191,6 +191,8 @@ def _is_problem(finding: Finding) -> bool:
         return bool(finding.facts["given_up"])
     if finding.cause == "lock":  # another task releases it when it ends, but an outside holder may never
         return "holder" not in finding.facts
+    if finding.cause == "worker_draining":  # the user asked for it, and the worker's row shows it
+        return False
     return finding.cause not in ("well", "full", "next", "in_use", "reserved", "rate_limit")
 
 

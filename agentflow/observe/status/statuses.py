@@ -73,6 +73,11 @@ class WorkerStatus(msgspec.Struct, frozen=True):
         return self.status in ("OFFLINE", "DOWN", "PAUSED", "STARTING", "UNKNOWN")
 
     @property
+    def usable_slots(self) -> int:
+        """Its slots or, while it is draining, those that are still in use."""
+        return min(self.running, self.slots) if self.status == "DRAINING" else self.slots
+
+    @property
     def own_memory_bytes(self) -> int | None:
         """Its memory, unless that is shared with other workers."""
         return None if self.shares_memory else self.memory_bytes

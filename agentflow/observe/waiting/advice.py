@@ -31,8 +31,11 @@ def halving_option(run: RunFacts, waited_s: float) -> str:
 
     def from_sample() -> str:
         plane = run.backend.plane()
-        slots = sum(each.slots for each in plane.workers.values() if each.alive)
-        return _chunks(plane.runs[run.id], slots) if slots and run.id in plane.runs else ""
+        if (state := plane.runs.get(run.id)) is None:
+            return ""
+        groups = {each.group for each in state.options}
+        able = [each for each in plane.workers.values() if each.takes_tasks and any(map(each.serves, groups))]
+        return _chunks(state, sum(each.slots for each in able)) if able else ""
 
     return run.backend.read(from_sample)
 

@@ -34,6 +34,7 @@ from agentflow.cluster.api import backend_of
 from agentflow.cluster.freeing import engine_leftovers
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.engines import engine_batch
+from agentflow.execution.engines.adapters import adapter_for
 from agentflow.execution.engines.on_dask import DaskAdapter
 from agentflow.execution.engines.on_ray import RayAdapter
 from agentflow.executors import RayExecutor
@@ -523,6 +524,18 @@ def test_a_job_finishes_although_the_leader_and_the_worker_with_its_values_are_l
         assert run.result("sum", timeout=2 * SOON) == 6
         assert set(moved) == {"put"}
         assert run.result("final", timeout=SOON)[0] == 72
+
+
+def test_the_share_of_a_drained_worker_goes_to_the_others(engine):
+    with af.Cluster(masters=1, workers=2, executor=engine) as cluster:
+        cluster.drain("worker-1")
+        capacity = adapter_for(engine).capacity()
+        until(
+            lambda: (
+                max(each.slots for each in list(cluster.plane().workers.values()))
+                == capacity.depth * capacity.calls
+            )
+        )
 
 
 def test_slots_follow_dask_from_no_worker_up_and_down_again():

@@ -287,7 +287,8 @@ def _slots(run: Measures) -> Iterator[Bottleneck]:
     option = f"af.Cluster({_slot_options(run, wanted)})"
     remedy = f"A cluster with {_slot_options(run, wanted)} would run {wanted} at once"
     if setting.group != "default":
-        option = f"cluster.add_worker({setting.group!r}, max_tasks={wanted - setting.slots})"
+        dedicated = ", dedicated=True" if setting.is_dedicated else ""
+        option = f"cluster.add_worker({setting.group!r}, max_tasks={wanted - setting.slots}{dedicated})"
         remedy = f"With {option} their group would run {wanted} at once"
     elif is_waiting and setting.executor == "processes":
         # Starting a process for each further slot may take longer than the whole run.

@@ -38,6 +38,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         The workers that could take its tasks, and the sum of their slots.
     group : str
         The group that all its tasks name, or "default".
+    is_dedicated : bool
+        Whether that group has a dedicated worker.
     cores, gils : int
         The cores of those workers, and the GILs that their threads share; 0 if that is unknown or does not apply.
     limit : str
@@ -63,6 +65,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     workers: int = 1
     slots: int = 1
     group: str = "default"
+    is_dedicated: bool = False
     cores: int = 0
     gils: int = 0
     limit: str = ""

@@ -31,7 +31,7 @@ def setting_of(backend: BackendView, run_id: RunId, places: Places | None = None
         each
         for each in plane.workers.values()
         if each.id in used
-        or (each.alive and not each.draining and each.registered_at <= end and any(map(each.serves, groups)))
+        or (each.takes_tasks and each.registered_at <= end and any(map(each.serves, groups)))
     ]
     stretches = stretches_of(backend, run)
     ahead = {wait.cause.run for each in stretches for wait in each.waits} & plane.runs.keys()
@@ -42,6 +42,7 @@ def setting_of(backend: BackendView, run_id: RunId, places: Places | None = None
         workers=max(len(workers), 1),
         slots=max(sum(each.slots for each in workers), 1),
         group=(next(iter(groups)) if len(groups) == 1 else None) or "default",
+        is_dedicated=len(groups) == 1 and any(each.is_dedicated for each in workers),
         result_bytes=sum(row.bytes for row in run.rows),
         limit=telemetry.held().get(run_id, ""),
         losses=telemetry.losses(run_id),
