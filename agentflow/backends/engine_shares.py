@@ -54,8 +54,8 @@ class Backlog:
 
     def follow(self, capacity: Capacity, plane: Plane, workers: Collection[NodeId]) -> int:
         """Return the depth after a poll. `workers` are those that use the engine."""
-        own = [state for name, state in plane.workers.items() if state.alive and name in workers]
-        others = [state for name, state in plane.workers.items() if state.alive and name not in workers]
+        own = [state for name, state in plane.workers.items() if state.takes_tasks and name in workers]
+        others = [state for name, state in plane.workers.items() if state.takes_tasks and name not in workers]
         waiting = [
             each for each in plane.admitted(plane.queue.demands()) if any(one.meets(each) for one in own)
         ]
