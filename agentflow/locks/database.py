@@ -56,7 +56,7 @@ def open_engine(dialect: Dialect, url: URL, timeout_s: float) -> Engine:
         connect_args=dialect.connect_args(timeout_s),
     )
 
-    @event.listens_for(engine, "connect")
+    @event.listens_for(engine, "connect", insert=dialect.prepares_first)
     def prepare(raw: Any, record: Any) -> None:
         dialect.prepare(raw, timeout_s)
 
@@ -448,10 +448,11 @@ class Database:
         outcome = self.dialect.classify(error, self.where)
         dbapi: Any = self.engine.dialect.loaded_dbapi
         broken = isinstance(error, dbapi.OperationalError | dbapi.InterfaceError | dbapi.InternalError)
-        if outcome is not ErrorKind.DISCONNECTED or broken:
+        is_worth_retrying = broken and not (begun and self.dialect.is_permanent(error))
+        if outcome is not ErrorKind.DISCONNECTED or is_worth_retrying:
             return outcome
         if begun:
-            return Unknown(f"{self.where} gave an unexpected answer: {error}")
+            return Unknown(f"{self.where} gave an unexpected answer: {error}; the call may have taken effect")
         return self.dialect.connect_error(error, self.where)
 
     def _sleep(self, call: DatabaseCall[Any], pause_s: float) -> bool:
@@ -471,8 +472,9 @@ class Database:
         detail = " ".join(str(error).split())
         kind = TimedOut if outcome is ErrorKind.CONFLICT else Disconnected
         effect = "it may have taken effect; retry to find out" if maybe_applied else "nothing was changed"
+        failed = "still reported an error after" if self.dialect.is_answer(error) else "did not answer within"
         failure = kind(
-            f"{call.what}: {self.where} did not answer within {call.budget_s:.3g} s ({detail}); {effect}",
+            f"{call.what}: {self.where} {failed} {call.budget_s:.3g} s ({detail}); {effect}",
             budget_s=call.budget_s,
         )
         failure.__cause__ = error

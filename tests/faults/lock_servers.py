@@ -273,9 +273,10 @@ class PgBouncer(Server):
 class MariaServer(Server):
     name, account, packages = "mariadb", "mysql", "mariadb-server"
     quick_end = signal.SIGKILL  # an orderly end takes seconds, and its files are thrown away
+    own_options: tuple[str, ...] = ("--innodb-log-file-size=8M",)
 
     def names(self) -> tuple[str, ...]:
-        return ("mariadbd", "mysqld")
+        return ("mariadbd",)
 
     @property
     def url(self) -> str:
@@ -299,7 +300,7 @@ class MariaServer(Server):
                 "--innodb-buffer-pool-size=32M",
                 "--max-connections=200",
             ),
-            *("--innodb-log-file-size=8M", f"--log-bin={self.folder / 'binlog'}", "--sync-binlog=1"),
+            *(*self.own_options, f"--log-bin={self.folder / 'binlog'}", "--sync-binlog=1"),
         ]
 
     def answers(self) -> bool:
@@ -320,6 +321,36 @@ class MariaServer(Server):
             cursor.execute("CREATE USER agentflow@'127.0.0.1' IDENTIFIED BY %s", (PASSWORD,))
             cursor.execute("GRANT ALL ON *.* TO agentflow@'127.0.0.1'")
             cursor.execute("FLUSH PRIVILEGES")
+
+
+class MySqlServer(MariaServer):
+    """Oracle's MySQL, with autocommit off, which its greeting does not tell the driver."""
+
+    name = "mysql"
+    own_options = (
+        *("--autocommit=0", "--mysqlx=OFF", "--performance-schema=OFF"),
+        *("--innodb-redo-log-capacity=8M", "--tls-version="),
+    )
+
+    def names(self) -> tuple[str, ...]:
+        return ("mysqld",)
+
+    def find(self, names: tuple[str, ...]) -> str:
+        for folder in (*os.get_exec_path(), "/usr/sbin"):
+            found = shutil.which(names[0], path=folder)
+            if found and Path(found).resolve().name != "mariadbd":  # MariaDB installs a link of this name
+                return found
+        raise Missing("Oracle's mysqld is not on the PATH (conda-forge has it as mysql-server)")
+
+    def initialise(self) -> None:
+        self.run(*self.command(), "--initialize-insecure", f"--init-file={self._accounts()}")
+
+    def _accounts(self) -> Path:
+        """Write the statements that let root log in over TCP."""
+        path = self.folder / "accounts.sql"
+        path.write_text("RENAME USER root@localhost TO root@'127.0.0.1';\n")
+        path.chmod(0o644)
+        return path
 
 
 def postgres_answers(port: int) -> bool:

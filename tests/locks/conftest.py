@@ -1,4 +1,4 @@
-"""Databases for the tests of locks: a SQLite file, and PostgreSQL and MariaDB servers of the tests' own.
+"""Databases for the tests of locks: a SQLite file, and PostgreSQL, MariaDB and MySQL servers of the tests' own.
 
 `AGENTFLOW_TEST_POSTGRES_URL` and `AGENTFLOW_TEST_MYSQL_URL` name existing databases for the contract; what kills a
 server starts its own in any case. Where a server's program is missing the tests are skipped, except under CI.
@@ -24,7 +24,11 @@ ENGINES = ("sqlite", "postgresql", "mariadb")
 EXISTING = {"postgresql": "AGENTFLOW_TEST_POSTGRES_URL", "mariadb": "AGENTFLOW_TEST_MYSQL_URL"}
 
 
-KINDS = {"postgresql": lock_servers.PostgresServer, "mariadb": lock_servers.MariaServer}
+KINDS = {
+    "postgresql": lock_servers.PostgresServer,
+    "mariadb": lock_servers.MariaServer,
+    "mysql": lock_servers.MySqlServer,
+}
 
 
 class Servers:
@@ -36,7 +40,7 @@ class Servers:
             try:
                 self.running[engine] = self.made(engine)
             except lock_servers.Missing as missing:
-                if os.environ.get("CI"):
+                if os.environ.get("CI") and engine not in os.environ.get("AGENTFLOW_UNAVAILABLE", ""):
                     raise RuntimeError(f"CI must have every server: {missing}") from missing
                 pytest.skip(str(missing))
         return self.running[engine]
@@ -45,7 +49,7 @@ class Servers:
         return lock_servers.PgBouncer(self.get("postgresql")) if engine == "pgbouncer" else KINDS[engine]()
 
     def url(self, engine):
-        return os.environ.get(EXISTING[engine]) or self.get(engine).url
+        return os.environ.get(EXISTING.get(engine, "")) or self.get(engine).url
 
     def stop(self):
         for server in self.running.values():

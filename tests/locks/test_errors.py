@@ -53,6 +53,8 @@ def fails(url, call="acquire", timeout_secs=90.0):
         ("sqlite://", "cannot keep others out"),
         ("sqlite:///:memory:", "cannot keep others out"),
         ("sqlite:///file:x?mode=memory&uri=true", "cannot keep others out"),
+        ("sqlite:///file:x?vfs=memdb&uri=true", "cannot keep others out"),
+        ("sqlite:///file:x?vfs=unix-none&uri=true", "cannot keep others out"),
         ("sqlite:////data/why?.db", r"'\.db' is not one; .* write %3F"),
     ],
 )

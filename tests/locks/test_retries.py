@@ -544,8 +544,14 @@ def test_a_session_sees_fresh_rows_and_sane_settings(server, run):
     assert run(main()) in (["read committed", "on"], ["READ-COMMITTED", 1])
 
 
-def test_asynchronous_commit_is_switched_on_and_a_stronger_setting_kept():
-    assert "WHERE current_setting('synchronous_commit') = 'off'" in postgres.SETTINGS[0]
+@pytest.mark.parametrize(("default", "used"), [("off", "on"), ("remote_apply", "remote_apply")])
+def test_synchronous_commit_is_switched_on_and_a_stronger_setting_kept(servers, default, used):
+    lock = DistributedLock(f"{servers.get('postgresql').url}?options=-csynchronous_commit%3D{default}")
+    found = lock._calls.submit(
+        "a query", lambda dialect, conn, _: conn.run("SHOW synchronous_commit"), 60
+    ).wait()
+    lock.shutdown()
+    assert found == [(used,)]
 
 
 def test_the_order_of_assignments_in_mysqls_upsert_ends_with_the_expiry():

@@ -5,23 +5,27 @@ import contextlib
 import gettext
 from pathlib import Path
 from types import SimpleNamespace
+from urllib.parse import quote
 
 import pytest
 import sqlalchemy as sa
 from polling import until
 
-from agentflow.errors import InvalidConfig, MissingExtra
+from agentflow.errors import Disconnected, InvalidConfig, MissingExtra, Unknown
 from agentflow.locks import DistributedLock
 from agentflow.locks.dialects.mysql import MySql
 from agentflow.locks.dialects.postgres import names_user_or_database
+
+TRICKY = "é'\\%"
+ROOTS_SESSION = "SET autocommit = 1, completion_type = 0, sql_select_limit = 1000"
 
 
 @pytest.fixture
 def root(servers, engine):
     """Run a statement as the one who may do everything, on a server of the tests' own."""
     url = sa.make_url(servers.get(engine).url)
-    if engine == "mariadb":
-        url = url.set(username="root", password="")
+    if engine != "postgresql":
+        url = url.set(username="root", password="", query={"init_command": ROOTS_SESSION})
     made = sa.create_engine(url, poolclass=sa.pool.NullPool, isolation_level="AUTOCOMMIT")
 
     def run_sql(*statements):
@@ -36,7 +40,7 @@ def root(servers, engine):
 
 @contextlib.contextmanager
 def setting(root, name, value):
-    """A global variable of MariaDB, for as long as the scope lasts."""
+    """A global variable of MariaDB or MySQL, for as long as the scope lasts."""
     ((before,),) = root(f"SELECT @@GLOBAL.{name}")
     root(f"SET GLOBAL {name} = {value!r}")
     try:
@@ -59,10 +63,15 @@ async def three_terms(url, key):
             assert await lock.renew(key, 600)
             seen = await other.check_lock(key)
             assert (seen.owner, seen.token, seen.metadata) == (lock.owner, token, {"token": token})
-            assert seen.remaining_s > 300
+            assert 300 < seen.remaining_s < 600
+            assert key in [each.key for each in await other.list_locks()]
             assert await lock.release(key)
         await first.cleanup_expired_locks()  # of other tests, which leave theirs
         assert await first.check_lock(key) is None
+        assert await first.acquire(key, TRICKY)
+        assert (await second.check_lock(key)).metadata == TRICKY
+        assert await second.force_release(key)
+        assert not await first.renew(key)
 
 
 def error_of(url, call="acquire"):
@@ -93,6 +102,69 @@ MODES = (
 def test_locks_work_in_every_sql_mode(servers, root, key, mode):
     with setting(root, "sql_mode", mode):
         asyncio.run(three_terms(servers.get("mariadb").url, key))
+
+
+both_mysqls = pytest.mark.parametrize("engine", ["mariadb", "mysql"])
+
+
+@both_mysqls
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("autocommit", 0),
+        ("completion_type", "CHAIN"),
+        ("completion_type", "RELEASE"),
+        ("sql_mode", "ANSI,NO_BACKSLASH_ESCAPES,TRADITIONAL"),
+        ("sql_safe_updates", 1),
+        ("sql_select_limit", 0),
+        ("max_join_size", 1),
+        ("time_zone", "+13:00"),
+        ("default_storage_engine", "MEMORY"),
+        ("binlog_format", "STATEMENT"),
+    ],
+)
+def test_locks_do_not_depend_on_the_defaults_of_mysql(servers, engine, root, key, name, value):
+    root("DROP TABLE IF EXISTS distributed_locks, distributed_lock_waiters")
+    with setting(root, name, value):
+        asyncio.run(three_terms(servers.get(engine).url, key))
+
+
+@both_mysqls
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SET autocommit = 0",
+        "START TRANSACTION",
+        "SET timestamp = 1000",
+        "SET NAMES ascii",
+        "SET unique_checks = 0, foreign_key_checks = 0",
+        "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+    ],
+)
+def test_locks_do_not_depend_on_how_a_session_was_initialized(root, limited, key, statement):
+    root("GRANT ALL ON agentflow.* TO clerk")
+    with setting(root, "init_connect", statement):  # which administrators are exempt from
+        asyncio.run(three_terms(limited, key))
+    options = f"init_command={quote(statement)}&use_unicode=0&charset=latin1&autocommit=0"
+    asyncio.run(three_terms(f"{limited}?{options}", f"{key}-url"))
+
+
+@both_mysqls
+def test_a_servers_own_error_is_reported_without_retries(servers, engine, root, key, hurried):
+    url = servers.get(engine).url
+    asyncio.run(three_terms(url, key))
+    hurried.slept.clear()
+    root(
+        "CREATE TRIGGER veto BEFORE INSERT ON distributed_locks FOR EACH ROW "
+        "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'closed for maintenance'"
+    )
+    try:
+        error = error_of(url)
+    finally:
+        root("DROP TRIGGER veto")
+    assert type(error) is Unknown
+    assert "closed for maintenance" in str(error)
+    assert not hurried.slept
 
 
 def test_the_upsert_does_not_depend_on_the_order_of_assignments(servers, key, monkeypatch):
@@ -191,6 +263,48 @@ def test_mysqls_default_login_names_its_package(monkeypatch):
 postgres = pytest.mark.parametrize("engine", ["postgresql"])
 
 
+@postgres
+@pytest.mark.parametrize("through", ["postgresql", "pgbouncer"])
+def test_locks_do_not_depend_on_the_defaults_of_postgresql(servers, root, key, through):
+    name = f"unusual_{through}"
+    defaults = (
+        *("default_transaction_isolation = serializable", "default_transaction_deferrable = on"),
+        *("synchronous_commit = local", "timezone = 'Pacific/Chatham'", "datestyle = 'German, DMY'"),
+        *("intervalstyle = sql_standard", "extra_float_digits = -15", "standard_conforming_strings = off"),
+        *(
+            "backslash_quote = off",
+            "transform_null_equals = on",
+            "client_encoding = SJIS",
+            "lock_timeout = 1",
+        ),
+    )
+    root(f"CREATE DATABASE {name}", *(f"ALTER DATABASE {name} SET {each}" for each in defaults))
+    url = servers.get(through).url.rpartition("/")[0] + f"/{name}"
+    query = "SELECT current_setting('transaction_isolation'), current_setting('synchronous_commit')"
+
+    async def main():
+        await three_terms(url, key)
+        async with DistributedLock(url) as lock:
+            return await lock._calls.submit("a query", lambda dialect, conn, _: conn.run(query), 60).result()
+
+    try:
+        assert asyncio.run(main()) == [("read committed", "on")]
+    finally:
+        root(f"DROP DATABASE {name} (FORCE)")
+
+
+@postgres
+def test_a_server_without_fsync_gives_a_warning(servers, root, key, caplog):
+    root("ALTER SYSTEM SET fsync = off", "SELECT pg_reload_conf()")
+    try:
+        until(lambda: root("SHOW fsync") == [("off",)])
+        asyncio.run(three_terms(servers.get("postgresql").url, key))
+    finally:
+        root("ALTER SYSTEM RESET fsync", "SELECT pg_reload_conf()")
+        until(lambda: root("SHOW fsync") == [("on",)])
+    assert [record.setting for record in caplog.records] == ["fsync"]
+
+
 @pytest.fixture
 def french(root):
     """A server that answers in French, if its translations are installed."""
@@ -270,9 +384,7 @@ def limited(servers, engine, root):
         root("DROP ROLE IF EXISTS clerk", "CREATE ROLE clerk LOGIN PASSWORD 'secret'")
         root("REVOKE CREATE ON SCHEMA public FROM PUBLIC")
     else:
-        root(
-            "CREATE OR REPLACE USER clerk IDENTIFIED BY 'secret'", "GRANT SELECT ON mysql.help_topic TO clerk"
-        )
+        root("CREATE USER clerk IDENTIFIED BY 'secret'", "GRANT SELECT ON mysql.help_topic TO clerk")
     url = sa.make_url(servers.get(engine).url).set(username="clerk", password="secret")
     yield url.render_as_string(hide_password=False)
     if engine == "postgresql":
@@ -336,6 +448,19 @@ def test_a_database_in_which_nobody_may_write_says_so(engine, root, limited):
         error = error_of(limited)
     assert isinstance(error, InvalidConfig)
     assert "name the primary server" in str(error)
+
+
+@servers_only
+def test_a_server_that_rejects_connections_is_not_called_silent(engine, root, limited, monkeypatch):
+    monkeypatch.setattr("agentflow.locks.database.FIRST_PAUSE_S", 1000)  # no time for a second attempt
+    if engine == "mariadb":
+        root("GRANT ALL ON agentflow.* TO clerk WITH MAX_USER_CONNECTIONS -1")
+    else:
+        root("ALTER ROLE clerk CONNECTION LIMIT 0")
+    error = error_of(limited)
+    assert isinstance(error, Disconnected)
+    assert "still reported an error" in str(error)
+    assert "connections" in str(error)
 
 
 # --- tables that others made ------------------------------------------------------------------------------

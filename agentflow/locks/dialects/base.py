@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 import json
+import logging
 import socket
 from abc import ABC, abstractmethod
 from contextlib import suppress
@@ -153,6 +154,8 @@ class Dialect(ABC):
     units_per_second: ClassVar[int]
     schema: ClassVar[tuple[str, ...]]
     statements: Statements
+    prepares_first: ClassVar[bool] = False
+    """Whether the statements that SQLAlchemy runs on a new connection depend on `prepare` too."""
 
     # --- connections ---------------------------------------------------------------------------------
 
@@ -171,6 +174,14 @@ class Dialect(ABC):
     @abstractmethod
     def classify(self, error: BaseException, where: str) -> ErrorKind | AgentflowError:
         """Return the kind of a retryable error, or else the exception to raise for it."""
+
+    @abstractmethod
+    def is_answer(self, error: BaseException) -> bool:
+        """Return whether the database itself reported an error, as opposed to being out of reach."""
+
+    def is_permanent(self, error: BaseException) -> bool:
+        """Return whether a statement would fail again, although the class of its error suggests a retry."""
+        return False
 
     def connect_error(self, error: BaseException, where: str) -> AgentflowError:
         """Return the error for a connection that cannot be opened."""
@@ -348,6 +359,16 @@ def disk_full(where: str, detail: str) -> Refused:
     """Return the error for a database whose disk is full."""
     return Refused(
         f"{where} has no space left on its disk and changed nothing ({detail}); free some, then try again"
+    )
+
+
+def warn_not_durable(setting: str, value: str) -> None:
+    """Warn of a server's setting that can lose commits, and that a session cannot change."""
+    logging.getLogger("agentflow").warning(
+        "%s is %s: after a crash of the server's machine a token may be granted twice; set it to 1",
+        setting,
+        value,
+        extra={"setting": setting, "value": value},
     )
 
 

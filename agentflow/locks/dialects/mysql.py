@@ -9,7 +9,6 @@ That read uses FOR UPDATE so that a proxy does not route it to a replica.
 
 from __future__ import annotations
 
-import logging
 from typing import Any, ClassVar, Final
 
 from sqlalchemy import text
@@ -27,6 +26,7 @@ from agentflow.locks.dialects.base import (
     no_table,
     read_only,
     unknown_table,
+    warn_not_durable,
 )
 from agentflow.locks.info import LockInfo
 
@@ -43,6 +43,25 @@ CONFLICTS: Final = frozenset({1205, 1213, 1020, 1614})
 UNKNOWN_TABLE: Final = frozenset({1054, 1364, 1366, 1406, 1292})
 # A blocked host, a locked account, an expired password, missing TLS, or an unsupported authentication method.
 CONNECT_ERRORS: Final = frozenset({1129, 1130, 1251, 1524, 1820, 1862, 3118, 3159, 4151, 2026, 2059, 2061})
+# A server that is stopping or not ready, a network error, a killed or idle session, a statement that timed out, or a
+# commit that the server's replication group rejected.
+TRANSIENT: Final = frozenset(
+    {1047, 1053, *range(1152, 1162), 1184, 1317, 1927, 3169, 4031, 1969, 3024, 1180, 3100, 3101}
+)
+CLIENT_ERRORS: Final = range(2000, 3000)
+PROXY_ERRORS: Final = range(9000, 10_000)
+# The server's defaults, its `init_connect` and the URL's `init_command` can each change these.
+SETTINGS: Final = (
+    "NAMES utf8mb4",
+    "autocommit = 1",  # PyMySQL trusts the server's greeting, which may be wrong (MySQL bug 66884)
+    "completion_type = 'NO_CHAIN'",  # or SQLAlchemy's ROLLBACK would begin a transaction, or disconnect
+    "sql_mode = 'STRICT_TRANS_TABLES,NO_ENGINE_SUBSTITUTION'",
+    "sql_safe_updates = 0",
+    "sql_big_selects = 1",
+    f"sql_select_limit = {2**64 - 1}",
+    "unique_checks = 1",
+    "timestamp = DEFAULT",  # any other value stops the session's clock
+)
 DURABLE: Final = ("innodb_flush_log_at_trx_commit", "log_bin", "sync_binlog")
 OWN: Final = text(f"""
     SELECT {RETURNED} FROM distributed_locks
@@ -57,6 +76,7 @@ class MySql(Dialect):
     """MySQL 5.7 or MariaDB 10.3, or newer, with InnoDB."""
 
     name = "mysql"
+    prepares_first = True
     units_per_second: ClassVar[int] = 1_000_000
     schema: ClassVar[tuple[str, ...]] = (
         """CREATE TABLE IF NOT EXISTS distributed_locks (
@@ -101,15 +121,15 @@ class MySql(Dialect):
             "read_timeout": wait_s,
             "write_timeout": wait_s,
             "charset": "utf8mb4",
+            "use_unicode": True,
         }
 
     def prepare(self, raw: Any, timeout_s: float) -> None:
         """Set up the session. By default InnoDB waits 50 s for a row lock."""
         wait_s = max(1, int(min(timeout_s, LONGEST_WAIT_S) / 2))
         with raw.cursor() as cursor:
-            cursor.execute(
-                f"SET SESSION innodb_lock_wait_timeout = {wait_s}, SESSION sql_mode = 'STRICT_TRANS_TABLES'"
-            )
+            cursor.execute(f"SET {', '.join(SETTINGS)}, innodb_lock_wait_timeout = {wait_s}")
+            cursor.execute("COMMIT")  # a transaction that is already open would suspend autocommit
             # READ COMMITTED locks fewer rows, but InnoDB does not support it with a statement-based binary
             # log.
             logs_statements = cursor.execute(
@@ -128,12 +148,7 @@ class MySql(Dialect):
         if has_log == "ON" and flush != "3" and sync != "1":
             risks["sync_binlog"] = sync
         for name, value in risks.items():
-            logging.getLogger("agentflow").warning(
-                "%s is %s: after a crash of the server's machine a token may be granted twice; set it to 1",
-                name,
-                value,
-                extra={"setting": name, "value": value},
-            )
+            warn_not_durable(name, value)
 
     def existing(self, conn: Connection) -> frozenset[str]:
         """Return the names of the tables; their indexes are created with them."""
@@ -172,9 +187,8 @@ class MySql(Dialect):
 
     def classify(self, error: BaseException, where: str) -> ErrorKind | AgentflowError:
         """Classify an error by its server or client error number."""
-        arguments: tuple[Any, ...] = getattr(error, "args", ())
-        code = arguments[0] if arguments and isinstance(arguments[0], int) else 0
-        detail = str(arguments[1]) if len(arguments) > 1 else str(error)
+        code = _code_of(error)
+        detail = str(error.args[1]) if len(error.args) > 1 else str(error)
         if code in CONFLICTS:
             return ErrorKind.CONFLICT
         if code in (1045, 1698):
@@ -199,6 +213,16 @@ class MySql(Dialect):
             return disk_full(where, detail)
         return ErrorKind.DISCONNECTED
 
+    def is_answer(self, error: BaseException) -> bool:
+        """Tell the server's errors from the driver's by their number."""
+        code = _code_of(error)
+        return code > 0 and code not in CLIENT_ERRORS
+
+    def is_permanent(self, error: BaseException) -> bool:
+        """Decide by the number, because PyMySQL raises `OperationalError` for every one that it does not know."""
+        code = _code_of(error)
+        return self.is_answer(error) and code not in TRANSIENT and code not in PROXY_ERRORS
+
     def connect_error(self, error: BaseException, where: str) -> AgentflowError:
         """Report a missing package that the user's authentication method needs, or else the general error."""
         for package, extra in (("cryptography", "rsa"), ("pynacl", "ed25519")):
@@ -209,3 +233,7 @@ class MySql(Dialect):
                     extra="mysql",
                 )
         return super().connect_error(error, where)
+
+
+def _code_of(error: BaseException) -> int:
+    return error.args[0] if error.args and isinstance(error.args[0], int) else 0

@@ -28,6 +28,7 @@ from agentflow.locks.dialects.base import (
     no_table,
     read_only,
     unknown_table,
+    warn_not_durable,
 )
 
 __all__ = ["Postgres"]
@@ -48,8 +49,9 @@ QUOTES: Final = "\"'`«»‹›„“”‚‘’「」『』"
 CONNECT_ERRORS: Final = re.compile(r"SSL was required|invalid \w+ value|certificate")
 # Sent in one message with each statement, and therefore local to its transaction.
 SETTINGS: Final = (
-    # Only ever raised: if a crash lost a commit, the same token could be granted twice.
-    "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'",
+    "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",  # at a stricter level, waiters would abort a renewal
+    # Only ever raised: if a crash or a failover lost a commit, the same token could be granted twice.
+    "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') IN ('off', 'local')",
 )
 
 
@@ -123,6 +125,12 @@ class Postgres(Dialect):
         )
         raw.cursor_factory = type("Cursor", (Cursor,), {"preface": "; ".join(settings) + "; "})
 
+    def create(self, conn: Connection) -> None:
+        """Create the tables, and warn if the server may lose a commit in a crash."""
+        super().create(conn)
+        if conn.run("SHOW fsync") == [("off",)]:
+            warn_not_durable("fsync", "off")
+
     def existing(self, conn: Connection) -> frozenset[str]:
         """Return the names of tables and indexes.
 
@@ -171,6 +179,10 @@ class Postgres(Dialect):
                 field="url",
             )
         return ErrorKind.DISCONNECTED
+
+    def is_answer(self, error: BaseException) -> bool:
+        """Look for a SQLSTATE, or for the two spaces that libpq puts after a server's "FATAL:" in any language."""
+        return bool(getattr(error, "sqlstate", None)) or ":  " in str(error)
 
 
 def names_user_or_database(error: BaseException) -> bool:

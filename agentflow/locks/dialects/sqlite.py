@@ -105,6 +105,10 @@ class Sqlite(Dialect):
                 "nolock and immutable turn off SQLite's file locks, so it cannot keep others out; leave them out",
                 field="url",
             )
+        if is_uri and (vfs := str(url.query.get("vfs"))).endswith(("-none", "memdb")):
+            raise InvalidConfig(
+                f"vfs={vfs} has no file locks, so SQLite cannot keep others out; leave it out", field="url"
+            )
         absolute = os.path.abspath(path_of(path, "url"))
         kind = file_system(Path(absolute))
         shared = is_shared(kind)
@@ -160,6 +164,10 @@ class Sqlite(Dialect):
         if code == sqlite3.SQLITE_CONSTRAINT or "no such column" in detail or "has no column" in detail:
             return unknown_table(where, detail)
         return ErrorKind.DISCONNECTED
+
+    def is_answer(self, error: BaseException) -> bool:
+        """Count every error but that of a file which stayed busy."""
+        return getattr(error, "sqlite_errorcode", 0) & 0xFF != sqlite3.SQLITE_BUSY
 
 
 @cache
