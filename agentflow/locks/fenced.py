@@ -22,6 +22,7 @@ from agentflow._util import numeric
 from agentflow._util.system.paths import path_of
 from agentflow._util.system.portable_files import locked, read_at, retry_in_use, write_at
 from agentflow.errors import InvalidConfig, StaleToken
+from agentflow.errors.suspect_results import warn_of_results
 from agentflow.locks.checks import NAME_CHARACTERS, checked_name
 
 if TYPE_CHECKING:
@@ -34,6 +35,8 @@ T = TypeVar("T")
 DIGITS: Final = 20
 LARGEST_TOKEN: Final = 2**63 - 1  # what a BIGINT holds
 MYSQL: Final = frozenset({"mysql", "mariadb"})
+SERVER_STATUS_IN_TRANS: Final = 1
+PQTRANS_IDLE: Final = 0
 
 FORMAT: Final = 2
 """The format of a `FencedTable` on MySQL and MariaDB, which is stored in the table's comment.
@@ -64,7 +67,7 @@ class FencedResource(Generic[T]):
     >>> account.write(90, token=7)
     >>> account.write(80, token=6)
     Traceback (most recent call last):
-    agentflow.errors.StaleToken: account has seen token 7 and refuses token 6; its lock went to a later holder
+    agentflow.errors.StaleToken: account has seen token 7 and refuses token 6; ...
     >>> account.read(), account.token, account.rejected
     (90, 7, 1)
     """
@@ -99,7 +102,7 @@ class FencedResource(Generic[T]):
         with self._guard:
             if token < self.token:
                 self.rejected += 1
-                raise _stale(self.name, token, self.token)
+                raise _stale(self.name, token, self.token, reset="create the resource again")
             self._value = edit(self._value)
             self.token = token
             self.accepted += 1
@@ -157,7 +160,7 @@ class FencedFile:
         with locked(_token_path(target), 0o666) as seen:
             current = int(read_at(seen, DIGITS, 0) or b"0")
             if token < current:
-                raise _stale(str(self.path), token, current)
+                raise _stale(str(self.path), token, current, reset=f"delete {_token_path(target)}")
             # The token has a fixed width and is overwritten in place, so the file is never empty.
             write_at(seen, b"%0*d" % (DIGITS, token), 0)
             os.fsync(seen)
@@ -241,7 +244,7 @@ class FencedTable:
     >>> with engine.begin() as conn:
     ...     fence.admit(conn, "orders", token=6)
     Traceback (most recent call last):
-    agentflow.errors.StaleToken: orders has seen token 7 and refuses token 6; its lock went to a later holder
+    agentflow.errors.StaleToken: orders has seen token 7 and refuses token 6; ...
     >>> engine.dispose()
     """
 
@@ -287,12 +290,17 @@ class FencedTable:
                 "",
             )
         conn.execute(text(f"{insert} {on_conflict}"), {"name": name, "token": token})
+        if _has_committed(conn):
+            warn_of_results(
+                "this connection commits each statement at once, so a stale holder can still write after admit(); "
+                'call it in a transaction, on an engine without isolation_level="AUTOCOMMIT"'
+            )
         found = conn.execute(
             text(f"SELECT name, token FROM {self.table} WHERE name = :name {locked}"), {"name": name}
         )
         shown, current = found.one()
         if current > token:
-            stale = _stale(name, token, current)
+            stale = _stale(name, token, current, reset=f"delete its row in {self.table}")
             if shown != name:
                 stale.add_note(f"{self.table} treats {name!r} and {shown!r} as one name; call create() once")
             raise stale
@@ -312,6 +320,18 @@ def _checked_connection(conn: Any) -> Connection:
     )
 
 
+def _has_committed(conn: Connection) -> bool:
+    """Return whether no transaction is open after a write. SQLAlchemy reports one even in autocommit mode."""
+    driver: Any = conn.connection.driver_connection
+    if hasattr(driver, "in_transaction"):  # sqlite3, aiosqlite, MySQL Connector
+        return not driver.in_transaction
+    if hasattr(driver, "is_in_transaction"):  # asyncpg
+        return not driver.is_in_transaction()
+    if hasattr(driver, "server_status"):  # PyMySQL, aiomysql
+        return not driver.server_status & SERVER_STATUS_IN_TRANS
+    return getattr(getattr(driver, "info", None), "transaction_status", None) == PQTRANS_IDLE  # psycopg
+
+
 def _create_table(conn: Connection, table: str) -> None:
     """Create the table where it is missing, or migrate it."""
     if conn.dialect.name not in MYSQL:
@@ -320,7 +340,8 @@ def _create_table(conn: Connection, table: str) -> None:
         )
         return
     found = conn.exec_driver_sql(
-        "SELECT t.TABLE_COMMENT, c.CHARACTER_MAXIMUM_LENGTH, c.COLLATION_NAME FROM information_schema.TABLES t "
+        "SELECT t.ENGINE, t.TABLE_COMMENT, c.CHARACTER_MAXIMUM_LENGTH, c.COLLATION_NAME "
+        "FROM information_schema.TABLES t "
         "JOIN information_schema.COLUMNS c ON c.TABLE_SCHEMA = t.TABLE_SCHEMA AND c.TABLE_NAME = t.TABLE_NAME "
         f"WHERE t.TABLE_SCHEMA = DATABASE() AND t.TABLE_NAME = '{table}' AND c.COLUMN_NAME = 'name'"
     ).one_or_none()
@@ -331,7 +352,7 @@ def _create_table(conn: Connection, table: str) -> None:
             f"token BIGINT NOT NULL) ENGINE=InnoDB ROW_FORMAT=DYNAMIC COMMENT='{COMMENT} {FORMAT}'"
         )
         return
-    comment, length, collation = found
+    engine, comment, length, collation = found
     number = re.fullmatch(rf"{COMMENT} (\d+)", comment)
     if number and int(number[1]) > FORMAT:
         raise InvalidConfig(
@@ -339,6 +360,8 @@ def _create_table(conn: Connection, table: str) -> None:
             field="table",
             value=table,
         )
+    if engine in ("MyISAM", "Aria", "MEMORY"):  # format 1 used the default engine, and these lock no rows
+        conn.exec_driver_sql(f"ALTER TABLE {table} ENGINE=InnoDB, ROW_FORMAT=DYNAMIC")
     if number is None and collation is not None:  # a binary column has no collation and compares exactly
         _migrate(conn, table, f"VARCHAR({length}) {column}", collation)
 
@@ -385,9 +408,11 @@ def _checked_token(token: int) -> int:
     return found
 
 
-def _stale(name: str, token: int, current: int) -> StaleToken:
+def _stale(name: str, token: int, current: int, *, reset: str) -> StaleToken:
     return StaleToken(
-        f"{name} has seen token {current} and refuses token {token}; its lock went to a later holder",
+        f"{name} has seen token {current} and refuses token {token}; either its lock went to a later holder, or the "
+        "tokens come from different lock databases, as each cluster has its own by default. In that case give every "
+        f'cluster the same one, such as locks="sqlite:///locks.db", and {reset} before its first use',
         token=token,
         current=current,
     )

@@ -419,6 +419,23 @@ def test_an_abandoned_task_keeps_its_lock_while_its_code_runs(cluster):
     assert other.result("t0", timeout=SOON) == 2
 
 
+def test_a_fence_that_outlives_the_default_database_gives_advice_that_works(tmp_path):
+    report = af.FencedFile(tmp_path / "report.txt")
+
+    def script(**settings):
+        with af.Cluster(masters=1, workers=1, **settings) as cluster:
+            for text in ("draft", "final"):
+                with cluster.lock("report") as held:
+                    report.write(text, held.token)
+
+    script()
+    with pytest.raises(af.StaleToken, match=r"locks=.* delete .*report\.txt\.token"):
+        script()
+    (tmp_path / "report.txt.token").unlink()
+    for _ in range(2):
+        script(locks=f"sqlite:///{tmp_path}/locks.db")
+
+
 def test_a_run_that_waits_for_a_lock_can_be_cancelled(cluster):
     with cluster.lock("etl"):
         run = cluster.submit(locked_flow(int, 3))

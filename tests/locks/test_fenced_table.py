@@ -171,6 +171,15 @@ def test_tokens_of_numpy_are_tokens_and_none_outgrows_its_column(database, fence
                 fence.admit(conn, "orders", wrong)
 
 
+def test_a_connection_in_autocommit_mode_gives_a_warning_unless_it_began_a_transaction(database, fence):
+    with database.execution_options(isolation_level="AUTOCOMMIT").begin() as conn:
+        with pytest.warns(UserWarning, match="a stale holder can still write"):
+            fence.admit(conn, "orders", 1)
+        conn.exec_driver_sql("BEGIN")
+        fence.admit(conn, "orders", 1)
+        conn.exec_driver_sql("COMMIT")
+
+
 # --- the first format -----------------------------------------------------------------------------------
 
 
@@ -240,3 +249,14 @@ def test_a_table_of_a_later_format_is_refused(engine, database, fence):
         conn.exec_driver_sql(f"ALTER TABLE {fence.table} COMMENT='agentflow fence, format 3'")
         with pytest.raises(InvalidConfig, match="upgrade agentflow"):
             fence.create(conn)
+
+
+@pytest.mark.parametrize("engine", ["mariadb", "mysql"])
+def test_a_table_without_transactions_is_converted(engine, database, old_fence):
+    with database.connect() as conn:
+        conn.exec_driver_sql(f"ALTER TABLE {old_fence.table} ENGINE=MEMORY")
+        assert admit_as_before(conn, old_fence.table, "orders", 7)
+        old_fence.create(conn)
+        old_fence.admit(conn, "orders", 8)
+        conn.rollback()
+        assert old_fence.token(conn, "orders") == 7
