@@ -243,7 +243,7 @@ class Database:
     dialect, engine
         The SQL statements, and the SQLAlchemy engine that opens the connections.
     where : str
-        The database's URL for error messages, without its password.
+        The database's URL for error messages, without its secrets.
     threads : int
         The maximum number of threads, and therefore of connections.
     """

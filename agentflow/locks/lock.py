@@ -21,6 +21,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.url_secrets import hide_secrets
 from agentflow._util.views import Viewable
 from agentflow.errors import Unknown
 from agentflow.locks.acquire import LockWaiter, local_waiters
@@ -121,12 +122,12 @@ class DistributedLock(Viewable):
         self.poll_s = seconds(poll_secs, "poll_secs", shortest=0.001)
         self.clock = clock
         dialect, parsed = dialect_for(url)
-        self.url = parsed.render_as_string(hide_password=True)
+        self._full_url = parsed.render_as_string(hide_password=False)
+        self.url = hide_secrets(self._full_url)
         engine = open_engine(dialect, parsed, self.timeout_s)
         # Renewals have their own connections, so that waiters cannot delay them.
         self._calls = Database(dialect, engine, self.url, threads=CALL_THREADS)
         self._renewals = Database(dialect, engine, self.url, threads=RENEWAL_THREADS)
-        self._full_url = parsed.render_as_string(hide_password=False)
         self._rng = random.Random()
         self._leases = OwnLeases()
         self._pid = os.getpid()

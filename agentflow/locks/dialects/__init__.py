@@ -6,10 +6,13 @@ All dialects return the same rows for the same calls, with times in integer micr
 from __future__ import annotations
 
 import os
+import re
+from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 
+from agentflow._util.url_secrets import hide_secrets
 from agentflow.errors import InvalidConfig, MissingExtra
 
 if TYPE_CHECKING:
@@ -30,6 +33,9 @@ BACKENDS: Final = {
 EXAMPLES: Final = (
     "'sqlite:///locks.db', 'postgresql+psycopg://user@host/db' or 'mysql+pymysql://user@host/db'"
 )
+# SQLAlchemy ends a password at its first '@', and reads the rest as the host or the database.
+SPLIT_PASSWORD: Final = re.compile(r"[\w+]+://[^:/]*:[^@]*@([^/?]*@|[^=]*@[^?]*[/:])")
+PASSWORD_OPTION: Final = re.compile(r"[?&;,\s]\w*(passw|secret|pwd)\w*=", re.IGNORECASE)
 
 
 def dialect_for(url: str | URL) -> tuple[Dialect, URL]:
@@ -42,18 +48,11 @@ def dialect_for(url: str | URL) -> tuple[Dialect, URL]:
     MissingExtra
         The driver's package is not installed.
     """
-    from sqlalchemy.engine import make_url
-    from sqlalchemy.exc import ArgumentError
-
-    try:
-        parsed = make_url(url)
-    except (ArgumentError, ValueError) as error:
-        raise InvalidConfig(
-            f"a lock's database is given by a URL such as {EXAMPLES}; this is not one", field="url"
-        ) from error
+    parsed = _parse(url)
     backend, _, driver = parsed.drivername.partition("+")
     options = url.partition("?")[2] if backend == "sqlite" and isinstance(url, str) else ""
     if any("=" not in option for option in options.split("&") if option):
+        options = hide_secrets(f"sqlite:?{options}").partition("?")[2]
         raise InvalidConfig(
             f"in a URL a '?' begins options such as timeout=5, and {options!r} is not one; if it belongs to the file's "
             "name, write %3F for '?' as in 'sqlite:///file:/data/locks%3F.db?uri=true'",
@@ -77,6 +76,25 @@ def dialect_for(url: str | URL) -> tuple[Dialect, URL]:
         raise MissingExtra.of(package, extra, f"a lock on '{full}://...'")
     dialect: Dialect = getattr(import_module(f"{__name__}.{module}"), name)()
     return dialect, dialect.checked_url(parsed.set(drivername=full))
+
+
+def _parse(url: str | URL) -> URL:
+    """Parse a URL. Refuse one that has a password where drivers and servers would quote it in their errors."""
+    from sqlalchemy.engine import make_url
+    from sqlalchemy.exc import ArgumentError
+
+    with suppress(ArgumentError, ValueError):  # not chained, because they quote the URL or a part of it
+        parsed = make_url(url)
+        options = parsed.difference_update_query(("conninfo", "options", "init_command")).query
+        parts = (parsed.username, parsed.password, parsed.host, parsed.database, *options.values())
+        has_stray_option = any(PASSWORD_OPTION.search(str(part)) for part in parts)
+        if not has_stray_option and not SPLIT_PASSWORD.match(str(url)):
+            return parsed
+    raise InvalidConfig(
+        f"a lock's database is given by a URL such as {EXAMPLES}; this is not one. Write options as '?a=1&b=2', and "
+        "an '@' in a password as %40",
+        field="url",
+    )
 
 
 def _sqlite_file(url: str, parsed: str | None) -> str | None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any, ClassVar, Final
 
-from sqlalchemy import text
+from sqlalchemy import URL, text
 
 from agentflow.errors import AgentflowError, InvalidConfig, MissingExtra
 from agentflow.locks.dialects.base import (
@@ -112,6 +112,13 @@ class MySql(Dialect):
         columns=f"{RETURNED}, metadata",
         for_update=" FOR UPDATE",
     )
+
+    def checked_url(self, url: URL) -> URL:
+        """Refuse a password that PyMySQL cannot encode, because its error would contain the password."""
+        passwords = f"{url.password}{url.query.get('password')}{url.query.get('passwd')}"
+        if max(passwords) > "\xff":
+            raise InvalidConfig("PyMySQL can send only a password in Latin-1; choose another", field="url")
+        return url
 
     def connect_args(self, timeout_s: float) -> dict[str, Any]:
         """Set socket timeouts, which bound every wait for the server."""

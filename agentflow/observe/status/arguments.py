@@ -14,6 +14,7 @@ from itertools import islice, repeat
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.text import shorten
+from agentflow._util.url_secrets import SECRET_NAME, hide_secrets
 from agentflow.core.control.added_tasks import origin_of
 from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
@@ -40,10 +41,6 @@ ARGUMENTS: Final = 20
 LONGEST_URL: Final = 2000
 
 _ITEM: Final = re.compile(r"(.*)\[(\d+)\]", re.DOTALL)
-_SECRET: Final = re.compile(
-    r"passw|secret|token$|(api|access|private)[-_]?key|credential|authorization", re.IGNORECASE
-)
-_URL_PASSWORD: Final = re.compile(r"(://[^/:@\s]*:)[^/\s]*@")
 _ARRAY_PACKAGES: Final = ("numpy", "pandas", "polars", "pyarrow")
 _BRACKETS: Final[dict[type, str]] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}"}
 
@@ -156,7 +153,7 @@ def _positional_names(fn: Any) -> Iterator[str]:
 
 def named_text(name: Any, value: Any, depth: int = 2) -> str:
     """Format the value of a parameter or a key, unless its name suggests a secret."""
-    is_secret = isinstance(name, str) and isinstance(value, str | bytes) and _SECRET.search(name[:100])
+    is_secret = isinstance(name, str) and isinstance(value, str | bytes) and SECRET_NAME.search(name[:100])
     return "***" if is_secret else value_text(value, depth)
 
 
@@ -192,10 +189,7 @@ def value_text(value: Any, depth: int = 2) -> str:
     if isinstance(value, TaskHandle | MapHandle):
         return f"<result of {value.id!r}>"
     if kind is str:
-        value = (
-            _URL_PASSWORD.sub(r"\1***@", value[:LONGEST_URL])
-            + value[max(LONGEST_URL, len(value) - VALUE_CHARS) :]
-        )
+        value = hide_secrets(value[:LONGEST_URL]) + value[max(LONGEST_URL, len(value) - VALUE_CHARS) :]
     if isinstance(value, str | bytes | bytearray) and len(value) > 2 * VALUE_CHARS:
         value = value[:VALUE_CHARS] + value[-VALUE_CHARS:]  # type: ignore[operator]
     elif isinstance(value, dict) and value:

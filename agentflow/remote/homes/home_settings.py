@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util import validate
+from agentflow._util.url_secrets import hide_secrets
 from agentflow.backends.checks import checked_bytes, checked_seed, worker_specs
 from agentflow.backends.masters import master_names
 from agentflow.backends.worker_spec import MAX_TASKS, Default, WorkerSpec
@@ -111,8 +112,12 @@ def check_fixed(home: os.PathLike[str], current: HomeSettings, given: Mapping[st
     for field, alternative in FIXED.items():
         if field in given and given[field] != made[field]:
             alias = ", and also max_workers=" if field in ("workers", "max_tasks") else ""
+            old, new = made[field], given[field]
+            if field == "locks":
+                ClusterLocks(new)  # refuses a malformed URL, in which a secret could be anywhere
+                old, new = old and hide_secrets(old), hide_secrets(str(new))
             raise InvalidConfig(
-                f"{os.fspath(home)} has a cluster that was made with {field}={made[field]!r}, not {given[field]!r}. "
+                f"{os.fspath(home)} has a cluster that was made with {field}={old!r}, not {new!r}. "
                 f"Leave {field}= out to open it{alias}; {alternative}. Or name another home",
                 field=field,
             )

@@ -11,7 +11,7 @@ import pytest
 import agentflow as af
 from agentflow.backends.worker_spec import MAX_TASKS, WORKERS
 from agentflow.remote.homes.home import Home
-from agentflow.remote.homes.home_settings import changed_settings, new_settings
+from agentflow.remote.homes.home_settings import changed_settings, check_fixed, new_settings
 
 USUAL = {
     "masters": 3,
@@ -164,3 +164,11 @@ def test_a_home_of_an_older_release_that_had_fewer_settings_takes_those_that_it_
 def test_masters_draw_time_outs_of_which_two_fit_into_twice_the_greatest(tmp_path):
     raft = af.RaftConfig(**new_settings(**USUAL).raft)
     assert 2 * raft.election_spread[1] * raft.election_timeout <= 2 * raft.election_timeout - 0.2
+
+
+@pytest.mark.parametrize("given", ["sqlite:///locks.db?password=sesame", "host=db password=sesame"])
+def test_another_lock_database_is_refused_without_the_secrets_of_either(tmp_path, given):
+    current = msgspec.structs.replace(new_settings(**USUAL), locks="postgresql://ann:sesame@host/db")
+    with pytest.raises(af.InvalidConfig) as caught:
+        check_fixed(tmp_path, current, {"locks": given})
+    assert "sesame" not in str(caught.value)
