@@ -182,7 +182,7 @@ class BackendView(Protocol):
         return [] if self.closed else self.locks.rows()
 
     def leases(self, keys: Collection[str]) -> dict[str, LockInfo]:
-        """Return the holders of these locks, as far as they can be read."""
+        """Return the holders of these locks, as far as they are known. Raise `Unknown` if the database is down."""
         return {}
 
     def still_running(self, run: RunId) -> list[str]:

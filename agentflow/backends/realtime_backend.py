@@ -18,7 +18,7 @@ from agentflow.backends.backend import Backend, Callback
 from agentflow.core.control.commands import TaskWarning
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.master import Master
-from agentflow.errors import AgentflowError, Closed, Refused, Unpicklable
+from agentflow.errors import Closed, Refused, Unpicklable
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.execution.worker.slot_lending import is_in_task
@@ -225,9 +225,9 @@ class RealtimeBackend(Backend):
         return self.deployment.voters if self.is_forked else super().voters()
 
     def leases(self, keys: Collection[str]) -> dict[str, LockInfo]:  # noqa: D102
-        # An explanation is still useful without the holders, if the database cannot be read.
-        with contextlib.suppress(AgentflowError):
-            return {row.key: row for row in self.lock_rows() if row.key in keys}
+        # The tables may not exist yet, or the cluster is closed. A task reports a wrong URL by failing.
+        with contextlib.suppress(Refused, Closed):
+            return {row.key: row for row in self.locks.peek() if row.key in keys}
         return {}
 
     def process_metrics(self) -> dict[NodeId, bytes | None]:

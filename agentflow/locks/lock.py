@@ -50,6 +50,7 @@ __all__ = [
     "LockTable",
     "acquiring",
     "own_leases",
+    "read_leases",
     "revoke",
     "start_renewal",
     "witness_with",
@@ -457,9 +458,9 @@ class DistributedLock(Viewable):
 
         return self._calls.submit(f"forced release of {key!r}", force, self.timeout_s)
 
-    def _list_call(self) -> DatabaseCall[list[LockInfo]]:
+    def _list_call(self, budget_s: float | None = None) -> DatabaseCall[list[LockInfo]]:
         return self._calls.submit(
-            "listing of locks", lambda dialect, conn, _: dialect.read_all(conn), self.timeout_s
+            "listing of locks", lambda dialect, conn, _: dialect.read_all(conn), budget_s or self.timeout_s
         )
 
 
@@ -628,6 +629,11 @@ def revoke(lock: DistributedLock, key: str, reason: str | None) -> bool:
         renewal.revoke(forced(reason))
     lock._wake_waiters(key)
     return True
+
+
+def read_leases(lock: DistributedLock, budget_s: float) -> list[LockInfo]:
+    """Return the leases of all locks that are held, with another timeout than that of `lock`."""
+    return lock._list_call(budget_s).wait()
 
 
 def own_leases(lock: DistributedLock) -> list[LockInfo]:

@@ -9,7 +9,7 @@ import msgspec
 
 from agentflow.backends.backend import BackendView
 from agentflow.core.agents.messages import AgentMessage
-from agentflow.errors import AgentflowError
+from agentflow.errors import AgentflowError, Unknown
 from agentflow.execution.cache.values import receipt_of
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.observe.explaining import (
@@ -64,9 +64,16 @@ def _located(backend: BackendView, running: Finding) -> Finding:
 
 def _state_of(backend: BackendView, run: RunId, task: TaskId) -> Explanation:
     locks = backend.read(lambda: locks_of(backend.plane(), run, task))
-    leases = backend.leases(locks) if locks else {}  # a database query, so not on the loop
+    leases, outage = {}, ""
+    try:
+        if locks:
+            leases = backend.leases(locks)  # a database query, so not on the loop
+    except Unknown as error:
+        outage = " ".join(str(error.__cause__ or "no answer in time").split())
     found = backend.read(
-        lambda: explain_task(msgspec.structs.replace(snapshot_of(backend), leases=leases), run, task)
+        lambda: explain_task(
+            msgspec.structs.replace(snapshot_of(backend), leases=leases, lock_outage=outage), run, task
+        )
     )
     return (
         Explanation([*found.findings, *_storage(backend, run, task)]) if found.cause == "completed" else found

@@ -415,6 +415,8 @@ def test_an_abandoned_task_keeps_its_lock_while_its_code_runs(cluster):
     run.cancel()
     other = cluster.submit(locked_flow(lambda: af.current_task().token, 1))
     until(lambda: "lock held by worker-" in other.explain("t0"))
+    until(lambda: "cluster.force_release('etl')" in other.explain("t0"))
+    until(lambda: "force_release" in cluster.diagnose())
     go_on.set()
     assert other.result("t0", timeout=SOON) == 2
 
@@ -539,6 +541,20 @@ def test_a_database_that_is_busy_delays_the_task_and_fails_nothing(tmp_path):
         blocker.execute("ROLLBACK")
         blocker.close()
         assert run.result("t0", timeout=SOON) == 1
+
+
+def test_an_explanation_does_not_wait_for_a_database_that_cannot_be_opened(tmp_path):
+    import sqlite3
+
+    blocker = sqlite3.connect(tmp_path / "locks.db", isolation_level=None)
+    blocker.execute("BEGIN EXCLUSIVE")
+    with af.Cluster(masters=1, workers=1, locks=f"sqlite:///{tmp_path}/locks.db") as cluster:
+        run = cluster.submit(int, locks=["etl"])
+        until(lambda: cluster._backend.launcher.asking)
+        said = run.explain("int")
+        blocker.close()
+        assert "its worker is acquiring it. The lock database cannot be read" in said
+        assert run.result(timeout=SOON) == 0
 
 
 def test_a_database_without_room_delays_the_task_and_fails_nothing(tmp_path, monkeypatch):

@@ -48,6 +48,9 @@ __all__ = [
 PATIENCE_S = 0.25
 """How long a worker waits for a lock before it returns the task to the leader. The task occupies a slot meanwhile."""
 
+PEEK_S = 0.75
+"""How long an explanation waits for the database."""
+
 
 class Locks(Protocol):
     """The locks of a cluster, in a database or in virtual time."""
@@ -72,7 +75,7 @@ class Locks(Protocol):
 class ClusterLocks:
     """A cluster's lock database, which is opened on first use.
 
-    Any thread may use it; `_guard` guards opening and closing.
+    Any thread may use it; `_guard` guards opening and closing, and `_schema_guard` the creation of the tables.
 
     Parameters
     ----------
@@ -101,6 +104,8 @@ class ClusterLocks:
         self.is_external = url is not None
         """Whether the user specified the database."""
         self._guard = free_in_children(threading.Lock())
+        self._schema_guard = free_in_children(threading.Lock())
+        self._has_schema = False
         self._folder: Path | None = None
         self._lock: DistributedLock | None = None
         self._is_closed = False
@@ -147,6 +152,14 @@ class ClusterLocks:
             return []
         return LockTable(self._opened()).list_locks()
 
+    def peek(self) -> list[LockInfo]:
+        """Like `rows`, but create no tables, and raise `Unknown` soon if the database is down."""
+        from agentflow.locks.lock import read_leases
+
+        if self._url is None and not self._has_schema:
+            return []
+        return read_leases(self._client(), PEEK_S)
+
     def close(self) -> None:
         """Release the locks that are still held, and delete the temporary database if there is one."""
         with self._guard:
@@ -163,7 +176,18 @@ class ClusterLocks:
         return Witness(holder, self.record, self._is_paused)
 
     def _opened(self) -> DistributedLock:
-        from agentflow.locks.lock import DistributedLock, LockTable, witness_with
+        from agentflow.locks import LockTable
+
+        lock = self._client()
+        with self._schema_guard:
+            if not self._has_schema:
+                LockTable(lock).init_schema()
+                self._has_schema = True
+        return lock
+
+    def _client(self) -> DistributedLock:
+        """Return the database's client, without connecting."""
+        from agentflow.locks.lock import DistributedLock, witness_with
 
         with self._guard:
             if self._is_closed:
@@ -174,11 +198,6 @@ class ClusterLocks:
                     self._folder = Path(tempfile.mkdtemp(prefix="agentflow-locks-", dir=private_folder()))
                     url = sqlite_url(self._folder / "locks.db")
                 lock = DistributedLock(url, owner="cluster", ttl_secs=self.ttl_s)
-                try:
-                    LockTable(lock).init_schema()
-                except BaseException:
-                    lock.shutdown()
-                    raise
                 lock.tally = self.tally
                 witness_with(lock, self._witness_of)
                 self._lock = lock

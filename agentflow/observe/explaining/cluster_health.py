@@ -69,6 +69,8 @@ def _findings(snapshot: ClusterSnapshot) -> list[Finding]:
     if snapshot.overdue:
         left = tuple(snapshot.overdue.values())
         text = f"Abandoned, but still running in threads that cannot be stopped: {', '.join(left)}."
+        if snapshot.plane.gate.held_up:
+            text += " They keep their locks; cluster.force_release(key) takes one away."
         found.append(Finding("leaked", text, {"leaked": tuple(sorted(snapshot.overdue))}))
     return found or [
         _with_scope(

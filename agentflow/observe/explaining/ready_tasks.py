@@ -128,7 +128,8 @@ def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -
     plane, locks = snapshot.plane, run.option(task).locks
     waits += f" for {'its locks' if len(locks) > 1 else 'the lock'} {some(locks)}"
     facts: dict[str, Any] = {"task": run.ids[task], "locks": locks}
-    lease = next((snapshot.leases[key] for key in locks if key in snapshot.leases), None)
+    # The last one, because a worker that waits for a lock already holds those that sort before it.
+    lease = next((snapshot.leases[key] for key in reversed(locks) if key in snapshot.leases), None)
     until = ""
     if lease is not None:
         facts |= {"owner": lease.owner, "token": lease.token, "expires_at": lease.expires_at}
@@ -136,20 +137,34 @@ def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -
             f" Its lease expires at {lease.expires_at:%H:%M:%S} UTC, in {max(0.0, lease.remaining_s):.1f} s, unless "
             "it is renewed."
         )
-    for key in locks:
+    if snapshot.lock_outage:
+        until = f" The lock database cannot be read ({snapshot.lock_outage}); tasks wait until it is back."
+    for key in reversed(locks):
         live = plane.live.get(plane.gate.wanted.get(key, -1))
         if live is not None and (live.run is not run or live.task != task):
             other = live.run.ids[live.task]
             whose = "" if live.run is run else f" of {live.run.id}"
             facts |= {"holder": other, "worker": live.worker.id}
-            return Finding(
-                "lock", f"{waits}, which {other!r}{whose} holds on {live.worker.id}.{until}", facts
-            )
+            text = f"{waits}, which {other!r}{whose} holds on {live.worker.id}.{until}"
+            return Finding("lock", text + _way_out(snapshot, key), facts)
     held = plane.gate.held_up.get(locks)
     if held is None:
-        return Finding("lock_asked", f"{waits}: its worker is acquiring it.", facts)
+        outage = until if snapshot.lock_outage else ""
+        return Finding("lock_asked", f"{waits}: its worker is acquiring it.{outage}", facts)
     text = f"{waits}: {held.reason}, for {max(0.0, snapshot.now - held.since):.1f} s now.{until}"
+    if lease is not None:
+        text += _way_out(snapshot, lease.key)
+    elif held.reason.startswith("lock held"):  # a simulation, or a client without the database
+        text += _way_out(snapshot, *locks)
     return Finding("lock", text, {**facts, "reason": held.reason})
+
+
+def _way_out(snapshot: ClusterSnapshot, *keys: str) -> str:
+    """Say how to free a stuck lock, which is one of `keys`. That needs the database."""
+    if snapshot.lock_outage:
+        return ""
+    calls = " or ".join(f"cluster.force_release({key!r})" for key in keys)
+    return f" A holder that hangs keeps the lock, even after a timeout; {calls} takes it away."
 
 
 _PLAIN = TaskOptions()

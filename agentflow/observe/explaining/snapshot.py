@@ -83,6 +83,8 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
         Attempts whose functions wait for runs: the run, and whether other tasks may use the slot meanwhile.
     leases : mapping
         The locks that the explained task needs, and who holds them.
+    lock_outage : str
+        Why the lock database could not be read, if it is down.
     expiring : mapping
         The nodes whose certificates expire soon, each with the expiry as Unix time.
     objections : mapping
@@ -106,6 +108,7 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
     held: Mapping[RunId, str] = {}
     waits: Mapping[AttemptId, tuple[RunId, bool]] = {}
     leases: Mapping[str, LockInfo] = {}
+    lock_outage: str = ""
     expiring: Mapping[NodeId, float] = {}
     objections: Mapping[NodeId, Objection] = {}
     machines: Machines = Machines()
