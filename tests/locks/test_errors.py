@@ -142,6 +142,11 @@ def test_a_wrong_password_is_said_at_once_and_never_shown(server):
     assert took_s < AT_ONCE_S
 
 
+def test_a_missing_password_is_not_taken_for_an_outage(server):
+    error, _ = fails(server.url.replace(":correct%20horse", ""))
+    assert "refused user or password" in str(error)
+
+
 def test_a_missing_database_is_said_at_once(server):
     error, took_s = fails(server.url.rsplit("/", 1)[0] + "/nowhere", "init_schema")
     assert isinstance(error, InvalidConfig)

@@ -47,6 +47,7 @@ UNKNOWN_TABLE: Final = frozenset({"42703", "42804", "42883", "23502", "42P10"})
 QUOTES: Final = "\"'`«»‹›„“”‚‘’「」『』"
 # libpq's messages for a URL whose options this server cannot satisfy.
 CONNECT_ERRORS: Final = re.compile(r"SSL was required|invalid \w+ value|certificate")
+LOGIN_ERRORS: Final = re.compile(r"authentication failed|pg_hba\.conf|no password supplied")
 # Sent in one message with each statement, and therefore local to its transaction.
 SETTINGS: Final = (
     "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",  # at a stricter level, waiters would abort a renewal
@@ -151,7 +152,7 @@ class Postgres(Dialect):
         detail = " ".join((primary or str(error)).split())
         if state in CONFLICTS or state in CONCURRENT_CREATE:
             return ErrorKind.CONFLICT
-        if state in ("28P01", "28000") or "authentication failed" in detail or "pg_hba.conf" in detail:
+        if state in ("28P01", "28000") or LOGIN_ERRORS.search(detail):
             return InvalidConfig(f"{where} refused user or password: {detail}", field="url")
         if state == "3D000" or ('database "' in detail and "does not exist" in detail):
             return InvalidConfig(
