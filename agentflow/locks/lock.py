@@ -21,6 +21,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.url_secrets import hide_secrets
 from agentflow._util.views import Viewable
 from agentflow.errors import Unknown
 from agentflow.locks.acquire import LockWaiter, local_waiters
@@ -49,6 +50,7 @@ __all__ = [
     "LockTable",
     "acquiring",
     "own_leases",
+    "read_leases",
     "revoke",
     "start_renewal",
     "witness_with",
@@ -121,12 +123,12 @@ class DistributedLock(Viewable):
         self.poll_s = seconds(poll_secs, "poll_secs", shortest=0.001)
         self.clock = clock
         dialect, parsed = dialect_for(url)
-        self.url = parsed.render_as_string(hide_password=True)
+        self._full_url = parsed.render_as_string(hide_password=False)
+        self.url = hide_secrets(self._full_url)
         engine = open_engine(dialect, parsed, self.timeout_s)
         # Renewals have their own connections, so that waiters cannot delay them.
         self._calls = Database(dialect, engine, self.url, threads=CALL_THREADS)
         self._renewals = Database(dialect, engine, self.url, threads=RENEWAL_THREADS)
-        self._full_url = parsed.render_as_string(hide_password=False)
         self._rng = random.Random()
         self._leases = OwnLeases()
         self._pid = os.getpid()
@@ -456,9 +458,9 @@ class DistributedLock(Viewable):
 
         return self._calls.submit(f"forced release of {key!r}", force, self.timeout_s)
 
-    def _list_call(self) -> DatabaseCall[list[LockInfo]]:
+    def _list_call(self, budget_s: float | None = None) -> DatabaseCall[list[LockInfo]]:
         return self._calls.submit(
-            "listing of locks", lambda dialect, conn, _: dialect.read_all(conn), self.timeout_s
+            "listing of locks", lambda dialect, conn, _: dialect.read_all(conn), budget_s or self.timeout_s
         )
 
 
@@ -627,6 +629,11 @@ def revoke(lock: DistributedLock, key: str, reason: str | None) -> bool:
         renewal.revoke(forced(reason))
     lock._wake_waiters(key)
     return True
+
+
+def read_leases(lock: DistributedLock, budget_s: float) -> list[LockInfo]:
+    """Return the leases of all locks that are held, with another timeout than that of `lock`."""
+    return lock._list_call(budget_s).wait()
 
 
 def own_leases(lock: DistributedLock) -> list[LockInfo]:

@@ -53,6 +53,8 @@ def fails(url, call="acquire", timeout_secs=90.0):
         ("sqlite://", "cannot keep others out"),
         ("sqlite:///:memory:", "cannot keep others out"),
         ("sqlite:///file:x?mode=memory&uri=true", "cannot keep others out"),
+        ("sqlite:///file:x?vfs=memdb&uri=true", "cannot keep others out"),
+        ("sqlite:///file:x?vfs=unix-none&uri=true", "cannot keep others out"),
         ("sqlite:////data/why?.db", r"'\.db' is not one; .* write %3F"),
     ],
 )
@@ -138,6 +140,11 @@ def test_a_wrong_password_is_said_at_once_and_never_shown(server):
     assert "refused user or password" in str(error)
     assert "sesame" not in str(error)
     assert took_s < AT_ONCE_S
+
+
+def test_a_missing_password_is_not_taken_for_an_outage(server):
+    error, _ = fails(server.url.replace(":correct%20horse", ""))
+    assert "refused user or password" in str(error)
 
 
 def test_a_missing_database_is_said_at_once(server):

@@ -28,6 +28,7 @@ from agentflow.locks.dialects.base import (
     no_table,
     read_only,
     unknown_table,
+    warn_not_durable,
 )
 
 __all__ = ["Postgres"]
@@ -46,10 +47,12 @@ UNKNOWN_TABLE: Final = frozenset({"42703", "42804", "42883", "23502", "42P10"})
 QUOTES: Final = "\"'`«»‹›„“”‚‘’「」『』"
 # libpq's messages for a URL whose options this server cannot satisfy.
 CONNECT_ERRORS: Final = re.compile(r"SSL was required|invalid \w+ value|certificate")
+LOGIN_ERRORS: Final = re.compile(r"authentication failed|pg_hba\.conf|no password supplied")
 # Sent in one message with each statement, and therefore local to its transaction.
 SETTINGS: Final = (
-    # Only ever raised: if a crash lost a commit, the same token could be granted twice.
-    "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'",
+    "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",  # at a stricter level, waiters would abort a renewal
+    # Only ever raised: if a crash or a failover lost a commit, the same token could be granted twice.
+    "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') IN ('off', 'local')",
 )
 
 
@@ -123,6 +126,12 @@ class Postgres(Dialect):
         )
         raw.cursor_factory = type("Cursor", (Cursor,), {"preface": "; ".join(settings) + "; "})
 
+    def create(self, conn: Connection) -> None:
+        """Create the tables, and warn if the server may lose a commit in a crash."""
+        super().create(conn)
+        if conn.run("SHOW fsync") == [("off",)]:
+            warn_not_durable("fsync", "off")
+
     def existing(self, conn: Connection) -> frozenset[str]:
         """Return the names of tables and indexes.
 
@@ -143,7 +152,7 @@ class Postgres(Dialect):
         detail = " ".join((primary or str(error)).split())
         if state in CONFLICTS or state in CONCURRENT_CREATE:
             return ErrorKind.CONFLICT
-        if state in ("28P01", "28000") or "authentication failed" in detail or "pg_hba.conf" in detail:
+        if state in ("28P01", "28000") or LOGIN_ERRORS.search(detail):
             return InvalidConfig(f"{where} refused user or password: {detail}", field="url")
         if state == "3D000" or ('database "' in detail and "does not exist" in detail):
             return InvalidConfig(
@@ -171,6 +180,10 @@ class Postgres(Dialect):
                 field="url",
             )
         return ErrorKind.DISCONNECTED
+
+    def is_answer(self, error: BaseException) -> bool:
+        """Look for a SQLSTATE, or for the two spaces that libpq puts after a server's "FATAL:" in any language."""
+        return bool(getattr(error, "sqlstate", None)) or ":  " in str(error)
 
 
 def names_user_or_database(error: BaseException) -> bool:
