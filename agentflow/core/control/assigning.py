@@ -175,7 +175,7 @@ class Round:
         waiting, demand, _ = head
         if not demand[1] or self._tables.at < waiting.at + waiting.run.rules.reserve_after_secs:
             return []
-        workers = [each for each in self._tables.workers.values() if each.alive and not each.draining]
+        workers = [each for each in self._tables.workers.values() if each.takes_tasks]
         return [
             each
             for each in workers
@@ -191,6 +191,8 @@ class Round:
         batch: Sequence[int] = ()
         if worker.is_given_batches and not passes_higher and cost_of(waiting.run, waiting.task) is not None:
             able = [each for each in tables.workers.values() if each.alive and each.meets(demand)]
+            if waiting.run.rules.turn_secs:  # older logs also divide the work among drained workers
+                able = [each for each in able if each.takes_tasks]
             slots = sum(each.parallelism for each in able)
             until = tables.queue.overtaken_after(choice.head, worker)
             batch = BatchPlan(waiting, lane, slots=slots, now=tables.at, overtaken_after=until).choose()

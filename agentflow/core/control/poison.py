@@ -50,7 +50,7 @@ def reserved_worker(tables: Tables, probe: Probe) -> WorkerState | None:
     if probe.attempt >= 0:
         return tables.live[probe.attempt].worker
     demand = demand_of(probe.run.option(probe.task))
-    able = (each for each in tables.workers.values() if each.alive and not each.draining)
+    able = (each for each in tables.workers.values() if each.takes_tasks)
     return min(
         (each for each in able if each.meets(demand)),
         key=lambda each: (len(each.running), each.id),

@@ -44,7 +44,7 @@ def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bo
     waited = f"{waits} for {cause.text if cause.run or held_back(account, cause) else 'a worker'}"
     workers = [worker for worker in plane.workers.values() if worker.alive]
     if not workers:
-        text = f"{waited}: none is registered and alive. {_add_worker_call(snapshot)} adds one."
+        text = f"{waited}: none is registered and alive. {_add_worker_call(snapshot, options)} adds one."
         return Finding("no_worker", text, facts)
     in_group = [worker for worker in workers if worker.serves(options.group)]
     if not in_group:
@@ -64,7 +64,7 @@ def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bo
     if all(worker.draining for worker in fitting):
         names = tuple(sorted(worker.id for worker in fitting))
         state = "draining or marked unhealthy" if any(each.error for each in fitting) else "draining"
-        remedy = f"{_add_worker_call(snapshot)} adds one"
+        remedy = f"{_add_worker_call(snapshot, options)} adds one"
         if drained := [each.id for each in fitting if each.awaits_resume]:
             remedy = f"cluster.resume({drained[0]!r}) gives that one tasks again"
         return Finding(
@@ -184,9 +184,6 @@ def _way_out(snapshot: ClusterSnapshot, *keys: str) -> str:
     return f" A holder that hangs keeps the lock, even after a timeout; {calls} takes it away."
 
 
-_PLAIN = TaskOptions()
-
-
 # --- no worker can run it ---------------------------------------------------------------------------------------
 
 
@@ -248,7 +245,7 @@ def _distance(worker: WorkerState, options: TaskOptions) -> tuple[int, float]:
     return len(_unmet(worker, options)), sum(shares)
 
 
-def _add_worker_call(snapshot: ClusterSnapshot, options: TaskOptions = _PLAIN) -> str:
+def _add_worker_call(snapshot: ClusterSnapshot, options: TaskOptions) -> str:
     """Return the call, or for separate machines the command, that adds a worker able to run the task."""
     if not snapshot.deployment.starts_nodes:
         words = ["..."] if options.group is None else ["...", "--group", options.group]
@@ -297,7 +294,7 @@ def _occupied(
         return Finding(
             "kept",
             f"{waited}: {with_slot[0].id} is reserved for {suspect!r}, which is being retried alone because workers died while "
-            f"running it{place}. {_add_worker_call(snapshot)} adds slots.",
+            f"running it{place}. {_add_worker_call(snapshot, run.option(task))} adds slots.",
             {**facts, "kept_for": suspect},
         )
     with_slot = [worker for worker in with_slot if worker is not reserved]
@@ -318,7 +315,7 @@ def _occupied(
         )
         return Finding(
             "full",
-            f"{waited}: {busy}{waits}{place}. {_add_worker_call(snapshot)} adds slots.",
+            f"{waited}: {busy}{waits}{place}. {_add_worker_call(snapshot, run.option(task))} adds slots.",
             {**facts, "slots": slots},
         )
     if not any(worker.has_room(demand) for worker in with_slot):
@@ -360,7 +357,7 @@ def _in_use(
 def _larger(snapshot: ClusterSnapshot, run: RunState, task: int, names: set[str]) -> str:
     """Return a larger task that has waited long enough to reserve the same resources, or "" if there is none."""
     plane, mine = snapshot.plane, dict(run.option(task).resources)
-    able = [worker for worker in plane.workers.values() if worker.alive and not worker.draining]
+    able = [worker for worker in plane.workers.values() if worker.takes_tasks]
 
     def is_kept_for(entry: Waiting) -> bool:
         options = entry.run.option(entry.task)

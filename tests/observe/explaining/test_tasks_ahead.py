@@ -62,3 +62,10 @@ def test_the_scores_that_are_shown_put_an_urgent_task_above_an_old_backlog():
     sim.run_for(10)
     scores = {priority: score for priority, score, _ in waiting_in_cluster(sim._backend).tasks}
     assert scores == {1: 250, 4: pytest.approx(1100, abs=5)}
+
+
+def test_the_worker_that_is_advised_could_run_the_task():
+    sim = af.Simulation(masters=1, workers={"gpu": 1}, max_tasks=1, seed=1)
+    sim.submit(int, group="gpu", duration=20)
+    sim.run_for(3)
+    assert "cluster.add_worker('gpu') adds slots" in sim.submit(int, group="gpu").explain("int")

@@ -107,7 +107,7 @@ def test_a_planted_bottleneck_is_named_and_its_remedy_helps(name, words, job, sl
 )
 def test_a_priority_is_advised_behind_an_old_backlog_unless_that_is_urgent(ahead, advice):
     sim = started()
-    sim.submit(flow_of([10] * 80)).reprioritize(ahead)
+    sim.submit(flow_of([10] * 120)).reprioritize(ahead)
     sim.run_for(85)
     assert advice in sim.submit(abs, 1).wait().explain()
 

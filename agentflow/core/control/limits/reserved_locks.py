@@ -39,6 +39,4 @@ def _waits_only_for_holders(tables: Tables, waiter: Head) -> bool:
         return False
     if (rate and not tables.rates.is_open(rate)) or (cap and not tables.caps.is_open(cap)):
         return False
-    return any(
-        each.alive and not each.draining and each.meets(waiter.demand) for each in tables.workers.values()
-    )
+    return any(each.takes_tasks and each.meets(waiter.demand) for each in tables.workers.values())
