@@ -6,7 +6,7 @@ Existing files are never overwritten.
 from __future__ import annotations
 
 import os
-import shutil
+import re
 import signal
 import subprocess
 import sys
@@ -69,11 +69,33 @@ def copy_notebooks(folder: Path) -> tuple[list[str], list[str]]:
         target = folder / name
         if not target.exists():
             target.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copyfile(path, target)
+            target.write_bytes(with_jupyter_links(path))
             copied.append(name.as_posix())
-        elif target.read_bytes() != path.read_bytes():
+        elif target.read_bytes() not in (with_jupyter_links(path), path.read_bytes()):
             kept.append(name.as_posix())
     return copied, kept
+
+
+def with_jupyter_links(path: Path) -> bytes:
+    """Return a file's contents, with its links to the manual's sections spelled as JupyterLab needs them."""
+
+    def respell(link: re.Match[str]) -> str:
+        # Without a page's name, JupyterLab takes the first such heading in any of its tabs.
+        page, anchor = link.groups(default=path.name)
+        anchors = jupyter_anchors(path.parent / page)
+        return f"]({page}#{anchors.get(anchor, anchor)})"
+
+    if path.suffix not in (".md", ".ipynb"):
+        return path.read_bytes()
+    return re.sub(r"\]\(([\w./-]+\.md)?#([\w-]+)\)", respell, path.read_bytes().decode()).encode()
+
+
+def jupyter_anchors(page: Path) -> dict[str, str]:
+    """Map GitHub's anchors of a page's headings to JupyterLab's, which keep capitals and punctuation."""
+    prose = re.sub(r"```.*?```", "", page.read_text(encoding="utf-8"), flags=re.DOTALL)
+    headings = re.findall(r"^#+ (.+)", prose.replace("`", ""), re.MULTILINE)
+    anchors = [each.replace(" ", "-") for each in headings]
+    return {re.sub(r"[^\w-]", "", each.lower()): each for each in reversed(anchors)}
 
 
 def trust(folder: Path, names: Sequence[str]) -> None:

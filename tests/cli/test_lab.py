@@ -26,6 +26,16 @@ def test_the_notebooks_are_laid_out_once_and_what_was_changed_is_kept(tmp_path):
     assert mine.read_text() == "mine"
 
 
+def test_links_to_sections_get_jupyterlabs_anchors(tmp_path, monkeypatch):
+    (source := tmp_path / "source").mkdir()
+    monkeypatch.setattr("agentflow.cli.lab.notebooks_folder", lambda: source)
+    (source / "a.md").write_text("[x](#a-runs-afmap)\n```\n# a runs afmap\n```\n## A run's `af.map`\n")
+    (source / "b.ipynb").write_text('"[x](a.md#a-runs-afmap) [y](https://example.org/a.md#b)"')
+    copy_notebooks(copy := tmp_path / "copy")
+    assert (copy / "a.md").read_text().startswith("[x](a.md#A-run's-af.map)")
+    assert (copy / "b.ipynb").read_text() == '"[x](a.md#A-run\'s-af.map) [y](https://example.org/a.md#b)"'
+
+
 def test_a_file_in_the_place_of_the_folder_is_refused_and_left_alone(tmp_path):
     (tmp_path / "course").write_text("mine")
     with pytest.raises(InvalidConfig, match="give a folder"):
@@ -102,6 +112,13 @@ def test_the_server_trusts_the_quickstart_renders_the_manual_and_takes_jupyterla
                 page.goto(f"http://127.0.0.1:{port}/lab/tree/guide", timeout=SOON_MS)
                 page.locator(".jp-DirListing-item", has_text="architecture.md").dblclick(timeout=SOON_MS)
                 expect(page.locator(".jp-MarkdownViewer h1")).to_contain_text("Architecture")
+                for name, link, heading in [
+                    ("guide/views.md", "[href$='s-card']", "A task's card"),
+                    ("guide/reference/formats.md", "[href$='#Files-of-release-0.5']", "Files of release 0.5"),
+                ]:
+                    page.goto(f"http://127.0.0.1:{port}/lab/tree/{name}?reset", timeout=SOON_MS)
+                    page.locator(f"a{link}:visible").first.click(timeout=SOON_MS)
+                    expect(page.get_by_role("heading", name=heading)).to_be_in_viewport()
         finally:
             process.terminate()
             process.wait(60)
