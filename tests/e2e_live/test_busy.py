@@ -121,3 +121,18 @@ def test_the_keyboard_reaches_every_node_and_what_can_be_done_to_it(sheet):
             .filter(e => !(e.getAttribute('aria-label') || e.textContent.trim() || e.title)).length"""
     )
     assert unnamed == 0
+
+
+def test_a_running_cell_keeps_its_matplotlib_curves_through_heartbeats_and_clicks(sheet):
+    plot = "import matplotlib.pyplot as plt\nplt.plot([0, 1])\n"
+    book = sheet(MAKE, plot + UNTIL + "run.wait()\nplt.plot([1, 0])\nprint('curves:', len(plt.gca().lines))")
+    book.begin()
+    panel = book.at("af-cluster")
+    expect(panel).to_contain_text("1 running")
+    book.page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")  # sends a heartbeat
+    panel.locator("[data-node='master-2']").click()
+    panel.get_by_role("button", name="kill", exact=True).click()
+    expect(panel).to_contain_text("quorum 2 of 3")
+    panel.get_by_role("button", name="restart", exact=True).click()
+    assert book.page.locator(".jp-OutputArea-output", has_text="curves:").inner_text().strip() == "curves: 2"
+    expect(book.page.locator(".jp-RenderedImage img")).to_have_count(1)

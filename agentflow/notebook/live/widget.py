@@ -102,6 +102,10 @@ class LiveView(LazyWidget, anywidget.AnyWidget):
         widget.
         """
         super().open()
+        if hasattr(self.comm, "handle_msg") and shell() is not None:
+            # The comm's own method fires IPython's `post_execute`, on which Matplotlib closes the figures of the cell
+            # that is running. There is no option against that, so this one comm calls the widget directly.
+            self.comm.handle_msg = self._handle_msg
         # Neither name has a public equivalent. Without them, clicks wait for the end of the cell.
         if hasattr(self.comm, "_reply_subshell_for") and hasattr(_subshell_manager(), "_create_subshell"):
             self.comm._reply_subshell_for = lambda *_: _subshell()
