@@ -70,12 +70,25 @@ class Scratch:
                     self._remove()
                 root = temporary_root()
                 _remove_stale(root)
-                folder = tempfile.mkdtemp(prefix=PREFIX, dir=root)
-                self._remove = weakref.finalize(self, _remove, folder, _lock(folder), ForkGuard("", ""))
-                janitor.register(folder)
-                ignore_in_git(folder, "*")  # TMPDIR may be inside a project
-                self._folder, self._owner = folder, os.lstat(folder).st_uid
+                os.makedirs(root, 0o700, exist_ok=True)
+                self._adopt(tempfile.mkdtemp(prefix=PREFIX, dir=root))
         return os.path.join(self._folder, str(next(self._numbers)))
+
+    def restore(self) -> None:
+        """Create a removed folder again under its name, which other processes know. Raise `OSError` if that is taken."""
+        with self._lock:
+            if self._is_closed:
+                raise OSError("the cluster's temporary folder was closed")
+            if self._remove is not None and _owner_of(self._folder) != self._owner:
+                self._remove()
+                os.makedirs(self._folder, 0o700)
+                self._adopt(self._folder)
+
+    def _adopt(self, folder: str) -> None:
+        self._remove = weakref.finalize(self, _remove, folder, _lock(folder), ForkGuard("", ""))
+        janitor.register(folder)
+        ignore_in_git(folder, "*")  # TMPDIR may be inside a project
+        self._folder, self._owner = folder, os.lstat(folder).st_uid
 
     def close(self) -> None:
         """Delete the folder and its contents."""

@@ -242,7 +242,7 @@ class _TemporaryFolder:
 
     def create(self) -> str:
         """Return the path, or an empty string if no folder can be created; output then appears when a task ends."""
-        if not self.path:
+        if not os.path.isdir(self.path):  # a cleaner of temporary files may have removed it
             with contextlib.suppress(OSError):
                 self.path = os.path.dirname(self._scratch.new_path())
         return self.path

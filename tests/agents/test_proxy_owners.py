@@ -4,10 +4,12 @@ import asyncio
 import contextlib
 import os
 import pickle
+import shutil
 import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -15,7 +17,7 @@ from pathlib import Path
 import pytest
 from local_dask import local_dask
 from own_program import running
-from polling import SOON
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.agents.proxies import channel, server
@@ -130,6 +132,39 @@ def test_a_proxy_trusts_neither_another_listener_nor_its_tokens(reference):
             with contextlib.closing(other.accept()) as accepted:
                 accepted.present(bytes(channel.TOKEN_BYTES))
                 assert "wrong token" in str(dialled.exception(SOON))
+
+
+@pytest.mark.parametrize("keeps_folder", [False, True])
+def test_a_reference_works_again_after_a_cleaner_removed_the_listeners_files(reference, keeps_folder):
+    folder = Path(reference.address.token_file).parent
+    if keeps_folder:
+        for file in list(folder.iterdir()):
+            file.unlink()
+    else:
+        shutil.rmtree(folder.rename(f"{folder}-old"))
+    proxy = AgentProxy(reference, "a")
+    until(lambda: not isinstance(proxy.publish("news", 1).outcome(), af.PeerDown))
+    assert not folder.stat().st_mode & 0o077
+
+
+def test_a_new_process_has_agents_initializer_and_live_output_after_the_temporary_folder_was_removed(
+    tmp_path, monkeypatch
+):
+    (root := tmp_path / "tmp").mkdir()
+    monkeypatch.setattr(tempfile, "tempdir", str(root))
+    setup = {"initializer": len, "initargs": [bytes(10**5)]}
+    with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes", **setup) as cluster:
+        agent = cluster.agent("a")
+        agent.on(lambda message: 7)
+
+        def ask():
+            print("asking")
+            return agent.request("a", None, 6e4).result(), any(root.glob(f"*/{os.getpid()}-*"))
+
+        assert cluster.submit(ask).result(timeout=SOON) == (7, True)
+        root.rename(tmp_path / "removed")
+        cluster.add_worker("new", max_tasks=1)
+        assert cluster.submit(ask, group="new").result(timeout=SOON) == (7, True)
 
 
 def test_an_idle_owner_sends_heartbeats(reference, monkeypatch):

@@ -15,6 +15,7 @@ import pickle
 import secrets
 import socket
 import sys
+import threading
 import weakref
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -26,6 +27,9 @@ __all__ = ["Address", "Channel", "Listener", "connect"]
 
 SILENCE_SECS: Final = 60.0
 """A peer that is silent for this long counts as gone. A busy one may hold the GIL for many seconds."""
+
+RESTORE_SECS: Final = 0.25
+"""How often a listener checks that its files exist."""
 
 TOKEN_BYTES: Final = 32
 SOCKET_PATH_BYTES: Final = 100
@@ -102,24 +106,43 @@ class Channel:
 
 
 class Listener:
-    """Listens on a Unix socket in a private folder or, where that is impossible, on loopback. One thread accepts."""
+    """Listens on a Unix socket in a private folder or, where that is impossible, on loopback.
+
+    One thread accepts. `_lock` guards the files and the replacement of the socket.
+    """
 
     def __init__(self) -> None:
+        self._lock = threading.Lock()
         self._folder = Scratch()
         self._tokens = secrets.token_bytes(2 * TOKEN_BYTES)
         token_file, path = self._folder.new_path(), self._folder.new_path()
         Path(token_file).write_bytes(self._tokens)
         has_unix_socket = sys.platform != "win32" and len(os.fsencode(path)) <= SOCKET_PATH_BYTES
-        endpoint = path if has_unix_socket else (_LOOPBACK, 0)
-        self._socket = _socket_for(endpoint)
-        _sockets.add(self._socket)
-        self._socket.bind(endpoint)
-        self._socket.listen(socket.SOMAXCONN)
+        self._socket = _listen(path if has_unix_socket else (_LOOPBACK, 0))
         self.address = Address(self._socket.getsockname(), token_file, hashlib.sha256(self._tokens).digest())
+
+    def restore(self) -> None:
+        """Replace what a cleaner of temporary files has removed. The address stays, since submitted tasks have it."""
+        endpoint, token_file, _ = self.address
+        with self._lock:
+            self._folder.restore()
+            if not os.path.exists(token_file):
+                Path(token_file).write_bytes(self._tokens)
+            if isinstance(endpoint, str) and not os.path.exists(endpoint):
+                unreachable, self._socket = self._socket, _listen(endpoint)
+                unreachable.close()
 
     def accept(self) -> Channel:
         """Wait for a peer, which is not authenticated yet."""
-        return Channel(self._socket.accept()[0])
+        while True:
+            listening = self._socket
+            try:
+                return Channel(listening.accept()[0])
+            except TimeoutError:
+                self.restore()
+            except OSError:
+                if listening is self._socket:  # otherwise `restore` has closed it
+                    raise
 
     def authenticate(self, channel: Channel) -> None:
         """Exchange tokens with an accepted peer, or raise `OSError`."""
@@ -129,10 +152,11 @@ class Listener:
 
     def close(self) -> None:
         """Make `accept` fail, and delete the tokens."""
-        with contextlib.suppress(OSError):  # Linux needs this to wake `accept`, and other systems refuse it
-            self._socket.shutdown(socket.SHUT_RDWR)
-        self._socket.close()
-        self._folder.close()
+        with self._lock:
+            with contextlib.suppress(OSError):  # Linux needs this to wake `accept`; other systems refuse it
+                self._socket.shutdown(socket.SHUT_RDWR)
+            self._socket.close()
+            self._folder.close()
 
 
 def connect(address: Address) -> Channel:
@@ -151,6 +175,15 @@ def connect(address: Address) -> Channel:
         channel.close()
         raise
     return channel
+
+
+def _listen(endpoint: str | tuple[str, int]) -> socket.socket:
+    listening = _socket_for(endpoint)
+    _sockets.add(listening)
+    listening.bind(endpoint)
+    listening.listen(socket.SOMAXCONN)
+    listening.settimeout(RESTORE_SECS)
+    return listening
 
 
 def _socket_for(endpoint: str | tuple[str, int]) -> socket.socket:

@@ -77,6 +77,7 @@ class ProxyServer:
             if self._listener is None:
                 self._listener = Listener()
                 self._accepting = start_thread(self._accept, self._listener)
+            self._listener.restore()
             reference = Reference(self._listener.address, self._keys.setdefault(target, next(self._numbers)))
             _owned[reference] = target
             return reference
@@ -97,8 +98,6 @@ class ProxyServer:
         while not self._closed.is_set():
             try:
                 channel = listener.accept()
-            except TimeoutError:  # the program has called `socket.setdefaulttimeout`
-                continue
             except OSError as error:
                 if not self._closed.wait(ACCEPT_AGAIN_SECS):  # it may be out of file descriptors
                     _log.warning("a task cannot connect to this program's agents yet: %s", error)

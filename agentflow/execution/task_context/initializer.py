@@ -101,7 +101,8 @@ class Initializer:
             pickled = self._pickled()
             if isinstance(pickled, Path) or len(pickled) <= PIPED_BYTES:
                 return self
-            if self._file is None:
+            # A cleaner of temporary files may have removed the file.
+            if self._file is None or not Path(self._file.path).exists():
                 file = TemporaryValue(new_path(), len(pickled))
                 Path(file.path).write_bytes(pickled)
                 self._file = file
