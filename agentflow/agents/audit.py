@@ -101,6 +101,9 @@ class AuditLog:
         self._database.executescript(_SCHEMA)
         (self._offset,) = self._database.execute("SELECT coalesce(max(seq), 0) FROM agent_audit").fetchone()
         self._thread: threading.Thread | None = None
+        self._traces = () if bus.virtual else bus.traces
+        for trace in self._traces:
+            trace.unread[self] = trace.next
         if not bus.virtual:
             self._thread = threading.Thread(target=self._follow, name="agentflow-audit", daemon=True)
             self._thread.start()
@@ -142,9 +145,19 @@ class AuditLog:
         self.close()
 
     def _follow(self) -> None:
-        while not self._stop.wait(POLL_INTERVAL_S):
-            with self._guard:
-                self._write()
+        """Write until the log is closed. Large messages arrive faster than that, so the traces keep them meanwhile."""
+        try:
+            is_last = False
+            while not is_last:
+                is_last = self._stop.wait(POLL_INTERVAL_S)
+                ends = {trace: trace.next for trace in self._traces}
+                with self._guard:
+                    self._write()
+                for trace, end in ends.items():
+                    trace.unread[self] = end
+        finally:
+            for trace in self._traces:
+                del trace.unread[self]
 
     def _write(self) -> int:
         records = self._bus.records_since(self._seen)

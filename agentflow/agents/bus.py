@@ -12,6 +12,8 @@ import functools
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
+import msgspec
+
 from agentflow._util.speed_changes import SpeedChange
 from agentflow.agents.call import Call
 from agentflow.core.agents.directory import Directory
@@ -22,7 +24,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.observing.patches import note_handle_use
 from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
-from agentflow.transport.base import Codec
+from agentflow.runtime.trace import Trace
 
 if TYPE_CHECKING:
     from agentflow.observe.status.details import MailStatus
@@ -95,6 +97,8 @@ class Bus:
     virtual = False
     process_tag = ""
     """The part of a message id that identifies this process."""
+    max_content_bytes: int | None = None
+    """The limit on a message's encoded content, if messages can leave the process."""
 
     def __init__(self, host: Host, epoch: float, label: str) -> None:
         self.host = host
@@ -114,11 +118,6 @@ class Bus:
     def now(self) -> float:
         """The host's time, in seconds."""
         return self.host.driver.now
-
-    @property
-    def codec(self) -> Codec | None:
-        """The codec that serializes messages, or None if they are passed as objects."""
-        return self.host.codec
 
     @property
     def here(self) -> bool:
@@ -163,18 +162,21 @@ class Bus:
 
     def copy_content(self, value: Any, what: str = "a message's content") -> Any:
         """Validate and copy plain data that is about to be sent; `what` names it in errors."""
-        codec = self.codec
-        if value.__class__ in SCALAR and codec is None:
+        if value.__class__ not in SCALAR:
+            value = plain(value, what)
+        limit = self.max_content_bytes
+        if limit is None and self.host.codec is None:
             return value
-        value = plain(value, what)
-        if codec is not None:
-            from agentflow.transport.codec import MessageCodec
-
-            try:
-                # Whatever the bus's codec is, the content of an `AgentMessage` is encoded by this one.
-                MessageCodec().encode(value)
-            except (TypeError, ValueError, OverflowError) as error:
-                raise InvalidConfig(f"{what} cannot be encoded: {error}", field="content") from None
+        try:
+            size = len(msgspec.msgpack.encode(value))
+        except (TypeError, ValueError, OverflowError) as error:
+            raise InvalidConfig(f"{what} cannot be encoded: {error}", field="content") from None
+        if limit is not None and size > limit:
+            raise InvalidConfig(
+                f"{what} has {size:,} bytes, and the limit is {limit:,} ({limit >> 20} MiB), so it was not sent; "
+                "send it in parts, or write it to a file and send the path",
+                field="content",
+            )
         return value
 
     def add_agent(self, name: NodeId, settings: dict[str, Any]) -> Any:
@@ -210,6 +212,11 @@ class Bus:
     def read(self, fn: Callable[[], _T]) -> _T:
         """Call `fn` while the trace cannot change."""
         return self.call(fn)
+
+    @property
+    def traces(self) -> tuple[Trace, ...]:
+        """The traces of this process that a record passes through before `records_since` returns it."""
+        return (self.host.trace,)
 
     def records(self) -> Iterable[Record]:
         """Return the records of the trace, oldest first."""

@@ -356,7 +356,9 @@ class Consumer:
                 current.set(Handling(self._id, message, self._bus.now + ttl))
         if batch.is_cancelled:
             return _CANCELLED
-        return Outcome("handled", part=number + 1) if message.part else Outcome("handled", whole)
+        if message.part:
+            return Outcome("handled", part=number + 1)
+        return Outcome("handled", self._bus.copy_content(whole, "the list of a handler's parts"))
 
     async def _iterate(self, batch: _Batch, made: Generator[Any]) -> AsyncGenerator[Any]:
         """Iterate over a synchronous generator in the agent's thread, until it ends or is cancelled."""

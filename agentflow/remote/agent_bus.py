@@ -29,7 +29,7 @@ from agentflow.remote.agent_registry import AgentRegistry, NoRegistry
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.other_clients import ClientLinks, OtherClients, TraceExchange
 from agentflow.runtime.networked import NetworkedDriver
-from agentflow.transport.codec import MessageCodec
+from agentflow.runtime.trace import Trace
 from agentflow.transport.tcp import Address, Peer, Role
 
 __all__ = ["ProcessBus"]
@@ -60,6 +60,8 @@ class ProcessBus(LiveBus):
         This process's id.
     """
 
+    max_content_bytes = 32 * 2**20  # half a frame; a receiver closes the connection if a frame is too large
+
     def __init__(
         self,
         driver: NetworkedDriver,
@@ -71,7 +73,6 @@ class ProcessBus(LiveBus):
         self.process_tag = process.partition(".")[2]
         self._backend = backend
         self._registry = registry
-        self._codec = _ContentCodec()
         self._process_of: dict[NodeId, NodeId] = {}
         """The process of each remote agent."""
         self._last_process_of: dict[NodeId, NodeId] = {}
@@ -94,11 +95,6 @@ class ProcessBus(LiveBus):
         self._others = OtherClients(links)
         self._traces = TraceExchange(self.host, merged, self._others)
         self._merged = merged
-
-    @property
-    def codec(self) -> MessageCodec:
-        """The codec for all messages, since any of them may have to leave the process."""
-        return self._codec
 
     def address_of(self, process: NodeId) -> Address | None:
         """Return the address of another process, if known."""
@@ -326,6 +322,11 @@ class ProcessBus(LiveBus):
         """Call `fn` once the trace includes the events of all processes."""
         return self._backend.read(fn)
 
+    @property
+    def traces(self) -> tuple[Trace, ...]:
+        """The trace of this process, and the merged one."""
+        return self.host.trace, self.read(lambda: self._merged.trace)
+
     def records(self) -> Iterable[Record]:
         """Return the trace of all processes, oldest first."""
         return self._backend.records()
@@ -357,17 +358,3 @@ class ProcessBus(LiveBus):
             self._others.spawn(work)
         else:
             self._loops.run(work)
-
-
-class _ContentCodec(MessageCodec):
-    """Rejects content that is too large for a frame, because the receiver would close the connection."""
-
-    LIMIT: Final = 32 * 2**20
-
-    def encode(self, message: Any) -> bytes:
-        data = super().encode(message)
-        if len(data) > self.LIMIT:
-            raise ValueError(
-                f"it has {len(data)} bytes, and at most {self.LIMIT} are sent; pass a reference to the data"
-            )
-        return data

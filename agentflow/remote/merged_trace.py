@@ -21,7 +21,7 @@ from agentflow._util.system.forks import free_in_children
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
 from agentflow.remote.record_codec import count_records, unpack_records
-from agentflow.runtime.trace import Trace
+from agentflow.runtime.trace import MIN_PAGE_RECORDS, Trace
 from agentflow.runtime.trace_sizes import payload_bytes
 
 __all__ = ["MergedTrace"]
@@ -51,8 +51,8 @@ class MergedTrace:
         self._trace = Trace(limit)
         self._limit = limit
         self._local_name = local_name
-        self._packed: deque[tuple[str, int, bytes | list[Record], float]] = deque()
-        """Batches that have not been unpacked: the process, the number of records, the records and the clock skew."""
+        self._packed: deque[tuple[str, int, bytes | list[Record], float, int]] = deque()
+        """Batches that have not been unpacked: the process, the number of records, the records, clock skew and bytes."""
         self._packed_count = self._packed_bytes = 0
         self._until = 0.0
         self._offsets: list[tuple[float, float]] = []
@@ -70,16 +70,21 @@ class MergedTrace:
     def add(self, process: str, records: bytes | list[Record], skew: float = 0.0) -> int:
         """Add packed or plain records from a process whose clock is `skew` ahead; return their number."""
         count = count_records(records) if isinstance(records, bytes) else len(records)
+        size = len(records) if isinstance(records, bytes) else payload_bytes(records)
+        if isinstance(records, list) and size > PACKED_BYTES // 2 and count > MIN_PAGE_RECORDS:
+            # A batch is dropped as a whole, which would take the newest records too.
+            half = count // 2
+            return self.add(process, records[:half], skew) + self.add(process, records[half:], skew)
         with self._lock:
-            self._packed.append((process, count, records, skew))
+            self._packed.append((process, count, records, skew, size))
             self._packed_count += count
-            self._packed_bytes += _size(records)
+            self._packed_bytes += size
             while self._packed_count - self._packed[0][1] > self._limit or (
-                self._packed_bytes > PACKED_BYTES and len(self._packed) > 1
+                self._packed_bytes > PACKED_BYTES and len(self._packed) > 1 and not self._trace.unread
             ):
-                _, gone, packed, _ = self._packed.popleft()
+                _, gone, _, _, size = self._packed.popleft()
                 self._packed_count -= gone
-                self._packed_bytes -= _size(packed)
+                self._packed_bytes -= size
         return count
 
     @property
@@ -107,7 +112,7 @@ class MergedTrace:
 
     def _merge(self) -> None:
         while self._packed:
-            process, _, batch, skew = self._packed.popleft()
+            process, _, batch, skew, _ = self._packed.popleft()
             for record in unpack_records(batch) if isinstance(batch, bytes) else batch:
                 self._tie += 1
                 self._waiting.append((record.time - skew, self._tie, process, record))
@@ -158,10 +163,6 @@ class MergedTrace:
         self._seqs[process, record.seq] = made.seq
         if record.kind == "send":
             self._sent[message] = (made.seq, made.lamport)
-
-
-def _size(records: bytes | list[Record]) -> int:
-    return len(records) if isinstance(records, bytes) else payload_bytes(records)
 
 
 def _trim(known: dict[Any, Any]) -> None:

@@ -35,6 +35,9 @@ BYTES_PER_RECORD: Final = 128
 PAGE_RECORDS: Final = 256
 """Records are measured in pages of this many, which keeps the cost out of `append`."""
 
+MIN_PAGE_RECORDS: Final = 8
+"""Pages of large records are shorter, because the trace exceeds its limit by up to two pages."""
+
 
 class Trace:
     """A bounded list of records with a Lamport clock for each node.
@@ -59,10 +62,12 @@ class Trace:
         "_first",
         "_next",
         "_page_end",
+        "_page_records",
         "_pages",
         "_records",
         "limit",
         "on_trim",
+        "unread",
     )
 
     def __init__(self, limit: int | None = None) -> None:
@@ -75,6 +80,7 @@ class Trace:
         self.limit = limit = found
         self._page_end = -1 if limit is None else PAGE_RECORDS - 1
         """The sequence number of the record that completes the current page."""
+        self._page_records = PAGE_RECORDS
         self._pages: deque[tuple[int, int]] = deque()
         """For each complete page, the sequence number after its last record, and the size of its payloads."""
         self._bytes = 0
@@ -84,6 +90,8 @@ class Trace:
         self._clocks: dict[str, int] = {}
         self.on_trim: Callable[[], None] | None = None
         """Called in the appending thread before records are dropped. It must not raise."""
+        self.unread: dict[object, int] = {}
+        """By reader, the first record that may not be dropped for its size. Readers change it in single operations."""
 
     def append(
         self,
@@ -178,16 +186,19 @@ class Trace:
         """Measure the newest records, and drop the oldest if a limit is exceeded."""
         limit, pages = self.limit, self._pages
         assert limit is not None
-        self._page_end += PAGE_RECORDS
-        size = payload_bytes(self._records[-PAGE_RECORDS:])
+        size = payload_bytes(self._records[-self._page_records :])
         pages.append((self._next, size))
         self._bytes += size
         max_bytes = max(MIN_BYTES, BYTES_PER_RECORD * limit)
+        fitting = self._page_records * (max_bytes // 2) // max(size, 1)
+        self._page_records = min(max(fitting, MIN_PAGE_RECORDS), 2 * self._page_records, PAGE_RECORDS)
+        self._page_end += self._page_records
+        # The newest page stays whatever its size, since its readers have not seen it yet.
+        unread = min([self._next - 1, *self.unread.copy().values()])
         # Dropping moves the whole list, so an eighth goes at a time.
-        if self._bytes > max_bytes:
+        if self._bytes > max_bytes and pages[0][0] <= unread:
             first = self._first
-            # The newest page stays whatever its size, since its readers have not seen it yet.
-            while self._bytes > max_bytes - max_bytes // 8 and len(pages) > 1:
+            while self._bytes > max_bytes - max_bytes // 8 and pages[0][0] <= unread:
                 first, size = pages.popleft()
                 self._bytes -= size
             self.forget(keep=min(limit, self._next - first))
@@ -272,6 +283,7 @@ class Trace:
         clone._records = self._records.copy()  # the records are frozen
         clone._first, clone._next, clone._clocks = self._first, self._next, dict(self._clocks)
         clone._page_end, clone._pages, clone._bytes = self._page_end, self._pages.copy(), self._bytes
+        clone._page_records = self._page_records
         return clone
 
     def __repr__(self) -> str:

@@ -1,39 +1,74 @@
 """Estimates the memory that the payloads of trace records keep alive.
 
-Only the payloads that grow with a cluster's work are counted: those that list tasks, their output, log entries or
-snapshots. The limit on the number of records bounds the others. The sizes per task were measured with `tracemalloc`.
+A payload of any type is measured, by following its fields and items. The limit on the number of records bounds what is
+left out: the numbers and short names in a struct. Payloads that list thousands of tasks have formulas, for speed; their
+sizes per task were measured with `tracemalloc`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from enum import Enum
+from operator import attrgetter
 from typing import Any, Final
 
-from agentflow.core.control.commands import KeyCas, KeySet, Report, SubmitRun
-from agentflow.core.nodes.messages import Ask, Asks, Orders, Progress, Pulse, Updates
-from agentflow.core.raft import Write
+import msgspec
+
+from agentflow.core.agents.handle_messages import Post
+from agentflow.core.agents.messages import AgentMessage
+from agentflow.core.control.commands import Report, SubmitRun
+from agentflow.core.nodes.messages import Orders, Progress, Pulse
+from agentflow.core.raft import Message
 from agentflow.core.record import Record
+from agentflow.objects.sizes import size_bytes
 
 __all__ = ["payload_bytes"]
 
+ITEM_BYTES: Final = 32
+"""The size that is assumed for a number or a name in a container. A longer string is measured."""
+
+MAX_OBJECTS: Final = 1_000_000
+"""Items beyond this many are counted but not examined, which would hold up the event loop. They fill a trace anyway."""
+
+_COUNTED_WITH_ORDERS: Final = frozenset({"assign", "execute", "finish"})
+_SCALARS: Final = frozenset({type(None), bool, int, float})
+_CONTAINERS: Final = frozenset({dict, tuple, list, set, frozenset})
+
 
 def payload_bytes(records: Iterable[Record]) -> int:
-    """Return the size of these records' payloads. One that several of them share is counted once."""
-    payloads = {id(each.payload): each.payload for each in records if type(each.payload) in _SIZES}
-    return sum([_SIZES[type(each)](each) for each in payloads.values()])
+    """Return the size of these records' payloads. An object that several of them share is counted once."""
+    size = 0
+    seen: set[int] = set()
+    waiting = [each.payload for each in records if each.kind not in _COUNTED_WITH_ORDERS]
+    # The list grows as it is read. Each `+=` is atomic, so a sender may change its content meanwhile.
+    for each in waiting:
+        kind = type(each)
+        if kind in _SCALARS or (kind is str and len(each) <= ITEM_BYTES) or (key := id(each)) in seen:
+            continue
+        seen.add(key)
+        if kind in _FIELDS:
+            waiting += _FIELDS[kind](each)
+        elif kind in _SIZES:
+            size += _SIZES[kind](each)
+        elif kind in _CONTAINERS:
+            size += each.__sizeof__() + ITEM_BYTES * len(each)
+            if len(waiting) + len(each) < MAX_OBJECTS:
+                waiting += each
+                if kind is dict:
+                    waiting += each.values()
+        elif isinstance(each, msgspec.Struct):
+            waiting += msgspec.structs.astuple(each)
+        elif not isinstance(each, Enum):
+            size += size_bytes(each)
+    return size
 
 
-def _of_ask(ask: Ask) -> int:
-    command = ask.command
-    if type(command) is SubmitRun:
-        return 100 * len(command.dependencies) + 16 * sum(map(len, filter(None, command.dependencies)))
-    if isinstance(command, KeySet | KeyCas) and isinstance(command.value, str | bytes):
-        return len(command.value)
-    return 0
+def _of_run(run: SubmitRun) -> int:
+    return 100 * len(run.dependencies) + 16 * sum(map(len, filter(None, run.dependencies)))
 
 
 def _of_orders(orders: Orders) -> int:
-    # An item in `more` also appears in the records of its execution and its end.
+    # An attempt also appears in the records of `_COUNTED_WITH_ORDERS`.
     return sum([250 + 64 * len(each.inputs) + 150 * len(each.more) for each in orders.start])
 
 
@@ -53,21 +88,17 @@ def _of_progress(progress: Progress) -> int:
     return size
 
 
-def _of_write(write: Write) -> int:
-    # Raft's messages and notes refer to the same entries and snapshots, so they are not counted.
-    size = 0 if write.snapshot is None else len(write.snapshot.data)
-    for each in write.entries:
-        size += len(each.data)
-    return size
-
-
 _SIZES: Final[dict[type, Callable[[Any], int]]] = {
-    Ask: _of_ask,
-    Asks: lambda bundle: sum(map(_of_ask, bundle.asks)),
+    SubmitRun: _of_run,
     Orders: _of_orders,
     Pulse: lambda pulse: 8 * len(pulse.attempts) + 120 * len(pulse.ranges + pulse.finished_ranges),
     Report: _of_report,
     Progress: _of_progress,
-    Updates: lambda bundle: sum(map(_of_progress, bundle.runs)),
-    Write: _of_write,
 }
+
+_FIELDS: Final[dict[type, Callable[[Any], Iterable[Any]]]] = {
+    AgentMessage: attrgetter("content", "subject"),
+    Post: attrgetter("content", "draft.content"),
+    Message: attrgetter("entries", "snapshot"),
+}
+"""For the most frequent structs, the few fields that can be large."""

@@ -1,6 +1,6 @@
 """Measure how the cost per task grows with a run's size, the memory of a waiting run, and the cost of a failover.
 
-    python tests/benchmarks/bench_growth.py [--repeats 3] [--only growth|submit|kill|montage|ways] [--plot FILE.svg]
+    python tests/benchmarks/bench_growth.py [--repeats 3] [--only growth|submit|kill|messages|montage|ways] [--plot FILE.svg]
 
 No-op tasks run on four thread workers, in layers of 100. Each depends on two random tasks of the previous
 layer. Every measurement runs in a separate process. One or three masters keep their term, vote and log in
@@ -11,6 +11,7 @@ memory, and acknowledge once a majority has them. A killed master's disk survive
 * kill: the leader is killed when half of the tasks are done. Reports the completions per time slice
   around that moment, and the time until the next task is assigned by the new leader (with three masters)
   or by the same master, which is restarted at once.
+* messages: the memory that answered requests of 1 MB keep, for 120 of them and for `--factor` times as many.
 * montage: the largest recorded trace, with all durations zero, if its file exists (`--trace`).
 * ways: the CPU time per item of every public way to submit and to read (`growth_ways.py`), on a default cluster, at one
   size and at `--factor` times that size. The exit status is 1 if an item of any way costs more than twice as much at the
@@ -117,6 +118,17 @@ def submit(masters: int, size: int) -> dict[str, float]:
         return {**found, "single_rate": singles / (time.perf_counter() - began)}
 
 
+def messages(count: int) -> dict[str, float]:
+    """The memory that answered requests keep."""
+    with af.Cluster(masters=1, workers=0) as cluster:
+        sender, reader = cluster.agent("sender", history=10), cluster.agent("reader", history=10)
+        reader.on(lambda message: len(message.content))
+        before = memory_mb()
+        for number in range(count):
+            sender.request("reader", str(number).ljust(10**6), timeout_ms=60_000).result()
+        return {"kept_mb": memory_mb() - before}
+
+
 def kill(masters: int, size: int) -> dict[str, Any]:
     """The leader's death in the middle of a run."""
     with af.Cluster(masters=masters, workers=WORKERS) as cluster:
@@ -168,6 +180,7 @@ PARTS: dict[str, Callable[..., dict[str, Any]]] = {
     "growth": growth,
     "submit": submit,
     "kill": kill,
+    "messages": messages,
     "montage": montage,
     "ways": way,
 }
@@ -358,6 +371,10 @@ def main() -> None:
         show_submit(options.submit, options.repeats)
     if options.only in (None, "kill"):
         show_kill(options.kill, options.repeats, options.slice_ms)
+    if options.only in (None, "messages"):
+        print("\nmemory kept by answered requests of 1 MB, with history=10")
+        for count in (120, 120 * options.factor):
+            print(f"  {count:>7,} requests {child('messages', count)['kept_mb']:>7,.0f} MB")
     if options.only in (None, "montage"):
         show_montage(options.trace, options.repeats)
     too_steep = []

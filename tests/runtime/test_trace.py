@@ -222,3 +222,33 @@ def test_the_digest_tells_the_last_bit():
     first.append(0.1 + 0.2, "a", "note")
     second.append(0.3, "a", "note")
     assert first.digest() != second.digest()
+
+
+class Envelope(msgspec.Struct):
+    inside: object
+
+
+MEGABYTE = {
+    "text": lambda: str(object()).ljust(10**6),
+    "struct": lambda: Envelope((Envelope(bytes(10**6)),)),
+    "last of many": lambda: {**dict.fromkeys(range(99)), "last": [*range(99), bytes(10**6)]},
+    "key": lambda: {bytes(10**6): None},
+    "numbers": lambda: list(range(25_000)),
+    "array": lambda: np.zeros(125_000),
+}
+
+
+@pytest.mark.parametrize("kind", MEGABYTE)
+def test_a_payload_of_any_type_counts_towards_the_limit(kind):
+    trace = Trace(10_000)
+    for _ in range(400):
+        trace.append(0.0, "a", "note", payload=MEGABYTE[kind]())
+    assert 10 < len(trace) < 50
+
+
+def test_a_shared_payload_that_contains_itself_counts_once():
+    trace, payload = Trace(10_000), [bytes(10**6)]
+    payload.append(payload)
+    for _ in range(1000):
+        trace.append(0.0, "a", "note", payload=Envelope(payload))
+    assert not trace.dropped
