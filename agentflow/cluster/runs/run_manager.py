@@ -33,7 +33,7 @@ from agentflow.cluster.runs.run import Cancelled, Run, progress_of
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.submitting.handle_checks import check_handles
 from agentflow.cluster.submitting.reuse import Reusable, reusable, some_of, tables_of
-from agentflow.cluster.submitting.revision import revise
+from agentflow.cluster.submitting.revision import revise, with_failed_dependents
 from agentflow.cluster.submitting.slot_shortage import SlotShortage, count_slots
 from agentflow.cluster.submitting.start_over import report_start_over
 from agentflow.cluster.submitting.submit import map_flow
@@ -86,9 +86,11 @@ from agentflow.execution.worker.call_runner import InputsLost
 from agentflow.execution.worker.failures import Raised
 from agentflow.execution.worker.slot_lending import level_here
 from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
+from agentflow.introspection.cells import variable_of
 from agentflow.objects.base import Key
 from agentflow.objects.lending import StoredValue
 from agentflow.objects.memory_limit import allowed_bytes
+from agentflow.observe.status.stale_results import stale_advice, stale_ids
 from agentflow.observe.tables.rows import Source
 
 __all__ = ["RunManager"]
@@ -569,14 +571,22 @@ class RunManager:
         progress = progress_of(run)
         self._check_can_run_again(progress)
         note_retry(progress.marks, progress.flow)
-        has_work = tasks or everything or not progress.ok
-        if has_work and not self.backend.closed and self._has_calls(run.key):
-            revise(progress, functools.partial(self._returned_payloads, run.id))
-            self._renew_places(progress)  # the user may have corrected a helper or a global since
+        if not self.backend.closed and self._has_calls(run.key):
+            variable = variable_of(run) or f"{variable_of(self.cluster, 'cluster')}.runs[{run.id!r}]"
+            returned = functools.partial(self._returned_payloads, run.id)
+            revise(progress, RetryRun(run.id, tasks, everything), returned, variable)
+            if tasks or everything or not progress.ok:
+                self._renew_places(progress)  # the user may have corrected a helper or a global since
         # The output of the submitting cell is gone if the user has corrected the function there.
         progress.context = contextvars.copy_context()
         progress.caller.note_retry()
-        return self._send_retry(progress, RetryRun(run.id, tasks, everything))
+        # Whoever recomputes stale results expects their dependents to run too.
+        is_recomputing = bool(tasks) and set(tasks).issubset(stale_ids(progress))
+        command = RetryRun(run.id, with_failed_dependents(progress, tasks), everything)
+        count = self._send_retry(progress, command, reports_repeats=not is_recomputing)
+        if advice := stale_advice(progress):
+            _log.warning("%s keeps %s", run.id, advice)
+        return count
 
     def _renew_places(self, run: RunProgress) -> None:
         if self.backend.deployment.holds_nodes and not self.backend.moves_time:
@@ -584,7 +594,7 @@ class RunManager:
             for key in (("payload", run.key), *returned):
                 self.backend.renew_places(self.backend.calls.objects.get(key))
 
-    def _send_retry(self, run: RunProgress, command: RetryRun) -> int:
+    def _send_retry(self, run: RunProgress, command: RetryRun, *, reports_repeats: bool = True) -> int:
         """Have the masters run tasks again, and follow their run. Return the number of tasks."""
         token = object()
 
@@ -599,7 +609,7 @@ class RunManager:
             states = bytes(run.states)
         run.open_retries.add(token)
         _, count, pending = self._commands.send(CLIENT, command, on_reply=on_reply)
-        if command.tasks or not command.everything:
+        if reports_repeats and (command.tasks or not command.everything):
             completed = {at for at in pending if at < len(states) and states[at] == COMPLETED}
             _report_repeats(run, completed.difference(map(run.position.get, command.tasks)))
         return int(count)

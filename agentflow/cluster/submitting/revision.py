@@ -10,19 +10,27 @@ import copy
 import functools
 import inspect
 import logging
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
 
 from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.core.control.added_tasks import origin_of
+from agentflow.core.control.commands import RetryRun
+from agentflow.core.control.lineage import Affected, descendants
+from agentflow.core.control.plane import Plane
+from agentflow.core.control.retry import unfinished
+from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.workflow import with_stored_calls
 from agentflow.execution.cache.keys import CallKey, RunKeys
 from agentflow.execution.cache.unchanged import note_retry
 from agentflow.execution.submission.arguments import Wrapper
-from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
 from agentflow.execution.submission.definitions import (
+    Definitions,
     definitions_in,
     edited_names,
     functions_in,
@@ -31,20 +39,24 @@ from agentflow.execution.submission.definitions import (
     superseded,
 )
 from agentflow.execution.submission.stored_flow import unpack_flow
-from agentflow.ids import TaskId
+from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import Key
 from agentflow.objects.lending import StoredValue
+from agentflow.observe.status.run_facts import Edit, Revision
+from agentflow.observe.status.stale_results import stale_ids
 
-__all__ = ["revise"]
+__all__ = ["revise", "with_failed_dependents"]
 
 _log = logging.getLogger("agentflow")
 
 
-def revise(run: RunProgress, returned: Callable[[], Iterable[Key]]) -> None:
-    """Store a run's calls with the latest definitions, if there are any, and tell the user.
+def revise(run: RunProgress, command: RetryRun, returned: Callable[[], Iterable[Key]], variable: str) -> None:
+    """Store a run's calls with the latest definitions, if there are any, and set its `revision`.
 
-    `returned` lists the payloads of the workflows that its tasks returned.
+    `returned` lists the payloads of the workflows that its tasks returned. If the command has no task to run, the
+    stored calls stay as they are.
     """
+    has_work = command.tasks or command.everything or not run.ok
     submitted = _callables(run.flow.calls.values())
 
     def choose(fn: Any) -> Any:
@@ -54,23 +66,102 @@ def revise(run: RunProgress, returned: Callable[[], Iterable[Key]]) -> None:
 
     replacer = _Replacer(choose)
     code = [replacer.value(each, each) for each in submitted.values()]
-    notes = []
+    held = superseded(code if run.definitions is not None else submitted.values())
+    edits: list[Edit] = []
     if run.definitions is not None:  # otherwise another program submitted it, whose names are not ours
-        edited = edited_names(run.definitions, definitions_in(code))
-        if edited or replacer.has_replaced or run.retry_note:
-            _store(run, replacer, code, returned())
-        if edited:
-            notes.append(f"retried with the new definition of {', '.join(edited)}")
-            _log.info("%s is %s; tasks that do not run again keep their results", run.id, notes[-1])
-    if stale := superseded(code if run.definitions is not None else submitted.values()):
-        notes.append(f"retried with the old definition of {', '.join(stale)}")
+        now, earlier = definitions_in(code), run.earlier_definitions
+        is_edited = edited_names(run.definitions, now)
+        if is_edited or replacer.has_replaced or earlier or run.revision.held:
+            tables, flow = _revised_tables(run, replacer, code, returned())
+            attempts, calls, planners = run.backend.read(
+                lambda: _read(run.backend.plane(), run, command, tables)
+            )
+            if is_edited:
+                earlier = [*earlier, (run.definitions, attempts.difference(*(old for _, old in earlier)))]
+            edits, unused = _edits(run, earlier, now, calls, planners)
+            held = sorted({*held, *unused})
+            if has_work:
+                _store(run, tables, flow)
+                run.definitions, run.earlier_definitions = now, earlier
+    if not has_work:
+        held = list(run.revision.held)
+    elif held:
         _log.warning(
-            "%s is %s, which an object, a closure or another program's submission holds. To use the new one, submit "
-            "the work again with reuse=run",
+            "%s is retried with the old definition of %s, which an object, a closure, a returned workflow or another "
+            "program's submission holds. To use the new one, submit the work again with reuse=run",
             run.id,
-            notes[-1],
+            ", ".join(held),
         )
-    run.retry_note = "; ".join(notes)
+    run.revision = Revision(run.revision.number + 1, edits, held, variable)
+
+
+def with_failed_dependents(run: RunProgress, tasks: tuple[TaskId, ...]) -> tuple[TaskId, ...]:
+    """Add the tasks that did not complete and depend on a stale result among these. It may be why they failed."""
+    stale = list(map(run.find, set(tasks).intersection(stale_ids(run))))
+
+    def read() -> list[TaskId]:
+        if (state := run.backend.plane().runs.get(run.id)) is None:
+            return []
+        dependents = descendants(state, stale)
+        return [state.ids[task] for task in unfinished(state, everything=False) if task in dependents]
+
+    return tuple(dict.fromkeys([*tasks, *run.backend.read(read)])) if stale else tasks
+
+
+def _read(
+    plane: Plane, run: RunProgress, command: RetryRun, tables: dict[Key, CallTable]
+) -> tuple[set[AttemptId], dict[int, Call], dict[int, AttemptId]]:
+    """Return the attempts so far, each task's call, and the attempts whose returned workflows the retry keeps."""
+    if (state := plane.runs.get(run.id)) is None:
+        return set(), {}, {}
+    attempts = state.finished_attempts().union(state.value, plane.live.singles)
+    attempts.update(*(range(first, first + count) for first, (_, count) in plane.live.ranges.items()))
+    calls = {}
+    for task in range(min(len(state.ids), len(run.ids))):
+        base, maker = origin_of(state, task)
+        table = tables.get(("payload", run.key if maker < 0 else growth_of(maker)))
+        caller, _ = state.item_of.get(task, (task, -1))
+        if table is not None and (call := table.calls[caller - base]) is not None:
+            calls[task] = call
+    chosen = list(map(run.find, command.tasks)) or unfinished(state, command.everything)
+    kept = state.grafts.keys() - Affected(state, chosen).grafts if state.grafts else ()
+    return attempts, calls, {task: state.grafts[task].attempt for task in kept}
+
+
+def _edits(
+    run: RunProgress,
+    earlier: list[tuple[Definitions, set[AttemptId]]],
+    now: Definitions,
+    calls: dict[int, Call],
+    planners: dict[int, AttemptId],
+) -> tuple[list[Edit], list[str]]:
+    """Return the edits, and the names of those that only the `planners` reach, which are not called again."""
+    old_attempts: defaultdict[str, set[AttemptId]] = defaultdict(set)
+    for was, attempts in earlier:
+        for name in edited_names(was, now):
+            old_attempts[name] |= attempts
+    reached: dict[int, set[str]] = {}
+    users: defaultdict[str, set[int]] = defaultdict(set)
+    for task, call in calls.items() if old_attempts else ():
+        for key, code in _callables([call]).items():
+            if key not in reached:
+                reached[key] = old_attempts.keys() & {name for name, _ in definitions_in([code])}
+            for name in reached[key]:
+                users[name].add(task)
+    replaced = {name for was, _ in earlier for name, digest in was - now if digest}
+    edits, unused = [], []
+    for name, old in sorted(old_attempts.items()):
+        tasks = sorted(users[name] - planners.keys())
+        if name not in replaced:  # it was undefined, so no call that completed has used it
+            edits.append(Edit(name, tasks or list(calls), [], old))
+        elif tasks:
+            # The task that lists a map's items has their call, but does not make it.
+            edits.append(
+                Edit(name, tasks, [at for at in tasks if not run.ids[at].endswith(ITEMS_SUFFIX)], old)
+            )
+        elif any(planners[task] in old for task in users[name]):
+            unused.append(name)
+    return edits, unused
 
 
 def _callables(calls: Iterable[Call]) -> dict[int, Any]:
@@ -78,7 +169,9 @@ def _callables(calls: Iterable[Call]) -> dict[int, Any]:
     return {id(each): each for each in parts if callable(each)}
 
 
-def _store(run: RunProgress, replacer: _Replacer, code: list[Any], returned: Iterable[Key]) -> None:
+def _revised_tables(
+    run: RunProgress, replacer: _Replacer, code: list[Any], returned: Iterable[Key]
+) -> tuple[dict[Key, CallTable], Workflow]:
     objects, payload = run.backend.calls.objects, ("payload", run.key)
     old: CallTable = objects.get(payload)
     # The stored functions may be unpickled copies. Those of the workflow see the program's current globals.
@@ -88,7 +181,6 @@ def _store(run: RunProgress, replacer: _Replacer, code: list[Any], returned: Ite
         if task in old.position and (stored := old.call_of(task)) is not None
     }
     table, flow = old.with_calls(calls), with_stored_calls(run.flow, calls)
-    note_retry(run.marks, flow)
     if isinstance(old.about, bytes) and run.marks is not None:
         table.about = unpack_flow(old.about, old.call_of, None)[0], run.marks
     # An attempt that is still running the old code would store its result under a new key.
@@ -102,9 +194,14 @@ def _store(run: RunProgress, replacer: _Replacer, code: list[Any], returned: Ite
         inner: dict[TaskId, Call | None] = dict(zip(old.position, old.calls, strict=True))
         tables[key] = old.with_calls({task: by_name.call(call, call) for task, call in inner.items() if call})
         tables[key].cache = _keys(old, None)
+    return tables, flow
+
+
+def _store(run: RunProgress, tables: dict[Key, CallTable], flow: Workflow) -> None:
+    note_retry(run.marks, flow)
     for key, table in tables.items():
         run.backend.prepare_calls(table)
-        objects.put(key, StoredValue(table))
+        run.backend.calls.objects.put(key, StoredValue(table))
 
 
 def _keys(old: CallTable, flow: Workflow | None) -> RunKeys | None:

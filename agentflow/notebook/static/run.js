@@ -52,6 +52,12 @@ function outcome({ done, counts, failed }, size) {
   return done && counts[6] ? h("b", null, `⊘ ${share(counts[6])}cancelled`) : null;
 }
 
+/** Count the results of functions that were edited since and, once the run has ended, offer to recompute them. */
+function staleResults(state, { note, line }) {
+  return h("div", { key: "stale-results", class: "af-part af-pad af-row af-stale-results", "data-testid": "af-stale-results" },
+    h("b", null, `⚠ ${note}`), line ? [retryButton(state, "recompute", {}, "recompute"), h("code", null, line)] : null);
+}
+
 function draw(state) {
   const { root, data, ui } = state;
   if (!state.fixed) return;
@@ -88,6 +94,7 @@ function draw(state) {
       free ? button("cancel", { key: "cancel", onClick: () => state.do("cancel") }) : null),
     h("div", { key: "bar", class: "af-part af-pad" }, bar(data.counts, null, partial),
       data.verdict ? h("div", { key: "verdict", class: "af-run-verdict", "data-testid": "af-run-verdict" }, data.verdict) : null),
+    data.stale_results ? staleResults(state, data.stale_results) : null,
     graphPart(state, states, data.cached && spread(data.cached, size)),
     boxList(state),
     ui.task === null ? null : detail(state, states),

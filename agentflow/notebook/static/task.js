@@ -33,10 +33,10 @@ export function taskLink(state, task, props) {
   return h("button", { type: "button", class: "af-link-button", title: state.fixed.ids[task], onClick: () => openCard(state, task), ...props }, briefName(state, task));
 }
 
-/** Draw a button that retries failed tasks, unless the view cannot change the run. */
-export function retryButton(state, label, given) {
+/** Draw a button that runs tasks again, unless the view cannot change the run. */
+export function retryButton(state, label, given, action = "retry") {
   if (state.stale || state.page.readonly || state.data.closed || !state.data.known) return null;
-  return button(label, { key: "retry", onClick: () => state.do("retry", given) });
+  return button(label, { key: action, onClick: () => state.do(action, given) });
 }
 
 /** Request the selected task's explanation: immediately when its state changes, otherwise periodically.

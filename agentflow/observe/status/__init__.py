@@ -4,7 +4,8 @@
 the client must provide, `functions` names and times its functions, `failures` groups its errors by cause,
 `arguments` formats a task's call with the help of `guarded_repr`,
 `output` reads what it prints, and `provenance` says which results came
-from the cache. `work` merges a cluster's runs by name and measures its throughput. The rest is computed from the
+from the cache, and `stale_results` which from code that has been edited since.
+`work` merges a cluster's runs by name and measures its throughput. The rest is computed from the
 trace: `milestones` finds faults and elections, `spacetime` builds space-time diagrams, `graph_run` follows
 custom nodes on their graph, and `narration` writes
 their headlines and the captions of films. `message_labels` and `record_labels` describe single messages and

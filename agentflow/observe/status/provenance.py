@@ -11,6 +11,7 @@ from agentflow.errors import AgentflowError
 from agentflow.execution.cache.values import receipt_of
 from agentflow.ids import AttemptId
 from agentflow.observe.status.run_facts import RunFacts
+from agentflow.observe.status.stale_results import retry_notes
 
 __all__ = ["provenance", "read_cache_hits"]
 
@@ -20,14 +21,17 @@ READ_SECS: Final = 0.1
 _UNITS: Final = ((86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second"))
 
 
-def provenance(run: RunFacts) -> str:
-    """Return the remark for a run's repr and view, from what this process knows; "" if there is nothing to say."""
+def provenance(run: RunFacts, stale: str = "") -> str:
+    """Return the remark for a run's repr and view, from what this process knows; "" if there is nothing to say.
+
+    `stale` is what to say of stale results.
+    """
     hits, parts = run.cache_hits, []
     if hits and (times := [hits[each] for each in run.attempts if each in hits]):
         ages = [time.time() - each for each in times if each]
         span = " to ".join(dict.fromkeys(map(_age, (min(ages), max(ages))))) if ages else ""
         parts.append(f"{len(times):,} from the cache" + (span and f", {span} old"))
-    return "; ".join(filter(None, [*parts, run.retry_note]))
+    return "; ".join(filter(None, [*parts, stale, *retry_notes(run)]))
 
 
 def read_cache_hits(run: RunFacts) -> None:

@@ -2,13 +2,33 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from collections.abc import Sequence
+from typing import NamedTuple, Protocol
 
 from agentflow.backends.backend import BackendView
 from agentflow.core.nodes.messages import TaskFailure
 from agentflow.core.scheduling import Workflow
 from agentflow.execution.placement.places import Places
 from agentflow.ids import AttemptId, RunId, TaskId
+
+
+class Edit(NamedTuple):
+    """An edited function, the `tasks` that reach it, and those of them whose `results` it may change."""
+
+    name: str
+    tasks: list[int]
+    results: list[int]
+    old_attempts: set[AttemptId]
+    """The attempts of the run that began with another definition."""
+
+
+class Revision(NamedTuple):
+    """What the latest retry found. It could not replace the `held` functions. `variable` names the run in code."""
+
+    number: int = 0
+    edits: Sequence[Edit] = ()
+    held: Sequence[str] = ()
+    variable: str = "run"
 
 
 class RunFacts(Protocol):
@@ -22,7 +42,8 @@ class RunFacts(Protocol):
     states: bytearray
     left: int
     done: bool
-    retry_note: str
+    errors: dict[int, TaskFailure]
+    revision: Revision
     places: Places | None
     cache_hits: dict[AttemptId, float | None] | None
 

@@ -21,6 +21,7 @@ from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.status.run_time.reading import setting_of
 from agentflow.observe.status.run_time.timeline import pauses_of
 from agentflow.observe.status.run_time.verdict import explained
+from agentflow.observe.status.stale_results import stale_advice, stale_note
 from agentflow.observe.status.statuses import AttemptStatus, Cause, RunStatus
 from agentflow.observe.tables.rows import final_output
 from agentflow.task_output.live_output import LiveOutput
@@ -53,7 +54,7 @@ def run_status(run: RunFacts) -> RunStatus:
     read_cache_hits(run)
     return msgspec.structs.replace(
         status if setting is None else explained(status, setting),
-        provenance=provenance(run),
+        provenance=provenance(run, stale_advice(run)),
         causes=causes_in(run),
         milestones=tuple(during(events, status.submitted, end)),
     )
@@ -99,7 +100,7 @@ def published_provenance(run: RunFacts) -> str:
     """Return the run's `provenance`, without the hits of workers if the loop does not respond in time."""
     if run.cache_hits is not None and not all(map(run.cache_hits.get, run.attempts)):
         within(PATIENCE_SECS, lambda: read_cache_hits(run))
-    return provenance(run)
+    return provenance(run, stale_note(run))
 
 
 def _run_parts(plane: Any, facts: RunFacts, telemetry: Telemetry) -> dict[str, Any] | None:

@@ -311,7 +311,7 @@ class RunStatus(msgspec.Struct, frozen=True):
     cached: bytes = b""
     """1 for each task whose result came from the cache; empty if that is unknown."""
     provenance: str = ""
-    """How many results came from the cache and how old they are, and which redefined functions a retry used."""
+    """How many results came from the cache and how old they are, how many are stale, and which redefined functions a retry used."""
     pauses: tuple[Span, ...] = ()
     """The intervals from each end of the run to its retry."""
     verdict: Verdict = Verdict()

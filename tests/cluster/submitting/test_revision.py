@@ -37,6 +37,12 @@ def book(tmp_path):
     return Notebook(tmp_path)
 
 
+def offered(caplog):
+    line = caplog.messages[-1].partition("recompute with ")[2]
+    caplog.clear()
+    return line
+
+
 @pytest.mark.parametrize("edited", FIXES)
 def test_a_retry_uses_the_new_definition_says_so_and_keeps_finished_results(anywhere, book, caplog, edited):
     for job in JOBS:
@@ -46,7 +52,11 @@ def test_a_retry_uses_the_new_definition_says_so_and_keeps_finished_results(anyw
         exec(FIXES[edited], names)
         assert run.retry().result(timeout=SOON) == [3, -1], job
         assert f"retried with the new definition of {edited}>" in repr(run), job
-        assert "is retried" not in caplog.text, "a warning would show in red"
+        assert f"1 stale result from the old definition of {edited};" in repr(run), job
+        assert len(caplog.messages) == 1
+        assert eval(offered(caplog), names).result(timeout=SOON) == [-1, -1], job
+        assert "stale" not in repr(run), job
+        assert not caplog.messages
 
 
 @pytest.mark.parametrize("kind", ["threads", "processes", "home"])
@@ -151,3 +161,80 @@ def test_a_retry_says_that_an_object_keeps_its_old_methods(sim, book, caplog):
     with pytest.raises(af.TaskFailed):
         run.retry().result()
     assert "the old definition of Shop.price" in caplog.text
+
+
+STEPS = """
+    def load(n): return n
+    def clean(n): return n
+    def fit(n): return 60 // n
+    def report(fits): return fits
+    flow = af.Workflow("steps")
+    flow.add(report, [flow.add(fit, flow.add(clean, flow.add(load, n))) for n in range(7)])
+"""
+
+
+@pytest.mark.parametrize("kind", ["threads", "processes", "home"])
+def test_results_stay_stale_until_the_offered_line_recomputes_them_and_their_dependents(
+    book, caplog, tmp_path, kind
+):
+    cluster = book.cluster(
+        max_tasks=1, **({"home": tmp_path / "home"} if kind == "home" else {"executor": kind})
+    )
+    try:
+        names = book.restart(STEPS)
+        run = cluster.submit(names["flow"]).wait(SOON)
+        exec("def clean(n): return n + 1\ndef report(fits): return fits[:3]", names)
+        for _ in range(2):
+            assert repr(run.retry().wait(SOON)).endswith(
+                "; 7 stale results from the old definition of clean>"
+            )
+            line = offered(caplog)
+        assert line in run._repr_mimebundle_()["text/plain"]
+        assert eval(line, {"cluster": cluster}).result(timeout=SOON) == [60, 30, 20]
+        assert repr(run).endswith("22 completed; retried with the new definition of clean, report>")
+        assert list(run.frames.attempts().function).count("load") == 7
+    finally:
+        cluster.shutdown()
+
+
+def test_each_result_is_compared_with_the_definition_that_made_it(sim, book):
+    names = book.restart(BROKEN)
+    run = sim.map(names["share"], [1, 2, 0]).wait()
+    for body, stale in (("-1", "2 stale"), ("-2", "3 stale"), ("6 // x", "1 stale")):
+        exec(f"def helper(x): return {body}", names)
+        assert stale in repr(run.retry().wait())
+
+
+@pytest.mark.parametrize(("failures", "repeated"), [(2, 9), (8, 17)])
+def test_the_offered_line_leaves_out_new_results_while_that_keeps_it_short(
+    sim, book, caplog, failures, repeated
+):
+    names = book.restart(BROKEN)
+    run = sim.map(names["share"], [0] * failures + [1] * 9).wait()
+    exec(FIXES["share"], names)
+    run.retry()
+    assert set(eval(offered(caplog), {"cluster": sim}).result()) == {-1}
+    assert len(run.frames.attempts()) == 9 + 2 * failures + repeated
+
+
+def test_an_attempt_that_runs_during_a_retry_leaves_a_stale_result(sim, book):
+    names, flow = book.restart(BROKEN), af.Workflow("slow")
+    flow.add(names["share"], 0), flow.add(names["share"], 1, duration=60)
+    run = sim.submit(flow)
+    sim.run_for(30)
+    exec(FIXES["share"], names)
+    assert "1 stale result" in repr(run.retry().wait())
+
+
+def test_defining_a_missing_helper_makes_no_result_stale(sim, book):
+    names = book.restart("def share(x): return x or fallback()")
+    run = sim.map(names["share"], [1, 0]).wait()
+    exec("def fallback(): return 2", names)
+    assert repr(run.retry().wait()).endswith("2 completed; retried with the new definition of fallback>")
+
+
+def test_a_retry_says_that_a_returned_workflow_is_not_built_again(sim, book):
+    names = book.restart(BROKEN)
+    run = sim.submit(names["flow_over"], [2, 0]).wait()
+    exec("def flow_over(items): return share(1)", names)
+    assert repr(run.retry().wait()).endswith("skipped; retried with the old definition of flow_over>")

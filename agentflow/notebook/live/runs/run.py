@@ -34,6 +34,7 @@ from agentflow.observe.status.milestones import Milestone, during
 from agentflow.observe.status.provenance import provenance, read_cache_hits
 from agentflow.observe.status.run_time.timeline import pauses_of, run_clock
 from agentflow.observe.status.runs import finished_attempt, running_attempts
+from agentflow.observe.status.stale_results import recomputing_line, stale_ids, stale_note
 
 ROWS: Final = 1500
 """The maximum number of attempts in one snapshot; the rest follow in the next."""
@@ -109,9 +110,11 @@ class RunScene(Scene):
 
     @property
     def version(self) -> int:
-        """Twice the number of updates that the run has received, plus one if more are expected."""
+        """Twice the number of updates and retries that the run has received, plus one if more are expected."""
         run = self.subject
-        return -1 if run is None else 2 * progress_of(run).version + (not run.done)
+        if run is None:
+            return -1
+        return 2 * (progress_of(run).version + progress_of(run).revision.number) + (not run.done)
 
     # --- names and graph ----------------------------------------------------------------------------------
 
@@ -248,6 +251,7 @@ class RunScene(Scene):
             "states": lengths(seen.states),
             **({"cached": lengths(seen.cached)} if 1 in seen.cached else {}),
             **({"provenance": remark} if remark else {}),
+            **self._stale_results(run, is_done),
             "counts": counts,
             "from": first,
             "rows": self._rows[first:],
@@ -266,6 +270,12 @@ class RunScene(Scene):
             "timed": self._seen is not None,
             "leader": reading.cluster.leader is not None,
         }
+
+    def _stale_results(self, run: Any, is_done: bool) -> dict[str, Any]:
+        if not (note := stale_note(progress_of(run))):
+            return {}
+        line = recomputing_line(progress_of(run), self.variable_name) if is_done else ""
+        return {"stale_results": {"note": note, "line": line}}
 
     def essentials(self, data: Mapping[str, Any]) -> Any:
         """Leave out the durations, which grow while a task runs."""
@@ -361,6 +371,11 @@ class RunScene(Scene):
             return Action(
                 shorten(line, LINE_CHARS, keep_end=True),
                 lambda: self._context.copy().run(run.retry, tasks=tasks),
+            )
+        if name == "recompute":
+            return Action(
+                recomputing_line(progress_of(run), variable),
+                lambda: self._context.copy().run(run.retry, tasks=stale_ids(progress_of(run))),
             )
         if name == "related":
             selected = _position(run, given)

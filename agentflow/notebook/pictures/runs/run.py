@@ -47,8 +47,8 @@ def run_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
     for line in svg.wrapped(run.explanation, room, 12, 4) if run.explanation else ():
         parts.append(svg.text(PAD, y + 8, line, "t verdict", 12))
         y += 18
-    if run.provenance:
-        parts.append(svg.text(PAD, y + 8, run.provenance, "m", 12, width=room))
+    for line in svg.wrapped(run.provenance, room, 12, 4) if run.provenance else ():
+        parts.append(svg.text(PAD, y + 8, line, "m", 12, width=room))
         y += 20
     parts.append(svg.line(0, y, width, y, "edge"))
     chain = describe_critical_path(run)
