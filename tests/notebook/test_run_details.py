@@ -18,7 +18,8 @@ from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.pictures.theme import FUNCTIONS
 from agentflow.observe.status import run_status
-from agentflow.observe.status.arguments import call_text, value_text
+from agentflow.observe.status.arguments import value_text
+from agentflow.observe.status.descriptions import Descriptions
 
 RATES = {"eur": 1.1}
 
@@ -89,14 +90,14 @@ def test_arguments_are_shown_as_they_were_submitted(sim):
     flow.map(measure, flow.add(range, 7, 9), years, id="each")
     run = sim.submit(flow).wait()
     settings["year"] = 2024
-    calls = {task: call_text(progress_of(run), at) for at, task in enumerate(run.tasks)}
+    calls = {task: Descriptions(progress_of(run)).of(at) for at, task in enumerate(run.tasks)}
     assert calls["years"] == "measure({'year': 2023}, <DataFrame of 2,000 × 1>)"
-    assert calls["each[1]"] == "measure(8, <result of 'years'>)"
+    assert calls["each[1]"] == f"measure(8, {calls['years']})"
 
 
 def test_the_call_is_the_users_own_whichever_method_submitted_it(sim):
     runs = sim.map(price, ["eur"], [2]), sim.apply(price, af.grid(currency=["eur"], amount=[2]))
-    calls = [call_text(progress_of(run), 0) for run in runs]
+    calls = [Descriptions(progress_of(run)).of(0) for run in runs]
     assert calls == ["price('eur', 2)", "price(currency='eur', amount=2)"]
 
 
@@ -105,7 +106,7 @@ def test_passwords_and_tokens_among_the_arguments_are_masked(sim):
 
     arguments = "postgresql://ann:s3cret@db/sales", "s3cret", {"Authorization": "s3cret"}
     run = sim.submit(fetch, *arguments, api_key="s3cret", max_tokens=5)
-    assert call_text(progress_of(run), 0) == (
+    assert Descriptions(progress_of(run)).of(0) == (
         "fetch('postgresql://ann:***@db/sales', ***, {'Authorization': ***}, api_key=***, max_tokens=5)"
     )
 

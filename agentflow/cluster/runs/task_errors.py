@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from agentflow._util.text import short_repr
+from agentflow.agents.consumer import current_agent
 from agentflow.cluster.runs.root_causes import recorded_root
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.commands import ErrorReport
@@ -15,9 +16,11 @@ from agentflow.core.nodes.messages import TaskFailure
 from agentflow.core.scheduling import Call
 from agentflow.errors import AgentflowError, TaskCancelled, TaskFailed, TaskSkipped, UpstreamFailed
 from agentflow.execution.submission.batches import JOINED_SUFFIX, failed_item
+from agentflow.execution.task_context.current_task import current_task
 from agentflow.execution.worker.failures import Raised, error_from_report
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.introspection.cells import variable_of, with_cell_names
+from agentflow.observe.status.descriptions import Descriptions
 from agentflow.serialization.own_type import with_own_type
 
 __all__ = ["ErrorSource", "TaskErrors", "reason_of"]
@@ -54,6 +57,7 @@ class TaskErrors:
         self._run = run
         self._first_item = first_item
         self._root_of = root_of
+        self._descriptions = Descriptions(run)
 
     def of_skipped(self, at: int) -> AgentflowError:
         """Return the error of a task that never ran."""
@@ -76,7 +80,7 @@ class TaskErrors:
             message = f"{name!r} of {run.id} never ran: {failure}"
         else:
             reason = reason_of(run.errors.get(root))
-            message = f"{name!r} of {run.id} never ran: {function!r} before it failed{item}: {reason}"
+            message = f"{name!r} of {run.id} never ran: {function!r} before it failed{item or self._call(root)}: {reason}"
         facts = {each: getattr(failure, each) for each in ("attempt", "worker", "traceback")}
         error = _in_place_of(failure, UpstreamFailed(message, task=name, root=cause, **facts))
         error.__cause__ = failure
@@ -93,7 +97,7 @@ class TaskErrors:
         details = f"\n\n{with_cell_names(report.traceback)}" if report.traceback and raised is None else ""
         function, item = self.subject(at, cause)
         error = TaskFailed(
-            f"{function!r} of {run.id} failed{where}{item}: {reason_of(failure)}{details}",
+            f"{function!r} of {run.id} failed{where}{item or self._call(at)}: {reason_of(failure)}{details}",
             task=run.ids[at],
             attempt=failure.attempt,
             worker=failure.worker,
@@ -114,6 +118,14 @@ class TaskErrors:
                 error.add_note(self._how_to_debug(at))
         error.__cause__ = cause
         return error
+
+    def _call(self, at: int) -> str:
+        """Return the words for a failed task's call, if it has arguments."""
+        # The errors of tasks and handlers reach the web page, which hides arguments.
+        if current_task() is not None or current_agent.get() is not None:
+            return ""
+        call = self._descriptions.of(at)
+        return f" in {call}" if call and not call.endswith("()") else ""
 
     def _origin(self, at: int) -> tuple[RunProgress, int]:
         """Return the run and the task whose function raised. A task may stand for the result of another run."""

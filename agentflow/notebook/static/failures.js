@@ -10,7 +10,7 @@ export function failuresPart(state) {
   const others = failed - causes.reduce((sum, cause) => sum + cause.count, 0);
   const more = (text, filter) => h("button", { key: "more", type: "button", class: "af-link-button af-soft", onClick: () => showTasks(state, filter) }, text);
   const example = (type) => ([task, call, message]) => h("li", { key: task },
-    taskLink(state, task, { "data-testid": "af-failure" }), call ? h("code", null, fit(call, 120)) : null, h("span", null, message ? `${type}: ${fit(message, 160)}` : type));
+    taskLink(state, task, { "data-testid": "af-failure" }), call ? h("code", null, call) : null, h("span", null, message ? `${type}: ${fit(message, 160)}` : type));
   return h("div", { key: "failures", class: "af-part af-pad", "data-testid": "af-failures" },
     caption("failures", `${many(failed, "task")} failed; click one for its traceback`),
     causes.map((cause, i) => h("div", { key: i, class: "af-cause", "data-testid": "af-cause" },

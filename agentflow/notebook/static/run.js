@@ -9,7 +9,7 @@ import { graphPart, keepGraph } from "./graph.js";
 import { ganttPart } from "./gantt.js";
 import { failuresPart } from "./failures.js";
 import { boxList, newTables, onTable, tablesPart } from "./runtables.js";
-import { followSelection, onRelated, searchField } from "./selection.js";
+import { followSelection, onFound, onRelated, searchField } from "./selection.js";
 
 function spread(runs, size) {
   const found = new Uint32Array(size);
@@ -117,7 +117,7 @@ export default {
       keep: (state) => {
         state.ui = ui;
         state.taken = (data) => take(state, data.from, data.rows);
-        state.answered = (reply) => { onExplanation(ui, reply); onOutput(state, reply); onValues(state, reply); onTable(ui.tables, reply); onTable(ui.list, reply); onRelated(ui, reply); };
+        state.answered = (reply) => { onExplanation(ui, reply); onOutput(state, reply); onValues(state, reply); onTable(ui.tables, reply); onTable(ui.list, reply); onRelated(ui, reply); onFound(state, reply); };
         keep(state);
       },
       history: (state, data) => {

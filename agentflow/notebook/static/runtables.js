@@ -5,7 +5,7 @@ import { filterField, sortableTable, sortedRows } from "./sorting.js";
 import { taskLink } from "./task.js";
 
 const TIMES = ["function", "share", "total", "attempts", "mean", "longest", "CPU", "peak memory"];
-const OF_BOX = ["task", "state", "error", "took", "attempts", "worker"];
+const OF_BOX = ["task", "call", "state", "error", "took", "attempts", "worker"];
 const DURATIONS = new Set(["started", "took", "total", "mean", "longest", "CPU"]);
 
 /** With a task, the table lists only its box. A box has no identity of its own, because a growing graph is grouped anew. */
@@ -38,6 +38,7 @@ function refreshTasks(state, tables) {
 }
 
 function plainCell(value, column) {
+  if (column === "call") return value;
   if (column === "peak memory") return megabytes(value);
   if (column === "progress") return `${Math.floor(100 * value)} %`;
   return DURATIONS.has(column) ? seconds(value) : typeof value === "number" ? count(value) : fit(value, 120);
@@ -47,7 +48,8 @@ function tasksTable(state, tables, only) {
   refreshTasks(state, tables);
   if (!tables.answer) return null;
   const { columns: all, more } = tables.answer;
-  const columns = only || all;
+  const hasCalls = tables.answer.rows.some((row) => row[all.indexOf("call")]);
+  const columns = (only || all).filter((name) => hasCalls || name !== "call");
   const places = columns.map((name) => all.indexOf(name));
   const rows = tables.answer.rows.map((row) => [...places, all.length].map((at) => row[at]));
   const cell = (value, column, row) => (column === "task" ? taskLink(state, row[columns.length])

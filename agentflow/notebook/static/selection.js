@@ -12,7 +12,7 @@ export function members(spans) {
 
 export function searchField(state) {
   return h("input", {
-    key: "find", class: "af-input", type: "search", placeholder: "task…", "aria-label": "find a task by its name", "data-testid": "af-find",
+    key: "find", class: "af-input", type: "search", placeholder: "task…", "aria-label": "find a task by its name or arguments", "data-testid": "af-find",
     onInput: (event) => event.currentTarget.setCustomValidity(""),
     onKeydown: (event) => {
       event.stopPropagation();
@@ -21,13 +21,21 @@ export function searchField(state) {
       const { ids } = state.fixed;
       let task = ids.indexOf(field.value);
       if (task < 0) task = ids.findIndex((each) => each.toLowerCase().includes(field.value.toLowerCase()));
-      field.setCustomValidity(task < 0 ? "No task has this in its name." : "");
-      if (!field.reportValidity()) return;
-      pickTask(state, task);
-      Object.assign(state.ui, { followed: null, isSearched: true });
-      state.paint();
+      // Only the kernel has the arguments.
+      if (task < 0 && !state.stale) state.ask("search", { text: field.value });
+      else onFound(state, { found: { text: field.value, task } });
     },
   });
+}
+
+export function onFound(state, { found }) {
+  const field = found && state.root.querySelector("[data-testid='af-find']");
+  if (!field || field.value !== found.text) return;
+  field.setCustomValidity(found.task < 0 ? "No task matches." : "");
+  if (!field.reportValidity()) return;
+  pickTask(state, found.task);
+  Object.assign(state.ui, { followed: null, isSearched: true });
+  state.paint();
 }
 
 /** When the selection or the graph has changed, scroll to the task and request its relatives. Call it after drawing. */

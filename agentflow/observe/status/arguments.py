@@ -7,18 +7,22 @@ The text ends up in saved notebooks, so what looks like a password or a token is
 from __future__ import annotations
 
 import contextlib
+import inspect
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice, repeat
+from itertools import chain, islice, repeat
+from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.text import shorten
 from agentflow.core.control.added_tasks import origin_of
 from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
+from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.handles import item_ids, substitute
 from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.workflow import call_in, calls_in
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.execution.submission.joblib_calls import JoblibTask
@@ -48,6 +52,10 @@ _ARRAY_PACKAGES: Final = ("numpy", "pandas", "polars", "pyarrow")
 _BRACKETS: Final[dict[type, str]] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}"}
 
 
+_Follow = Callable[[TaskHandle | MapHandle], str]
+"""Returns the text for the result of another task, or "" to show its name."""
+
+
 class Argument(NamedTuple):
     """An argument. `name` is that of its parameter, or empty if that is unknown."""
 
@@ -73,19 +81,15 @@ class ShownCall(NamedTuple):
         return f"{self.function}({shorten(', '.join(parts), CALL_CHARS)})"
 
 
-def call_text(run: RunFacts, task: int) -> str:
-    """Return a task's call, such as `price(3, rate=0.2)`, or "" if this process does not know it. Nothing is loaded."""
-    call = call_of(run, task, lambda key: (kept := run.backend.calls.objects.peek(key)) and kept.value)
-    return "" if call is None else call.text()
-
-
 def call_of(run: RunFacts, task: int, read: Callable[[Key], Any]) -> ShownCall | None:
     """Return a task's call if this process knows it. `read` returns a stored value, or None if it is not at hand."""
     name = run.ids[task]
     # A map over another task's result has one call for all the items that it adds.
     item = None if name in run.flow else _ITEM.fullmatch(name)
     caller = item[1] if item and item[1] in run.flow.expansions else name
-    call = run.flow.calls.get(caller)
+    # One failure in a large map must not create a call for each of its items.
+    is_column = type(calls_in(run.flow)) is CallColumns and caller in run.flow
+    call = call_in(run.flow, caller) if is_column else run.flow.calls.get(caller)
     if call is None:
         return None
     if (payload := read(("payload", run.key))) is not None:
@@ -140,24 +144,32 @@ def _shown(call: Call, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_snap
         fn, args, kwargs = fn.fn, (*first, *args[1:]), {**named, **kwargs}
     arguments = list(map(Argument, _positional_names(fn), args[:ARGUMENTS]))
     arguments += [Argument(key, value, is_keyword=True) for key, value in islice(kwargs.items(), ARGUMENTS)]
-    is_fixed = all(
-        type(each.value) in {*IMMUTABLE, TaskHandle, MapHandle, _Placeholder} for each in arguments
-    )
-    return ShownCall(name_of(call.fn), arguments, call.has_handles, not (is_snapshot or is_fixed))
+    is_fixed = (type(each.value) in {*IMMUTABLE, TaskHandle, MapHandle, _Placeholder} for each in arguments)
+    return ShownCall(name_of(call.fn), arguments, call.has_handles, not (is_snapshot or all(is_fixed)))
 
 
 def _positional_names(fn: Any) -> Iterator[str]:
     """Yield the name of the parameter that takes each positional argument, without end."""
+    if type(fn) is FunctionType and not vars(fn):  # a signature takes ten times as long
+        code = fn.__code__
+        if not code.co_flags & inspect.CO_VARARGS:
+            yield from chain(code.co_varnames[: code.co_argcount], repeat(""))
     with contextlib.suppress(TypeError, ValueError):  # many built-in functions have no signature
         for name, parameter in signature_of(fn).parameters.items():
             yield from repeat(name) if parameter.kind is parameter.VAR_POSITIONAL else (name,)
     yield from repeat("")
 
 
-def named_text(name: Any, value: Any, depth: int = 2) -> str:
+def named_text(name: Any, value: Any, depth: int = 2, follow: _Follow | None = None) -> str:
     """Format the value of a parameter or a key, unless its name suggests a secret."""
-    is_secret = isinstance(name, str) and isinstance(value, str | bytes) and _SECRET.search(name[:100])
-    return "***" if is_secret else value_text(value, depth)
+    if is_secret(name):  # the call that made a secret may reveal it, so it is not followed
+        return "***" if isinstance(value, str | bytes) else value_text(value, depth)
+    return value_text(value, depth, follow)
+
+
+def is_secret(name: Any) -> bool:
+    """Return whether the name of a parameter or a key suggests a secret."""
+    return isinstance(name, str) and _SECRET.search(name[:100]) is not None
 
 
 class _Placeholder(str):
@@ -180,7 +192,7 @@ def _item(run: RunFacts, stem: str, index: int, read: Callable[[Key], Any]) -> A
     return _Placeholder(f"<item {index} of {source!r}>")
 
 
-def value_text(value: Any, depth: int = 2) -> str:
+def value_text(value: Any, depth: int = 2, follow: _Follow | None = None) -> str:
     """Format a value on one line, without formatting all of a large one first.
 
     Examples
@@ -190,7 +202,7 @@ def value_text(value: Any, depth: int = 2) -> str:
     """
     kind = type(value)
     if isinstance(value, TaskHandle | MapHandle):
-        return f"<result of {value.id!r}>"
+        return (follow and follow(value)) or f"<result of {value.id!r}>"
     if kind is str:
         value = (
             _URL_PASSWORD.sub(r"\1***@", value[:LONGEST_URL])
@@ -199,10 +211,12 @@ def value_text(value: Any, depth: int = 2) -> str:
     if isinstance(value, str | bytes | bytearray) and len(value) > 2 * VALUE_CHARS:
         value = value[:VALUE_CHARS] + value[-VALUE_CHARS:]  # type: ignore[operator]
     elif isinstance(value, dict) and value:
-        pairs = (f"{value_text(k, 0)}: {named_text(k, v, depth - 1)}" for k, v in value.items())
+        pairs = (f"{value_text(k, 0)}: {named_text(k, v, depth - 1, follow)}" for k, v in value.items())
         return _listed("{}", pairs, len(value), depth)
     elif kind in _BRACKETS and value:
-        return _listed(_BRACKETS[kind], (value_text(each, depth - 1) for each in value), len(value), depth)
+        is_fan_in = follow is not None and len(value) > 2 and isinstance(next(iter(value)), TaskHandle)
+        items = (value_text(each, depth - 1, follow) for each in islice(value, 1 if is_fan_in else ITEMS))
+        return _listed(_BRACKETS[kind], items, len(value), depth)
     elif kind is getattr(sys.modules.get("pandas"), "Series", None) and 0 < len(value) <= ROW_CELLS:
         cells = (f"{value_text(k, 0)}: {named_text(k, v, 0)}" for k, v in value.items())
         return f"<Series {_listed('{}', cells, len(value), depth)}>"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
 from agentflow.backends.backend import BackendView
@@ -60,6 +60,16 @@ class RunFacts(Protocol):
     @property
     def failures(self) -> dict[int, TaskFailure]:
         """The error of each failed task, by position."""
+        ...
+
+    @property
+    def position(self) -> dict[TaskId, int]:
+        """The position of each task."""
+        ...
+
+    @property
+    def find_run(self) -> Callable[[RunId], RunFacts | None]:
+        """Returns another run of the cluster, or None if it was released."""
         ...
 
     def find(self, task: TaskId) -> int:

@@ -11,8 +11,8 @@ from agentflow.backends.started import Started
 from agentflow.backends.telemetry import NO_TELEMETRY, Telemetry
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import AttemptRow, RunState
-from agentflow.observe.status.arguments import call_text
 from agentflow.observe.status.clusters import PATIENCE_SECS, within
+from agentflow.observe.status.descriptions import Descriptions
 from agentflow.observe.status.failures import causes_of
 from agentflow.observe.status.functions import function_names, recorded_functions
 from agentflow.observe.status.milestones import Milestone, during, end_of, milestones
@@ -63,7 +63,7 @@ def run_status(run: RunFacts) -> RunStatus:
 def causes_in(run: RunFacts) -> tuple[Cause, ...]:
     """Group a run's failed tasks by cause."""
     reports = {task: failure.report for task, failure in run.failures.items()}
-    return causes_of(reports, run.ids, lambda task: call_text(run, task))
+    return causes_of(reports, run.ids, Descriptions(run).of)
 
 
 def finished_attempt(

@@ -86,7 +86,7 @@ def test_a_task_that_never_ran_shows_where_the_first_one_failed(cluster):
     assert (
         text.partition("\nTo debug it")[0]
         .rstrip()
-        .endswith("never ran: 'first' before it failed: KeyError: 'pirce'")
+        .endswith("never ran: 'first' before it failed in clean({}): KeyError: 'pirce'")
     )
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextvars
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import groupby
 from typing import Any, ClassVar, Final
 
@@ -25,11 +25,12 @@ from agentflow.notebook.live.runs.run_analysis import SHARE, RunAnalysis
 from agentflow.notebook.live.runs.task_graph import RunGraph
 from agentflow.notebook.live.runs.task_table import task_table
 from agentflow.notebook.live.runs.task_values import CardValues
-from agentflow.notebook.live.scene import Action, ClusterReading, Pace, Scene, short, without
+from agentflow.notebook.live.scene import Action, ClusterReading, Pace, Scene, short, without, word
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.runs.functions import OTHER, abridged_names
 from agentflow.notebook.pictures.theme import FUNCTION_INK
 from agentflow.observe.status import AttemptStatus, RunStatus
+from agentflow.observe.status.descriptions import Descriptions
 from agentflow.observe.status.milestones import Milestone, during
 from agentflow.observe.status.provenance import provenance, read_cache_hits
 from agentflow.observe.status.run_time.timeline import pauses_of, run_clock
@@ -93,6 +94,8 @@ class RunScene(Scene):
         self._seen: RunReading | None = None
         self._reopened_tasks = 0
         self._values = CardValues()
+        self._calls: dict[int, str] = {}
+        """The descriptions of tasks, since the latest retry. A search needs all of them."""
         self._context = contextvars.copy_context()
         """Makes the warnings of a retry appear under the cell that opened the view. A click belongs to no cell."""
 
@@ -188,6 +191,7 @@ class RunScene(Scene):
                 return None
             if len(tables.reopened) != self._reopened_tasks:
                 self._reopened_tasks, self._analysis.pauses = len(tables.reopened), pauses_of(tables)
+                self._calls = {}
             rows, may_have_cached = tables.history[seen_so_far:], self._seen is None or 1 in self._seen.cached
             finished = tables.finished_at if tables.finished_at >= 0 else None
             started = Started(plane, telemetry.unstarted())
@@ -382,6 +386,8 @@ class RunScene(Scene):
             return Action(f"{variable}.graph()", lambda: self._graph.related(selected), changes=False)
         if name == "tasks":
             return Action(f"{variable}.frames.tasks()", lambda: self._task_table(run, given), changes=False)
+        if name == "search":
+            return Action("", lambda: self._search(run, word(given, "text")), changes=False)
         if name == "output":
             task = _position(run, given)
             return Action(f"{variable}.frames.attempts()", lambda: task_card.output(run, task), changes=False)
@@ -407,7 +413,15 @@ class RunScene(Scene):
         states = bytes(progress.states) if seen is None or run.done else seen.states
         span = (0.0, 0.0) if seen is None else (seen.submitted, seen.now)
         box = self._graph.box_of(_position(run, given)) if "task" in given else None
-        return task_table(progress.ids, states, self._analysis, span, given, box)
+        return task_table(progress.ids, states, self._analysis, span, given, self._describer(run), box)
+
+    def _search(self, run: Any, text: str) -> dict[str, Any]:
+        describe, wanted = self._describer(run), text.lower()
+        found = (at for at in range(len(run.tasks)) if wanted in describe(at).lower())
+        return {"found": {"text": text, "task": next(found, -1)}}
+
+    def _describer(self, run: Any) -> Callable[[int], str]:
+        return Descriptions(progress_of(run), self._calls).of if self.shows_values else lambda task: ""
 
 
 def _position(run: Any, given: Mapping[str, Any]) -> int:

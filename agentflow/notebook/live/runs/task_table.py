@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from agentflow.core.control.runs import StateCode
@@ -27,12 +27,14 @@ COLUMNS: Final = (
     "CPU",
     "peak memory",
     "error",
+    "call",
 )
 ROWS: Final = 100
 LEAST_SECS: Final = 1.0
 """The minimum interval at which an open table is refreshed."""
 
 _TEXT: Final = [COLUMNS.index(name) for name in ("task", "state", "function", "worker", "error")]
+_CALL: Final = COLUMNS.index("call")
 
 _URGENCY: Final[dict[int, int]] = {StateCode.FAILED: 0, StateCode.RETRYING: 1, StateCode.RUNNING: 2}
 
@@ -45,6 +47,7 @@ def task_table(
     seen: RunAnalysis,
     span: tuple[float, float],
     given: Mapping[str, Any],
+    describe: Callable[[int], str],
     box: Sequence[int] | None = None,
 ) -> dict[str, Any]:
     """Return the first rows of the table. Each ends with its task's position.
@@ -57,6 +60,8 @@ def task_table(
         The time of the submission, and the current time.
     given : mapping
         The browser's request: the words of a `filter`, the `column` to sort by or None, and `descending`.
+    describe : callable
+        Returns a task's call. That is slow, so it is asked only for the rows that need it.
     box : sequence of int, optional
         List only these tasks, with failures first.
     """
@@ -64,12 +69,21 @@ def task_table(
     if column is not None and (type(column) is not int or not 0 <= column < len(COLUMNS)):
         raise InvalidConfig(f"the table of tasks has no column {column!r}", field="column")
     words = word(given, "filter").lower().split()
-    rows = [row for row in _rows(ids, states, seen, *span) if not words or _has(row, words)]
+    rows = list(_rows(ids, states, seen, *span))
     if box is not None:
         inside = set(box)
         rows = [row for row in rows if row[-1] in inside]
         rows.sort(key=lambda row: _URGENCY.get(states[row[-1]], len(_URGENCY)))
+
+    def with_call(row: _Row) -> _Row:
+        return (*row[:_CALL], describe(row[-1]) or None, row[-1])
+
+    if words:
+        rows = [row for row in rows if _has(row, words, describe)]
+    if column == _CALL:
+        rows = list(map(with_call, rows))
     first = rows[:ROWS] if column is None else _first(rows, column, bool(given.get("descending")))
+    first = list(map(with_call, first))
     return {
         "table": {
             "of": given.get("task"),
@@ -106,14 +120,17 @@ def _rows(
             )
 
 
-def _has(row: _Row, words: Sequence[str]) -> bool:
+def _has(row: _Row, words: Sequence[str], describe: Callable[[int], str]) -> bool:
     text = " ".join([row[at] or "" for at in _TEXT]).lower()
-    return all(each in text for each in words)
+    # The name of a state selects by state, and need not be sought in the calls of all other tasks.
+    return all(
+        each in text or (each not in WORDS.values() and each in describe(row[-1]).lower()) for each in words
+    )
 
 
 def _first(rows: Sequence[_Row], column: int, descending: bool) -> list[_Row]:
     """Return the first rows in the order of a column. Empty cells come last in both directions."""
     select = heapq.nlargest if descending else heapq.nsmallest
-    key = (lambda row: in_order(row[column])) if column in _TEXT else (lambda row: row[column])
+    key = (lambda row: in_order(row[column])) if column in (*_TEXT, _CALL) else (lambda row: row[column])
     first = select(ROWS, (row for row in rows if row[column] is not None), key=key)
     return (first + [row for row in rows if row[column] is None])[:ROWS]

@@ -16,7 +16,7 @@ from agentflow.cluster.runs.run import progress_of
 from agentflow.notebook.live.runs import task_values
 from agentflow.notebook.live.runs.previews import preview
 from agentflow.notebook.live.runs.run import RunScene
-from agentflow.observe.status.arguments import call_text
+from agentflow.observe.status.descriptions import Descriptions
 
 
 def card(run, task=None):
@@ -120,7 +120,7 @@ def test_a_repr_that_hangs_takes_one_thread_and_holds_up_neither_actions_nor_the
     run = cluster.submit(lambda items: items[0], [Slow(), Slow()]).wait(SOON)
     try:
         assert card(run)["returned"]["text"] == "<Slow, whose repr is slow>"
-        assert "whose repr is slow" in backend_of(cluster).read(lambda: call_text(progress_of(run), 0))
+        assert "whose repr is slow" in backend_of(cluster).read(lambda: Descriptions(progress_of(run)).of(0))
         assert [each.name for each in threads] == ["agentflow-repr"]
     finally:
         gate.set()
