@@ -197,13 +197,12 @@ def _runs(status: ClusterStatus, began: float) -> Iterable[dict[str, Any]]:
         counts = {
             code.name.lower(): count for code, count in zip(StateCode, run.counts, strict=True) if count
         }
-        end = status.now if run.finished is None else run.finished
         yield {
             "run": run.id,
             "name": run.name,
             "tasks": ", ".join(f"{count} {state}" for state, count in counts.items()),
             "done": run.finished is not None,
-            "seconds": round(end - run.submitted, 3),
+            "seconds": round(run.seconds(status.now), 3),
             "commit": run.origin.commit[:12] if run.origin else "",
             "state": run.state.lower(),
             "submitted": local_time(began + run.submitted),

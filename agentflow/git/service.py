@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 from tornado.web import Application, RequestHandler
 
+from agentflow.backends.run_duration import elapsed_secs
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.origin import Origin
 from agentflow.errors import AgentflowError, InvalidConfig, Refused
@@ -234,7 +235,7 @@ def outcome_of(run: RunState | None) -> tuple[State, str] | None:
         return "failure", f"{failed} of {len(run.ids)} tasks failed{message}"
     if run.counts[StateCode.CANCELLED]:
         return "error", "the run was cancelled"
-    return "success", f"{len(run.ids)} tasks in {run.finished_at - run.submitted_at:.1f} s"
+    return "success", f"{len(run.ids)} tasks in {elapsed_secs(run, run.finished_at):.1f} s"
 
 
 class _Hooks(RequestHandler):

@@ -12,6 +12,7 @@ import weakref
 from collections import Counter
 from typing import Any, Final
 
+from agentflow.backends.run_duration import elapsed_secs
 from agentflow.core.control.commands import (
     AttemptState,
     ClientOp,
@@ -236,7 +237,7 @@ class _WorkLog:
         _log.log(
             logging.WARNING if run.counts[StateCode.FAILED] else logging.INFO,
             "%s (%r) of %s ended after %.1f s: %s%s",
-            *(run.id, run.name, run.client, run.finished_at - run.submitted_at),
+            *(run.id, run.name, run.client, elapsed_secs(run, run.finished_at)),
             ", ".join(f"{count} {state}" for state, count in counts.items()),
             tries,
             extra={**self._extra, "run": run.id},

@@ -115,6 +115,48 @@ def test_a_retry_runs_the_corrected_function_and_warns_where_it_was_requested(sh
     assert "UserWarning: rare value" in book.execute("_ = run.retry(failed_only=False).wait()")
 
 
+FLIGHTS = """
+import agentflow as af
+cluster = af.Cluster(masters=1, workers=2)
+def load(path): return [] if "LGA" in path else [1, 2]
+def clean(rows): return rows
+def fit(rows): return sum(rows) / len(rows)
+flow = af.Workflow("delays")
+paths = [f"data/flights_2013_{port}.csv" for port in (*range(45), "LGA", *range(45, 96))]
+flow.add(sum, [flow.add(fit, flow.add(clean, flow.add(load, path))) for path in paths])
+run = cluster.submit(flow).wait()
+"""
+
+
+@pytest.mark.parametrize("dark", [False, pytest.param(True, marks=pytest.mark.long)], ids=["light", "dark"])
+def test_a_failure_is_found_by_its_file_and_a_button_recomputes_the_stale_results(sheet, pictures, dark):
+    book = sheet(FLIGHTS, "run", "def clean(rows): return [*rows, 3]", dark=dark, height=2000)
+    assert book.run()
+    view, call = book.at("af-run"), "fit(clean(load('data/flights_2013_LGA.csv')))"
+    expect(book.at("af-failures")).to_contain_text(call)
+    view.locator(".af-boxlabel").nth(2).click()
+    expect(book.at("af-box-list").locator("tbody tr").first).to_contain_text(call)
+    book.at("af-find").fill("lga")
+    book.at("af-find").press("Enter")
+    expect(book.at("af-detail")).to_contain_text("load-46")
+
+    view.get_by_role("button", name="retry failed tasks").click()
+    stale = book.at("af-stale-results")
+    expect(stale).to_contain_text("97 stale results from the old definition of clean")
+    expect(stale).to_contain_text("run.retry(tasks=[t for t in run.tasks if t.startswith('clean')])")
+    expect(view).not_to_contain_text("new definition")
+    view.get_by_role("button", name="tasks", exact=True).click()
+    expect(book.at("af-run-tables")).to_contain_text("flights_2013_0")
+    book.page.locator(".jp-CodeCell").nth(1).screenshot(path=pictures / f"run-stale-{dark}.png")
+    stale.get_by_role("button", name="recompute").click()
+    expect(book.at("af-progress")).to_have_text("100 %")
+    expect(stale).to_have_count(0)
+    expect(book.at("af-provenance")).to_have_text("retried with the new definition of clean")
+    assert "195.0 97" in book.execute(
+        "print(run.result(), list(run.frames.attempts().function).count('load'))"
+    )
+
+
 @pytest.mark.parametrize("dark", [False, pytest.param(True, marks=pytest.mark.long)], ids=["light", "dark"])
 def test_a_run_says_what_it_waits_for_and_remembers_it(sheet, pictures, dark):
     book = sheet(

@@ -10,16 +10,20 @@ import pytest
 from polling import SOON, until
 
 import agentflow as af
+from agentflow.cli.operate import _runs
+from agentflow.cluster.api import backend_of
 from agentflow.cluster.runs.run import progress_of
 from agentflow.introspection.cells import with_cell_names
 from agentflow.notebook.live.runs.run import RunScene
+from agentflow.notebook.live.runs.run_rows import group_row
 from agentflow.notebook.live.runs.task_table import COLUMNS, ROWS
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.pictures.theme import FUNCTIONS
-from agentflow.observe.status import run_status
+from agentflow.observe.status import published, run_status
 from agentflow.observe.status.arguments import value_text
 from agentflow.observe.status.descriptions import Descriptions
+from agentflow.observe.status.work import latest_groups
 
 RATES = {"eur": 1.1}
 
@@ -131,6 +135,17 @@ def test_the_retry_button_uses_a_redefined_function_and_the_view_says_so(sim):
     scene.action("retry", {}).call()
     assert run.result() == 3
     assert look(scene, sim)["provenance"] == "retried with the new definition of rate"
+
+
+def test_a_retried_run_has_one_duration_in_every_view_and_table(sim):
+    run = sim.map(price, ["eur", "yen"], duration=2).wait()
+    for retries in (1, 2):
+        sim.run_for(20)
+        shown, status = look(RunScene(run.retry().wait()), sim), published(backend_of(sim))
+        row, (listed,) = group_row(*latest_groups(status.runs, 1, 1)), _runs(status, 0)
+        durations = [shown["now"], row["ended"] - row["began"], listed["seconds"], *sim.frames.runs().run_s]
+        assert durations == pytest.approx([run_status(progress_of(run)).elapsed] * 4, abs=0.002)
+        assert shown["retried"] == retries
 
 
 def test_retrying_one_task_also_retries_what_it_held_up(sim, monkeypatch):

@@ -149,7 +149,7 @@ def _run_names(names: frozenset[str]) -> dict[str, str]:
 
 
 def _run_row(run: RunSummary, name: str, reading: ClusterReading) -> tuple[Any, ...]:
-    took = round((reading.facts["now"] if run.finished is None else run.finished) - run.submitted, 1)
+    took = round(run.seconds(reading.facts["now"]), 1)
     return (
         *(
             run.id,

@@ -141,7 +141,7 @@ def _runs(runs: Sequence[RunSummary], width: float, now: float) -> tuple[str, fl
     groups = latest_groups(runs, MAX_RUNS, MAX_RUNS)
     parts, y = [], 0.0
     for run in groups:
-        took = svg.seconds((now if run.finished is None else run.finished) - run.submitted)
+        took = svg.seconds((now if run.finished is None else run.finished) - run.began)
         parts.append(svg.group(0, y, svg.caption(0, 11, "run", f"{run.name}, {run.label}", width - 80)))
         parts.append(svg.text(width, y + 11, took, "m", 11, "end"))
         drawn, height = bar(run.counts, width)

@@ -18,8 +18,7 @@ export function ganttPart(state) {
   if (!ui.rows.length && !data.running.length) {
     return h("div", { key: "gantt", class: "af-part af-pad" }, caption("attempts by worker", data.known ? "nothing has started" : "no longer available"));
   }
-  const retried = ui.rows.reduce((n, row) => n + (row[5] > 1 ? 1 : 0), 0);
-  const lost = ui.rows.reduce((n, row) => n + (row[4] === 4 ? 1 : 0), 0);
+  const { retried, lost } = data;
   const missing = data.busy.length ? `, the first ${count(ui.rows.length)} drawn singly` : "";
   const text = `${many(Math.max(data.attempts, ui.rows.length) + data.running.length, "attempt")}${missing}${retried ? `, ${many(retried, "retry", "retries")}` : ""}${lost ? `, ${count(lost)} lost with a worker` : ""}`;
   const happened = [...data.marks.filter(([, kind]) => kind !== "elected"), ...data.idle].map((each) => each[2]);

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from agentflow.backends.backend import BackendView
+from agentflow.backends.run_duration import paused_secs
 from agentflow.backends.waiting.depths import depths
 from agentflow.core.control.runs import SETTLED, RunState
 from agentflow.core.raft.events import Role
@@ -148,6 +149,7 @@ def parts_of(backend: BackendView) -> dict[str, Any]:
             run.origin,
             waits.get(run.id, ()),
             () if run.done else _priorities(run),
+            paused_secs(run),
         )
         for run in plane.runs.values()
     )

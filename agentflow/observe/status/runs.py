@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from agentflow.backends.run_duration import pauses_of
 from agentflow.backends.started import Started
 from agentflow.backends.telemetry import NO_TELEMETRY, Telemetry
 from agentflow.core.control.commands import AttemptState
@@ -19,7 +20,6 @@ from agentflow.observe.status.milestones import Milestone, during, end_of, miles
 from agentflow.observe.status.provenance import provenance, read_cache_hits
 from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.status.run_time.reading import setting_of
-from agentflow.observe.status.run_time.timeline import pauses_of
 from agentflow.observe.status.run_time.verdict import explained
 from agentflow.observe.status.stale_results import stale_advice, stale_note
 from agentflow.observe.status.statuses import AttemptStatus, Cause, RunStatus

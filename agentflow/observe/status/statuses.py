@@ -123,6 +123,12 @@ class RunSummary(msgspec.Struct, frozen=True):
     waits: tuple[Wait, ...] = ()
     priorities: tuple[int, ...] = ()
     """The priorities of its unfinished tasks."""
+    paused: float = 0.0
+    """The seconds between its ends and its retries."""
+
+    def seconds(self, now: float) -> float:
+        """Return how long the run took, or has taken so far, without its pauses."""
+        return max(0.0, (now if self.finished is None else self.finished) - self.submitted - self.paused)
 
     @property
     def state(self) -> str:

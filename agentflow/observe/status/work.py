@@ -40,6 +40,11 @@ class RunGroup(NamedTuple):
         return self.runs[0].submitted
 
     @property
+    def began(self) -> float:
+        """The time from which its duration counts. That of a single run leaves out its pauses."""
+        return self.submitted + (self.runs[0].paused if len(self.runs) == 1 else 0.0)
+
+    @property
     def counts(self) -> tuple[int, ...]:
         """The number of tasks in each state."""
         alike = Counter(run.counts for run in self.runs)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from agentflow._util.speed_changes import SpeedChange
+from agentflow.backends.run_duration import elapsed_secs
 from agentflow.backends.started import Started
 from agentflow.backends.telemetry import Telemetry
 from agentflow.backends.waiting import Account
@@ -151,7 +152,7 @@ def run_rows(source: Source) -> Iterator[tuple[Any, ...]]:
     outcomes = (StateCode.COMPLETED, StateCode.FAILED, StateCode.CANCELLED, StateCode.SKIPPED)
     for run in source.plane().runs.values():
         finished = max(run.finished_at, run.submitted_at) if run.done else None
-        took = max(0.0, (source.now if finished is None else finished) - run.submitted_at)
+        took = elapsed_secs(run, source.now)
         yield (
             *(run.id, run.name, state_of_run(run.counts), run.submitted_at, finished, took),
             *(len(run.ids), *(run.counts[state] for state in outcomes)),

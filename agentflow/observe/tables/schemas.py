@@ -32,7 +32,11 @@ RUNS: Final = Schema(
         Column("state", TEXT, "RUNNING until every task has settled, then the worst outcome", RUN_STATES),
         Column("submitted_at", INSTANT, "when the masters accepted the run"),
         Column("finished_at", INSTANT, "when the last task settled"),
-        Column("run_s", SECONDS, "time from submission until the last task settled, or until now"),
+        Column(
+            "run_s",
+            SECONDS,
+            "time from submission until the last task settled, or until now, without pauses before retries",
+        ),
         Column("tasks", COUNT, "number of tasks"),
         Column("completed", COUNT, "number of tasks that completed"),
         Column("failed", COUNT, "number of tasks that failed"),

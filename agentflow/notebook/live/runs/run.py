@@ -15,6 +15,7 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from agentflow._util.text import shorten
+from agentflow.backends.run_duration import pauses_of
 from agentflow.backends.started import Started
 from agentflow.cluster.runs.run import cluster_of, progress_of
 from agentflow.core.control.commands import AttemptState
@@ -33,7 +34,7 @@ from agentflow.observe.status import AttemptStatus, RunStatus
 from agentflow.observe.status.descriptions import Descriptions
 from agentflow.observe.status.milestones import Milestone, during
 from agentflow.observe.status.provenance import provenance, read_cache_hits
-from agentflow.observe.status.run_time.timeline import pauses_of, run_clock
+from agentflow.observe.status.run_time.timeline import run_clock
 from agentflow.observe.status.runs import finished_attempt, running_attempts
 from agentflow.observe.status.stale_results import recomputing_line, stale_ids, stale_note
 

@@ -111,6 +111,8 @@ class RunAnalysis:
             ],
             "critical": list(status.critical[:CHAIN]),
             "critical_s": round(critical_secs(status), 5),
+            "retried": sum(each.number > 1 for each in tries),
+            "lost": sum(each.state == "LOST" for each in tries),
             "fills": {self.numbers[name]: fill for name, fill in self.colours.items()},
             "legend": legend_entries(times, self.colours),
             "times": [

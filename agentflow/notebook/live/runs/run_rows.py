@@ -30,7 +30,7 @@ def group_row(group: RunGroup) -> dict[str, Any]:
         "name": short(group.name),
         "label": group.label,
         "counts": list(group.counts),
-        "began": round(group.submitted, 3),
+        "began": round(group.began, 3),
         "ended": None if group.finished is None else round(group.finished, 3),
         "reasons": reason_rows(group.runs),
         "priorities": sorted({each for run in group.runs for each in run.priorities}),

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from agentflow.core.control.runs import SETTLED, RunState
 from agentflow.observe.status.statuses import AttemptStatus, RunStatus, Span
 
 
@@ -40,29 +39,6 @@ def critical_secs(run: RunStatus) -> float:
     on_path = set(run.critical)
     times = [at for each in run.tries if each.task in on_path for at in each.span(run.now)]
     return run_clock(max(times), run.pauses) - run_clock(min(times), run.pauses) if times else 0.0
-
-
-def pauses_of(run: RunState) -> tuple[Span, ...]:
-    """Return the intervals from each end of a run to its retry."""
-    if not run.reopened:
-        return ()
-    reopened_at = {task: at for at, _, task in run.reopened}
-    retries = {at for at, _, _ in run.reopened}
-
-    def until_settled(task: int, since: float, otherwise: float) -> Span:
-        if since < reopened_at.get(task, 0.0):  # the tables only say when the task settled last
-            return since, otherwise
-        return since, run.settled_at[task] if run.state[task] in SETTLED else math.inf
-
-    active = [until_settled(row.task, row.assigned, row.finished) for row in run.history]
-    active += [until_settled(task, at, at) for task, at in enumerate(run.ready_at) if at >= run.submitted_at]
-    active += [(at, at) for at in (run.submitted_at, *retries)]
-    pauses, reached = [], run.submitted_at
-    for start, end in sorted(active):
-        if start > reached and start in retries:
-            pauses.append((reached, start))
-        reached = max(reached, end)
-    return tuple(pauses)
 
 
 def run_clock(at: float, pauses: Sequence[Span]) -> float:
