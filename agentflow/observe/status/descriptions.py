@@ -57,18 +57,17 @@ class _Task(NamedTuple):
         return call
 
     def _item_of_earlier_map(self) -> TaskHandle | None:
-        """Return the task that made this one's item, if its map is over a dynamic map of another run."""
+        """Return the task that made this one's item, if its map is over another dynamic map."""
         stem, _, index = self.run.ids[self.at].rpartition("[")
-        source = self.input(self.run.flow.expansions[stem])
-        # A skipped item would shift the others.
-        if source is None or source.run is self.run or StateCode.SKIPPED in source.run.states:
+        items = self.run.flow.expansions[stem]
+        if (source := self.input(items)) is None:
             return None
-        name = source.run.ids[source.at]
-        return (
-            TaskHandle(self.run.flow, f"{source.run.id}/{name}[{index}")
-            if name in source.run.flow.expansions
-            else None
-        )
+        run = source.run
+        is_map = run.ids[source.at] in run.flow.expansions
+        may_have_gaps = is_map and run.states.count(StateCode.SKIPPED) > len(
+            run.roots
+        )  # a task skipped itself
+        return TaskHandle(self.run.flow, f"{items.id}[{index}") if is_map and not may_have_gaps else None
 
     def input(self, handle: TaskHandle | MapHandle) -> _Task | None:
         """Return the first task of a handle, which may be in an earlier run."""

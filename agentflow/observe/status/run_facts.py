@@ -43,6 +43,7 @@ class RunFacts(Protocol):
     left: int
     done: bool
     errors: dict[int, TaskFailure]
+    roots: dict[int, int]
     revision: Revision
     places: Places | None
     cache_hits: dict[AttemptId, float | None] | None
