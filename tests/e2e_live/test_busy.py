@@ -97,9 +97,9 @@ def test_controls_do_what_their_line_says(sheet):
     expect(panel).to_contain_text("partitioned for")
     panel.get_by_role("button", name="heal").click()
     expect(line).to_have_text("mine.heal()")
-    panel.get_by_role("button", name="stop time").click()
+    panel.get_by_label("speed").select_option("0")
     expect(line).to_have_text("mine.speed = 0")
-    panel.get_by_role("button", name="resume time").click()
+    panel.get_by_label("speed").select_option("1")
     expect(line).to_have_text("mine.speed = 1")
     assert "1.0 4" in book.execute("print(mine.speed, sum(m.alive for m in mine.masters.values()))")
 

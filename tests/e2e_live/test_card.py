@@ -35,6 +35,8 @@ def test_a_card_shows_where_a_task_is_and_then_what_it_returned(sheet, pictures,
     expect(given).to_contain_text("DataFrame of 1,000 rows × 3 columns")
     expect(given).to_contain_text("<img src=x onerror=alert(1)>")
     expect(given.locator("img, b")).to_have_count(0)
+    expect(card.get_by_role("button", name="load")).to_have_count(1)
+    assert card.inner_text().count("running") == 1
     card.screenshot(path=pictures / f"card-running-{theme}.png")
 
     (tmp_path / "gate").touch()

@@ -1,14 +1,16 @@
 """Views in which nothing happens are rarely drawn. `bench_live.py --idle` measures what that costs."""
 
 from playwright.sync_api import expect
+from polling import until
 
 VIEWS = """
-import agentflow as af, threading
+import agentflow as af, json, threading
 cluster, end = af.Cluster(masters=3, workers=1), threading.Event()
 cluster.kill(cluster.leader)
 run = cluster.submit(end.wait)
 sim = af.Simulation(masters=3, seed=1).run_for(5)
-af.dashboard(cluster, run, cluster.watch("workers"), sim)
+panel = cluster.watch()
+af.dashboard(panel, run, cluster.watch("workers"), sim)
 """
 # Returns the paints per second of each view, and the number of animations, while the run's clock advances by four seconds.
 COUNT = """() => new Promise((done) => {
@@ -34,7 +36,8 @@ def test_idle_views_animate_nothing_until_time_is_slowed_down(sheet):
     panel = book.at("af-cluster")
     expect(book.page.locator(".af-live[data-n]")).to_have_count(4)
     expect(book.at("af-run")).to_contain_text("1 running")
-    expect(panel).to_contain_text("heartbeats hidden")
+    expect(panel).to_contain_text("2 won")
+    until(lambda: book.execute("print(json.loads(panel.snapshot)['steady'])") == "True\n")
     book.page.wait_for_function(
         "() => [...document.querySelectorAll('.af-live')].every((e) => !e.getAnimations({subtree: true}).length)"
     )

@@ -43,7 +43,8 @@ def test_the_panel_in_both_themes(sheet, pictures, dark):
     panel = book.at("af-cluster")
     expect(panel).to_contain_text("quorum 3 of 5")
     expect(panel).to_contain_text("400 done")
-    expect(panel.locator(".af-worker").first).to_contain_text(re.compile(r"idle.*CPU \d+ %"))
+    expect(panel.locator(".af-worker .af-meter").first).to_have_attribute("title", re.compile(r"CPU \d+ %"))
+    expect(panel).not_to_contain_text("CPU")
     expect(panel).to_have_css("background-color", "rgb(17, 24, 31)" if dark else "rgb(255, 255, 255)")
     panel.screenshot(path=pictures / f"cluster-{'dark' if dark else 'light'}.png")
 
@@ -200,10 +201,10 @@ ipywidgets.HBox([sim.watch(), cluster.watch()])""",
         assert view.evaluate("e => e.scrollWidth - e.clientWidth") <= 1, "nothing sticks out"
     box = player.get_by_role("checkbox", name="heartbeats")
     assert box.bounding_box()["width"] < 24, "a box stands beside its name"
-    heights = panel.locator(".af-head button").evaluate_all(
+    heights = panel.locator(".af-status button").evaluate_all(
         "all => all.map(each => Math.round(each.getBoundingClientRect().y))"
     )
-    assert len(heights) == 4, "stop time, kill leader, heal, check"
+    assert len(heights) == 3, "kill leader, heal, check"
     assert len(set(heights)) == 1, "what belongs together is on one line"
     expect(player).to_contain_text("applies committed entries")
     book.page.screenshot(path=pictures / f"row-{'dark' if dark else 'light'}.png")

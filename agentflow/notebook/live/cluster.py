@@ -16,20 +16,24 @@ from agentflow.check.glossary import MEANINGS
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.live.replay import replay
-from agentflow.notebook.live.runs.run_rows import change_runs, group_row, list_members, reason_rows
+from agentflow.notebook.live.runs.run_rows import (
+    change_runs,
+    group_row,
+    list_members,
+    listed_groups,
+    reason_rows,
+)
 from agentflow.notebook.live.scene import Action, ClusterReading, Scene, number, short, without, word, words
 from agentflow.notebook.pictures.queue_depth import recent, thinned
 from agentflow.observe.status import MasterStatus, RunSummary, WorkerStatus, cut_off
 from agentflow.observe.status.election_log import ElectionLog
 from agentflow.observe.status.message_labels import brief
 from agentflow.observe.status.statuses import shared_memory_bytes
-from agentflow.observe.status.work import Throughput, describe_unlisted, latest_groups
+from agentflow.observe.status.work import Throughput, describe_unlisted
 
 REIGNS: Final = 8
 POINTS: Final = 150
 WORKERS: Final = 60
-RUNS: Final = 3
-UNFINISHED_RUNS: Final = 20
 CUTS: Final = 60
 SETTLE_SECS: Final = 5.0
 """How long heartbeats are animated after the masters or the network have changed."""
@@ -67,6 +71,7 @@ class ClusterScene(Scene):
         network = cluster.network
         self._elections = tail.elections
         is_steady = self._is_steady(reading)
+        queue, queue_end = recent(tail.queue(backend_of(cluster), facts["waiting"]), now)
         return {
             "now": round(now, 4),
             "title": self.title,
@@ -89,11 +94,10 @@ class ClusterScene(Scene):
             "won": len(tail.reigns),
             "lost": sum(1 for stand in tail.candidacies if stand.outcome == "lost"),
             "queue": [
-                [round(point.time, 2), point.low, point.medium, point.high, point.urgent]
-                for point in thinned(
-                    recent(tail.queue(backend_of(cluster), facts["waiting"]), now), now, POINTS
-                )
+                [round(point.time, 4), point.low, point.medium, point.high, point.urgent]
+                for point in thinned(queue, queue_end, POINTS)
             ],
+            "queue_end": round(queue_end, 4),
             "waiting": [getattr(facts["waiting"], name) for name in ("low", "medium", "high", "urgent")],
             "oldest": _round(facts["waiting"].oldest_s),
             **self._work(facts["runs"], now),
@@ -123,7 +127,7 @@ class ClusterScene(Scene):
         """Leave out the clocks, election timers and resource use of a steady cluster."""
         if not data.get("steady"):
             return data
-        return without(data, "queue", "oldest", "shared_memory", "line") | {
+        return without(data, "queue", "queue_end", "oldest", "shared_memory", "line") | {
             "masters": [without(each, "timeout_share") for each in data["masters"]],
             "workers": [row[:5] + row[8:] for row in data["workers"]],
             "cuts": len(data["cuts"]),
@@ -144,7 +148,7 @@ class ClusterScene(Scene):
     def _work(self, runs: Sequence[RunSummary], now: float) -> dict[str, Any]:
         """Encode the runs, the throughput, and what the tasks in the queue wait for."""
         if runs != self._encoded_runs:
-            groups = latest_groups(runs, RUNS, UNFINISHED_RUNS)
+            groups = listed_groups(runs)
             self._encoded_runs = runs
             self._run_rows = {
                 "runs": [group_row(each) for each in groups],

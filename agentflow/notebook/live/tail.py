@@ -161,7 +161,7 @@ class Tail:
                     self._extend_queue(point)
         self._extend_queue(present)
         if len(self._queue) > 2 * SAMPLES:
-            *older, last = recent(self._queue, now)
+            (*older, last), _ = recent(self._queue, now)
             self._queue = [*thinned(older, last.time, SAMPLES), last]
         return self._queue
 

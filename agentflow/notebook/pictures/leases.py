@@ -81,7 +81,7 @@ def lanes(chart: LeaseChart, width: float) -> tuple[str, float]:
     for row, (lane, key) in enumerate(zip(chart.lanes, keys, strict=True)):
         name = svg.hint(lane.key, svg.text(0, 15, key, "t", 12))
         parts.append(svg.group(0, top + LANE_PX * row, name, _lane(lane, band, chart.end)))
-    legend, height = _legend(width)
+    legend, height = _legend(chart, width)
     return "".join([*parts, svg.group(0, bottom + 4, legend)]), bottom + 4 + height
 
 
@@ -168,19 +168,25 @@ def _end_mark(ending: str, x: float, y: float) -> str:
     return mark("timer" if ending == "expired" else "violation", x, y)
 
 
-def _legend(width: float) -> tuple[str, float]:
-    entries = {
-        "token": svg.text(7, 11, "#", "t", FONT, "middle"),
-        "renewal": svg.rect(0, 1, 14, 12, "t0", 2) + svg.rect(6, 8, 1.5, 5, "k0"),
-        "time left": svg.rect(0.5, 1.5, 13, 11, "a0 dash", 2),
-        "waiting": svg.path("M0 7H15", "l-retrying dot", 3),
-        "paused": mark("pause", 7, 7),
-        "crashed": mark("crash", 7, 7),
-        "expired": _end_mark("expired", 7, 7),
-        "forced": _end_mark("forced", 7, 7),
-    }
+def _legend(chart: LeaseChart, width: float) -> tuple[str, float]:
+    """Explain the symbols that the chart uses."""
+    leases = [lease for lane in chart.lanes for lease in lane.leases]
+    endings = {lease.ending for lease in leases}
+    faults = {each.kind for lease in leases for each in lease.faults if each.time >= chart.start}
+    is_renewed = any(at > chart.start for lease in leases for at in lease.renewals)
+    entries = [
+        ("token", bool(leases), svg.text(7, 11, "#", "t", FONT, "middle")),
+        ("renewal", is_renewed, svg.rect(0, 1, 14, 12, "t0", 2) + svg.rect(6, 8, 1.5, 5, "k0")),
+        ("time left", "held" in endings, svg.rect(0.5, 1.5, 13, 11, "a0 dash", 2)),
+        ("waiting", any(lane.waits for lane in chart.lanes), svg.path("M0 7H15", "l-retrying dot", 3)),
+        ("paused", "pause" in faults, mark("pause", 7, 7)),
+        ("crashed", bool(faults & {"crash", "remove"}), mark("crash", 7, 7)),
+        *((ending, ending in endings, _end_mark(ending, 7, 7)) for ending in ("expired", "forced")),
+    ]
     parts, x, y = [], 0.0, 0.0
-    for word, symbol in entries.items():
+    for word, is_used, symbol in entries:
+        if not is_used:
+            continue
         wide = 32 + svg.measure(word, FONT)
         if x + wide > width:
             x, y = 0.0, y + 18

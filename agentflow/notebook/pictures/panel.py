@@ -159,7 +159,9 @@ def _foot(status: ClusterStatus, width: float, stacked: bool) -> tuple[str, floa
     gaps = status.vacant
     drawn = [
         timeline.elections(status, column),
-        queue_depth.queue(queue_depth.recent(status.queue, status.now), status.waiting, gaps, column),
+        queue_depth.queue(
+            *queue_depth.recent(status.queue, status.waiting.time), status.waiting, gaps, column
+        ),
         workers(status.workers, column),
     ]
     parts = []
@@ -233,7 +235,9 @@ def elections_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto
 def queue_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto") -> str:
     """Draw the depth of the queue over time."""
     gaps = status.vacant
-    drawn, height = queue_depth.queue(status.queue, status.waiting, gaps, width - 2 * PAD, 150)
+    drawn, height = queue_depth.queue(
+        status.queue, status.waiting.time, status.waiting, gaps, width - 2 * PAD, 150
+    )
     label = f"{status.title}: {status.waiting.depth} tasks waiting"
     return svg.document(width, height + 24, svg.group(PAD, 12, drawn), label, theme)
 
@@ -329,7 +333,7 @@ def _single(worker: WorkerStatus, grouped: bool) -> _WorkerRow:
         share,
         "absent" if gone else CLASS.get(worker.status, "s-completed"),
         tip,
-        ", ".join(filter(None, [worker.note, _usage([worker])])),
+        ", ".join(filter(None, [worker.note, "" if worker.shares_memory else _usage([worker])])),
     )
 
 

@@ -290,6 +290,7 @@ this.style.visibility = moves ? "hidden" : "";
 if (moves) {
   this.player = this.closest(".af-film").appendChild(document.createElement("div"));
   playFilm(this.player, svg + colours);
+  keepKeys(this.player);
 }"""
 """Covers the image of a film with a player, once the browser has chosen among its variants."""
 
@@ -300,8 +301,9 @@ IMAGE_PLAYS: Final = 3
 
 
 def _player_script() -> str:
-    """Return the JavaScript that defines `playFilm`."""
-    script = (resources.files("agentflow.notebook") / "static" / "film.js").read_text("utf-8")
+    """Return the JavaScript that defines `playFilm` and `keepKeys`."""
+    static = resources.files("agentflow.notebook") / "static"
+    script = "".join((static / name).read_text("utf-8") for name in ("film.js", "keys.js"))
     return script.replace("export function", "function")
 
 

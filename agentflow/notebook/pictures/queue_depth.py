@@ -23,15 +23,20 @@ RECENT_SECS: Final = 120.0
 STEP_PX: Final = 2.0
 
 
-def recent(points: Sequence[QueuePoint], now: float) -> Sequence[QueuePoint]:
-    """Drop old samples, but keep those since the queue was last empty.
+def recent(points: Sequence[QueuePoint], now: float) -> tuple[Sequence[QueuePoint], float]:
+    """Return the samples of the small chart, and its end: now, or when the queue became empty.
 
     Examples
     --------
-    >>> [point.time for point in recent([QueuePoint(0, 5), QueuePoint(1, 0), QueuePoint(900, 3)], 901)]
-    [781.0, 900]
+    >>> points, end = recent([QueuePoint(0, 5), QueuePoint(1), QueuePoint(900, 3), QueuePoint(901)], 5000)
+    >>> [point.time for point in points], end
+    ([781.0, 900, 901], 901)
     """
-    begin = now - RECENT_SECS
+    end = now
+    last_busy = max((i for i, point in enumerate(points) if point.depth), default=len(points))
+    if last_busy + 1 < len(points):
+        points, end = points[: last_busy + 2], points[last_busy + 1].time
+    begin = end - RECENT_SECS
     first = 0
     for i, point in enumerate(points):
         if point.time > begin:
@@ -39,10 +44,10 @@ def recent(points: Sequence[QueuePoint], now: float) -> Sequence[QueuePoint]:
         if point.depth == 0:
             first = i
     if not points or points[first].time > begin or points[first].depth:
-        return points
+        return points, end
     if first + 1 == len(points) or points[first + 1].time > begin:
-        return [msgspec.structs.replace(points[first], time=begin), *points[first + 1 :]]
-    return points[first:]
+        return [msgspec.structs.replace(points[first], time=begin), *points[first + 1 :]], end
+    return points[first:], end
 
 
 def thinned(points: Sequence[QueuePoint], now: float, most: int) -> list[QueuePoint]:
@@ -86,12 +91,13 @@ def _layers(point: QueuePoint) -> tuple[int, ...]:
 
 def queue(
     points: Sequence[QueuePoint],
+    end: float,
     waiting: QueuePoint,
     gaps: Sequence[tuple[float, float]],
     width: float,
     height: float = 110,
 ) -> tuple[str, float]:
-    """Draw the depth until now, the most urgent tasks on top, and shade the intervals without a leader."""
+    """Draw the depth until `end`, the most urgent tasks on top, and shade the intervals without a leader."""
     now = waiting.time
     deepest = max((point.depth for point in points), default=0)
     text = f"{waiting.depth:,} waiting"
@@ -102,12 +108,15 @@ def queue(
     if not deepest:
         empty = f"empty for the last {svg.seconds(now - points[0].time)}" if points else "no task has waited"
         return "".join([*parts, svg.text(0, 40, empty, "m", 12)]), 50
-    kept = thinned(points, now, int((width - left) / STEP_PX))
-    begin, end = kept[0].time, max(now, kept[-1].time, kept[0].time + 1e-6)
+    kept = thinned(points, end, int((width - left) / STEP_PX))
+    last_label = f"{svg.seconds(now - end)} ago" if end < now else "now"
+    begin, end = kept[0].time, max(end, kept[-1].time, kept[0].time + 1e-6)
     xs = [left + (width - left) * (point.time - begin) / (end - begin) for point in kept]
     for a, b in gaps:
-        if b > begin:
-            x1, x2 = (left + (width - left) * (max(at, begin) - begin) / (end - begin) for at in (a, b))
+        if b > begin and a < end:
+            x1, x2 = (
+                left + (width - left) * (min(max(at, begin), end) - begin) / (end - begin) for at in (a, b)
+            )
             parts.append(vacancy(x1, x2 - x1, top - 2, height + 2, f"no leader for {svg.seconds(b - a)}"))
     floor = [0] * len(kept)
     for name, cls in LAYERS:
@@ -118,8 +127,8 @@ def queue(
     parts.append(svg.line(left, top + height, width, top + height, "wire"))
     parts.append(svg.text(left - 5, top + 8, svg.brief(deepest), "m", 10, "end"))
     parts.append(svg.text(left - 5, top + height, "0", "m", 10, "end"))
-    parts.append(svg.text(left, top + height + 12, f"{svg.seconds(end - begin)} ago", "m", 10))
-    parts.append(svg.text(width, top + height + 12, "now", "m", 10, "end"))
+    parts.append(svg.text(left, top + height + 12, f"{svg.seconds(now - begin)} ago", "m", 10))
+    parts.append(svg.text(width, top + height + 12, last_label, "m", 10, "end"))
     y = top + height + 28
     return "".join([*parts, legend(y)]), y + 4
 

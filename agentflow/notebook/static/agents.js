@@ -1,6 +1,6 @@
 // The agents: their picture with the messages moving along its arrows, and a list of messages or one conversation.
 
-import { h, patch, button, caption, count, fit, seconds, still } from "./dom.js";
+import { h, patch, button, caption, count, fit, onActivate, seconds, still } from "./dom.js";
 import { shapesOf } from "./shapes.js";
 
 const MAIL_FLIGHT_MS = 900;
@@ -59,12 +59,7 @@ function agentShape(state, shape) {
   const select = () => selectMail(state, String(query?.agents) === String(names) ? null : { agents: names });
   Object.assign(shape.props, { key, class: isSelected ? null : "af-unselected", onClick: select });
   if (isAgent) {
-    const onKeydown = (event) => {
-      if (event.key !== "Enter" && event.key !== " ") return;
-      event.preventDefault();
-      select();
-    };
-    Object.assign(shape.props, { role: "button", tabindex: 0, "aria-label": `messages of ${names[0]}`, "data-lm-suppress-shortcuts": true, onKeydown });
+    Object.assign(shape.props, { role: "button", tabindex: 0, "aria-label": `messages of ${names[0]}`, onKeydown: onActivate(select) });
   }
   return shape;
 }

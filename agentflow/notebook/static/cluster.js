@@ -3,11 +3,12 @@
 // The queue, the elections and the logs are drawn here although `pictures` also draws them. As SVG they would triple the
 // size of a snapshot, fit only one browser's width, and lose their tooltips each time they are replaced.
 
-import { h, patch, button, megabytes, caption, count, fit, seconds } from "./dom.js";
-import { foot, view } from "./kernel.js";
+import { h, button, megabytes, caption, count, fit, seconds } from "./dom.js";
+import { view } from "./kernel.js";
+import { drawView, notices } from "./notices.js";
 import { line } from "./line.js";
 import { violations, propertyList, verdicts } from "./verdicts.js";
-import { alerts, elections, fly, controls, header, logs, ring } from "./nodes.js";
+import { elections, fly, controls, header, logs, ring } from "./nodes.js";
 import { openReplay, replay } from "./replay.js";
 import { agentsSection, onMail } from "./agents.js";
 import { locksSection } from "./locks.js";
@@ -48,12 +49,14 @@ function workerRow(each, ui, act) {
   const share = each.room && !each.gone ? Math.min(1, each.busy / each.room) : 0;
   const kind = each.gone ? "off" : share === 1 ? "busy" : each.status === "ACTIVE" ? "ok" : "idle";
   const word = ["ACTIVE", "BUSY"].includes(each.status) ? (each.busy ? "busy" : "idle") : each.status.toLowerCase();
-  const usage = [each.note, each.cpu === null ? "" : `CPU ${count(each.cpu)} %`, each.memory ? megabytes(each.memory) : ""].filter(Boolean).join(", ");
+  const cpu = each.cpu === null ? "" : `CPU ${count(each.cpu)} %`;
+  const isThreadWorker = each.node && !each.memory;
+  const usage = [each.note, isThreadWorker ? "" : cpu, each.memory ? megabytes(each.memory) : ""].filter(Boolean).join(", ");
   const remedy = REVIVE[each.status];
   const actions = each.gone ? [remedy].filter(Boolean) : [each.status === "DRAINING" ? "resume" : "drain", "kill"];
   return h("div", { key: each.key, class: "af-worker" },
     h("span", { title: each.name }, fit(each.name, 22)),
-    h("span", { class: `af-meter af-${kind}`, role: "meter", "aria-label": each.name, "aria-valuenow": each.busy, "aria-valuemin": 0, "aria-valuemax": each.room }, h("i", { style: `width:${share * 100}%` })),
+    h("span", { class: `af-meter af-${kind}`, title: cpu, role: "meter", "aria-label": each.name, "aria-valuenow": each.busy, "aria-valuemin": 0, "aria-valuemax": each.room }, h("i", { style: `width:${share * 100}%` })),
     h("small", { class: remedy && each.status !== "PAUSED" ? "af-bad" : "" }, each.gone ? `${remedy ? "✕ " : ""}${word}` : each.text ? `${each.busy}/${each.room}${each.text}` : each.busy ? `${each.busy}/${each.room} ${word}` : word),
     each.node && ui.act ? h("span", { key: "actions", class: "af-actions" },
       actions.map((does) => button(does, { class: "af-mini", "aria-label": `${does} ${each.node}`, onClick: () => act(does, { node: each.node }) }))) : null,
@@ -70,34 +73,31 @@ function draw(state) {
   const { root, data, ui } = state;
   if (data.line && !(ui.open && data.masters)) {
     const unfold = () => { ui.open = true; state.ask("unfold"); };
-    patch(root, [line(data.line, data.frozen || state.stale ? null : unfold), state.stale ? foot(state) : null]);
+    drawView(state, [state.stale ? h("b", { class: "af-line" }, data.line.title) : line(data.line, data.frozen ? null : unfold)]);
     return;
   }
   const act = (name, given) => state.do(name, given || {});
   const free = !data.frozen && !data.closed && !state.stale && !state.page.readonly;
   ui.act = free;
   root.setAttribute("aria-label", `cluster ${data.title}`);
-  root.classList.toggle("af-stale", Boolean(state.stale));
   const openTerm = (term) => {
     ui.awaitsReplay = true;
     openReplay(state, { term });
   };
   const isWhole = !data.cuts.length && !data.masters.some((each) => ["down", "paused"].includes(each.state));
   const quick = free ? [
-    !data.paced ? null : data.speed === 0 ? button("▶ resume time", { key: "go", onClick: () => act("speed", { value: ui.before || 1 }) })
-      : button("‖ stop time", { key: "stop", onClick: () => { ui.before = data.speed; act("speed", { value: 0 }); } }),
     button("kill leader", { key: "kill", disabled: !data.leader, onClick: () => { ui.awaitsReplay = true; act("kill", { node: data.leader }); } }),
     button("heal", { key: "heal", disabled: isWhole, onClick: () => act(data.cuts.length ? "heal" : "revive") }, data.cuts.length ? "remove all partitions" : "bring back the crashed and paused masters"),
     button("check", { key: "check", disabled: ui.checking, onClick: () => { ui.checking = true; act("check"); } }, "check the history so far for violations"),
   ] : null;
-  patch(root, [
-    header(state, [data.closed ? null : h("span", { key: "rate" }, "tasks/s ", h("b", null, data.rate === null ? "–" : data.rate.toLocaleString("en-US", { maximumSignificantDigits: 2 }))),
-      quick ? h("div", { key: "quick", class: "af-row" }, quick) : null,
+  drawView(state, [
+    header(state, [data.closed || state.stale ? null : h("span", { key: "rate" }, "tasks/s ", h("b", null, data.rate === null ? "–" : data.rate.toLocaleString("en-US", { maximumSignificantDigits: 2 }))),
       data.line ? button("▴ line", { key: "less", class: "af-mini", "aria-expanded": "true", onClick: () => { ui.open = false; state.paint(); } }) : null]),
+    free || data.alerts.length || state.last ? h("div", { key: "status", class: "af-status" }, quick, notices(state)) : null,
     ui.verdicts ? h("div", { key: "judged", class: "af-part af-pad" }, verdicts(ui.verdicts, ui, state.paint, `until ${seconds(ui.checkedAt)}`)) : null,
     violations(ui.verdicts, () => null),
     propertyList(ui.verdicts, ui),
-    h("div", { key: "work", class: "af-work" }, runs(state, free ? act : null, true), queue(data)),
+    h("div", { key: "work", class: "af-work" }, runs(state, free ? act : null, true), queue(state)),
     openedRun(state),
     h("div", { key: "body", class: "af-body" },
       h("div", { key: "left", class: "af-left" }, ring(state, ui, act), free ? controls(state, ui, act) : null,
@@ -109,9 +109,6 @@ function draw(state) {
               [...new Set([...SPEEDS, data.speed])].sort((a, b) => a - b).map((each) => h("option", { key: each, value: String(each), selected: each === data.speed }, each === 0 ? "stopped" : `×${each}`)))),
           button("add worker", { key: "add", onClick: () => act("add_worker") })) : null),
       h("div", { key: "right", class: "af-right" }, replay(state), logs(state), elections(state, 0.62, openTerm), workers(state, ui, act))),
-    alerts(data),
-    // It stays close to the buttons whose outcome it shows.
-    foot(state),
     state.fixed?.agents ? agentsSection(state, state.fixed.agents) : null,
     state.fixed?.locks ? locksSection(state, state.fixed.locks) : null,
   ]);
@@ -125,7 +122,6 @@ export default {
       name: "cluster",
       draw: (state) => {
         state.ui = ui;
-        state.hint = state.page.readonly || state.data.closed ? "" : "each click shows the equivalent line of Python";
         state.answered = (reply) => {
           if (reply.replay && reply.replay.asker === ui.asker) ui.replay = reply.replay;
           onMail(ui, reply);

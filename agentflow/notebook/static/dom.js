@@ -30,7 +30,8 @@ export function patch(parent, children) {
       const text = String(kid);
       node = loose.find((each) => each.nodeType === 3 && !used.has(each));
       if (!node) node = document.createTextNode(text);
-      else if (node.data !== text) node.data = text;
+      else if (!text.startsWith(node.data)) node.data = text;
+      else if (text !== node.data) node.appendData(text.slice(node.length)); // keeps a selection
     } else {
       const { tag, props } = kid;
       if (props.key !== undefined) {
@@ -161,6 +162,15 @@ export function button(label, props, title) {
   return h("button", { type: "button", class: "af-button", title: title || null, ...props }, label);
 }
 
+/** Return a key handler that calls `act` on the keys that press a button. */
+export function onActivate(act) {
+  return (event) => {
+    if (event.key !== "Enter" && event.key !== " ") return;
+    event.preventDefault();
+    act();
+  };
+}
+
 export function zoomButtons(what, out, into, whole) {
   return h("span", { key: "zoom", class: "af-zoom" },
     button("−", { class: "af-mini", "aria-label": `zoom out of the ${what}`, onClick: out }),
@@ -169,18 +179,18 @@ export function zoomButtons(what, out, into, whole) {
 }
 
 /** Draw task counts by state as a bar and as text. `partial` is the sum of the running tasks' progress. */
-export function bar(counts, extra, partial = 0) {
+export function bar(counts, { remark, beside, isStale, partial = 0 }) {
   const total = counts.reduce((a, b) => a + b, 0);
-  const text = BAR_ORDER.filter((state) => counts[state]).map((state) => `${count(counts[state])} ${WORDS[state]}`);
+  const present = BAR_ORDER.filter((state) => counts[state]);
+  const words = (state) => `${count(counts[state])} ${isStale && state === 2 ? "last seen " : ""}${WORDS[state]}`;
   return [
-    h("div", { class: "af-bar", role: "img", "aria-label": text.join(", ") || "no tasks" },
-      BAR_ORDER.filter((state) => counts[state]).map((state) =>
+    h("div", { class: "af-bar", role: "img", "aria-label": present.map(words).join(", ") || "no tasks" },
+      present.map((state) =>
         h("i", { key: state, class: `af-s-${state}`, style: `flex:${counts[state] / total}` },
           state === 2 ? h("i", { style: `width:${Math.min(100, (100 * partial) / counts[2])}%` }) : null))),
-    h("div", { class: "af-said" },
-      BAR_ORDER.filter((state) => counts[state]).map((state) =>
-        h("span", { key: state, class: `af-w-${state}` }, `${MARKS[state]} ${count(counts[state])} ${WORDS[state]}`)),
-      extra ? h("span", { key: "x" }, extra) : null),
+    h("div", { class: "af-counts" }, h("div", { class: "af-said" },
+      present.map((state) => h("span", { key: state, class: `af-w-${state}` }, `${MARKS[state]} ${words(state)}`)),
+      remark ? h("span", { key: "x" }, remark) : null), beside),
   ];
 }
 

@@ -2,7 +2,7 @@
 
 const FILM_DECK = `<style>
 .f{animation-play-state:paused}
-svg{display:block;margin:auto}
+svg{display:block;margin:auto;max-width:100%;height:auto}
 p{margin:4px 0;min-height:2.8em;font-size:15px;line-height:1.4;font-weight:600}
 .deck{display:flex;flex-wrap:wrap;gap:6px;align-items:center;padding:4px 2px;font-size:12px}
 input{flex:1;width:50px}

@@ -3,7 +3,7 @@
 // The kernel lays it out once, with the sizes of `pictures/boxes.py`. A graph without edges needs no layout: its
 // boxes wrap into rows as wide as the view.
 
-import { h, caption, count, legible, many, seconds, zoomButtons, BAR_ORDER, LEGIBLE_PX, MARKS, STATES, WORDS } from "./dom.js";
+import { h, caption, count, legible, many, seconds, zoomButtons, BAR_ORDER, LEGIBLE_PX, MARKS, STATES, WORDS, onActivate } from "./dom.js";
 import { briefName, openCard, pickTask } from "./task.js";
 import { newTables } from "./runtables.js";
 import { describeRelatives, members, relativesOf } from "./selection.js";
@@ -158,11 +158,7 @@ function fading(ui, tasks) {
 function pressed(act) {
   return {
     onClick: act,
-    onKeydown: (event) => {
-      if (event.key !== "Enter" && event.key !== " ") return;
-      event.preventDefault();
-      act();
-    },
+    onKeydown: onActivate(act),
   };
 }
 

@@ -1,6 +1,8 @@
 // The connection to the kernel: receives snapshots, sends actions, and detects an unresponsive kernel.
 
-import { colour, h, legible, patch } from "./dom.js";
+import { colour, h, legible } from "./dom.js";
+import { keepKeys } from "./keys.js";
+import { drawView, pinNotices } from "./notices.js";
 
 const BEAT_MS = 4000;
 const PATIENCE_MS = 9000;
@@ -36,6 +38,7 @@ export function view(model, el, { name, draw, keep, history }) {
   el.style.width = "100%";
   el.style.minWidth = "0";
   el.appendChild(root);
+  keepKeys(root);
   const state = { root, page: { ...NOTEBOOK, ...model.page }, fixed: null, data: null, last: null, stale: "", updatedAt: performance.now(), answeredAt: performance.now() };
   let asked = 0;
   let frozen = false;
@@ -57,7 +60,7 @@ export function view(model, el, { name, draw, keep, history }) {
     send({ what: "do", do: name, ...given });
     paint();
   };
-  /** Like `do`, but for the view's own queries, which do not replace the line of Python in the footer. */
+  /** Like `do`, but for the view's own queries, which do not replace the line of Python. */
   state.ask = (name, given) => send({ what: "ask", do: name, ...given });
   state.resync = () => {
     const now = performance.now();
@@ -89,7 +92,7 @@ export function view(model, el, { name, draw, keep, history }) {
         }
         root.dataset.n = String((Number(root.dataset.n) || 0) + 1);
       } else if (state.stale) {
-        patch(root, [foot(state)]);
+        drawView(state, []);
       }
     };
     // A hidden page draws no frames, and needs none.
@@ -211,6 +214,8 @@ export function view(model, el, { name, draw, keep, history }) {
   theme.observe(document.body, { attributeFilter: ["data-jp-theme-light", "class"] });
   const scheme = window.matchMedia("(prefers-color-scheme: dark)");
   scheme.addEventListener("change", onRestyle);
+  const onScroll = () => visible && pinNotices(root);
+  document.addEventListener("scroll", onScroll, true);
 
   picture();
   fixed();
@@ -223,6 +228,7 @@ export function view(model, el, { name, draw, keep, history }) {
     observer.disconnect();
     size.disconnect();
     theme.disconnect();
+    document.removeEventListener("scroll", onScroll, true);
     scheme.removeEventListener("change", onRestyle);
     document.removeEventListener("visibilitychange", onVisibility);
     model.off("change:picture", picture);
@@ -233,16 +239,4 @@ export function view(model, el, { name, draw, keep, history }) {
     model.off("comm:close", gone);
     root.remove();
   };
-}
-
-/** Draw the footer: the line of Python for the last click, or why the view is stale. */
-export function foot(state) {
-  const { last, stale } = state;
-  if ((state.page.readonly || !state.hint) && !last && !stale) return null;
-  return h("div", { key: "foot", class: "af-foot", "aria-live": "polite" },
-    stale ? h("span", { key: "rest", class: "af-bad", "data-testid": "af-stale" }, stale) : null,
-    last && last.line ? h("code", { key: "code", "data-testid": "af-line" }, last.line) : null,
-    last && last.error ? h("span", { key: "err", class: "af-bad", "data-testid": "af-error" }, last.error) : null,
-    last && last.line && !last.error ? h("span", { key: "did", class: "af-soft" }, "# your last action") : null,
-    !last && !stale ? h("span", { key: "hint", class: "af-soft" }, state.hint || "") : null);
 }

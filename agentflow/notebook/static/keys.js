@@ -1,13 +1,12 @@
-// Keyboard shortcuts. They work only while the view has the focus, and none conflicts with JupyterLab's.
+// Keeps JupyterLab from taking the keys of our controls. It imports nothing, because saved films embed it.
 
-/** Bind keys to buttons. `keys` maps each key to a button's test id. */
-export function listen(root, keys) {
-  root.addEventListener("keydown", (event) => {
-    if (event.ctrlKey || event.metaKey || event.altKey || event.shiftKey) return;
-    if (event.target.closest("select, textarea, input:not([type=range]):not([type=checkbox])")) return;
-    const button = keys[event.key] && root.querySelector(`[data-testid="${keys[event.key]}"]`);
-    if (!button || button.disabled) return;
-    event.preventDefault();
-    button.click();
-  });
+/** Suppress the notebook's shortcuts in the controls inside `holder`, except those that save, run or leave. */
+export function keepKeys(holder) {
+  const decide = (event) => {
+    const isForNotebook = event.ctrlKey || event.metaKey || event.key === "Escape" || (event.key === "Enter" && (event.shiftKey || event.altKey));
+    holder.toggleAttribute("data-lm-suppress-shortcuts", !isForNotebook && event.composedPath()[0] !== holder);
+  };
+  // The window gets a key before the document, where JupyterLab listens.
+  holder.addEventListener("focusin", () => window.addEventListener("keydown", decide, true));
+  holder.addEventListener("focusout", () => window.removeEventListener("keydown", decide, true));
 }

@@ -1,6 +1,6 @@
 // Draws the masters: the ring with its messages, the logs, elections over time. Shared by the panel and the player.
 
-import { h, patch, button, caption, count, fit, seconds, still, term } from "./dom.js";
+import { h, patch, button, caption, count, fit, onActivate, seconds, still, term } from "./dom.js";
 
 const MANY = 15;
 const LOGS = 9;
@@ -71,12 +71,7 @@ export function selectable(state, ui, id, label, ...parts) {
     key: id, class: `af-node${picked ? " af-picked" : ""}`, tabindex: 0, role: "button", "aria-pressed": picked ? "true" : "false",
     "aria-label": label, "data-node": id,
     onClick: pick,
-    onKeydown: (event) => {
-      if (event.key === "Enter" || event.key === " ") {
-        event.preventDefault();
-        pick();
-      }
-    },
+    onKeydown: onActivate(pick),
   }, h("title", null, label), parts);
 }
 
@@ -181,8 +176,6 @@ export function ring(state, ui, act, height = 330, extra = null) {
     data.masters.map((each) => disc(state, ui, each, at[each.id], size, middle, !names || names.has(each.id))),
     extra ? extra(at, size) : null,
     data.cuts.length ? h("text", { key: "cut", x: 8, y: 16, style: "text-anchor:start", class: "af-sub af-badfill" }, `partitioned for ${seconds(longest)}`) : null,
-    data.steady && data.leader && data.masters.length > 1 && !data.closed ? h("text", { key: "steady", x: width - 8, y: 16, class: "af-sub", style: "text-anchor:end" },
-      h("title", null, `They are shown for a few seconds after a fault or an election${data.paced ? ", and at a speed below ×1" : ""}.`), "heartbeats hidden") : null,
   );
 }
 
@@ -318,6 +311,7 @@ export function elections({ data, root }, share, open) {
 
 export function header(state, extra) {
   const data = state.data;
+  if (state.stale) return h("div", { key: "head", class: "af-head" }, h("strong", null, data.title), extra);
   const apart = data.cut_off;
   const together = data.masters.filter((each) => each.state === "up").length - apart.length;
   const enough = together > data.masters.length / 2;
@@ -342,12 +336,6 @@ export function messageMark(kind, t, angle, lost) {
   return kind === "append"
     ? h("path", { class: cls, style, d: "M7 0L-5 -5L-5 5Z", transform: `rotate(${angle.toFixed(1)})` })
     : h("circle", { class: cls, style, r: kind === "beat" ? 3 : 4.5 });
-}
-
-/** Draw the warnings. They are at the bottom so that buttons do not move when one appears. */
-export function alerts(data) {
-  return data.alerts.length ? h("div", { key: "alerts", class: "af-alerts", role: "alert" },
-    data.alerts.map((each) => h("div", { key: each }, h("b", { "aria-hidden": "true" }, "! "), each))) : null;
 }
 
 /** Draw the buttons for the selected masters. */

@@ -11,7 +11,8 @@ export function runLink(state, id) {
 }
 
 /** Draw the run that is open, if any. */
-export function openedRun({ opened }) {
+export function openedRun({ opened, dead }) {
+  if (dead) opened?.model.emit("comm:close");
   return opened && h("div", { key: opened.token, class: "af-section af-opened", "data-testid": "af-opened" },
     h("div", { key: "head", class: "af-row" }, caption("run", opened.error || opened.id), h("span", { class: "af-push" }),
       button("×", { class: "af-mini", "aria-label": `close ${opened.id}`, onClick: opened.close })),
@@ -23,7 +24,7 @@ function openRun(state, id) {
   const token = String(Math.random());
   const post = (message) => state.send({ what: "run", token, ...message });
   const model = new Model((content) => post({ content }));
-  const opened = { id, token, el: document.createElement("div") };
+  const opened = { id, token, model, el: document.createElement("div") };
 
   async function render(source) {
     const url = URL.createObjectURL(new Blob([source], { type: "text/javascript" }));

@@ -24,9 +24,14 @@ export function onOutput(state, reply) {
   if (reply.output.may_change) ui.outputTimer = setTimeout(() => { ui.outputAbout = null; state.paint(); }, POLL_MS);
 }
 
-/** Scroll to the end of the output once it is drawn, unless the reader has scrolled up. */
+function hasSelection(element) {
+  const selection = document.getSelection();
+  return Boolean(element) && !selection.isCollapsed && selection.containsNode(element, true);
+}
+
+/** Scroll to the end of the output once it is drawn, unless the reader has scrolled up or selected some. */
 function followEnd(pre) {
-  if (pre.scrollHeight - pre.scrollTop - pre.clientHeight < 24) queueMicrotask(() => { pre.scrollTop = pre.scrollHeight; });
+  if (!hasSelection(pre) && pre.scrollHeight - pre.scrollTop - pre.clientHeight < 24) queueMicrotask(() => { pre.scrollTop = pre.scrollHeight; });
 }
 
 function taskProgress({ progress, done, total }) {
@@ -40,14 +45,18 @@ function taskProgress({ progress, done, total }) {
 }
 
 /** Return the progress bar, peak memory and output of the selected task's latest attempt. */
-export function outputParts({ ui: { output, task } }) {
+export function outputParts({ root, paint, ui: { output, task } }) {
   if (!output || output.task !== task || !output.number) return null;
+  // Text can be appended to a selection, but the selected lines must not be dropped or rewritten.
+  const shown = root.querySelector(`[data-output="${task}"]`);
+  const isPaused = hasSelection(shown) && !output.text.startsWith(shown.textContent);
+  if (isPaused) document.addEventListener("selectionchange", paint, { once: true });
   return [
     taskProgress(output),
     output.peak ? h("p", { key: "peak", class: "af-soft" }, `peak memory ${megabytes(output.peak)}`) : null,
-    output.text ? [
-      h("p", { key: "of", class: "af-soft" }, `output of attempt ${output.number}${output.is_cut ? "; frames.attempts().stdout has the earlier lines" : ""}`),
-      h("pre", { key: `output ${task}`, tabindex: 0, "aria-label": "output", "data-testid": "af-output", ref: followEnd }, output.text),
+    output.text || isPaused ? [
+      h("p", { key: "of", class: "af-soft" }, isPaused ? "output, paused while text is selected" : `output of attempt ${output.number}${output.is_cut ? "; frames.attempts().stdout has the earlier lines" : ""}`),
+      h("pre", { key: `output ${task}`, tabindex: 0, "aria-label": "output", "data-testid": "af-output", "data-output": task, ref: followEnd }, isPaused ? shown.textContent : output.text),
     ] : null,
   ];
 }

@@ -1,9 +1,9 @@
 // The simulation player.
 
-import { h, patch, button, caption, count, fit, many, seconds } from "./dom.js";
-import { listen } from "./keys.js";
-import { foot, view } from "./kernel.js";
-import { alerts, elections, controls, logs, messageMark, ring } from "./nodes.js";
+import { h, button, caption, count, fit, many, onActivate, seconds } from "./dom.js";
+import { view } from "./kernel.js";
+import { drawView, notices } from "./notices.js";
+import { elections, controls, logs, messageMark, ring } from "./nodes.js";
 import { runs } from "./work.js";
 import { nodeStates, requestInput, topology } from "./own.js";
 import { instant, spacetime } from "./spacetime.js";
@@ -55,12 +55,7 @@ function messagesInFlight(state, ui) {
       key: `m${number}`, class: `af-message${chosen ? " af-picked" : ""}${arrives === null ? " af-held" : ""}`, style: `transform:translate(${x.toFixed(1)}px,${y.toFixed(1)}px)`,
       tabindex: 0, role: "button", "aria-label": label, "data-message": number, "data-node": "",
       onClick: pick,
-      onKeydown: (event) => {
-        if (event.key === "Enter" || event.key === " ") {
-          event.preventDefault();
-          pick();
-        }
-      },
+      onKeydown: onActivate(pick),
     }, h("title", null, label), h("circle", { class: "af-pick", r: 10 }),
       data.graph ? h("path", { class: data.graph.messages[number], d: "M7 0L-7 -5.6L-3.5 0L-7 5.6Z", "stroke-width": 1.5, transform: `rotate(${angle.toFixed(1)})` }) : messageMark(kind, t, angle, false),
       arrives === null ? h("path", { key: "h", class: "af-cross", d: "M-2 -8V-13M2 -8V-13" }) : null);
@@ -182,9 +177,10 @@ function draw(state) {
   const masters = data.masters.length > 0;
   const shown = masters ? state : { ...state, data: { ...data, masters: data.own.filter((each) => !data.graph || each.id in data.graph.tips) } };
   root.setAttribute("aria-label", `simulation with seed ${data.seed}`);
-  root.classList.toggle("af-stale", Boolean(state.stale));
+  const hint = data.past ? "You are viewing the past. An action rewinds the simulation to this moment first."
+    : `Keys: [P] play, [,] step back, [.] step forward${masters ? ", [W] write" : ""}, [S] kill or restart. Click the diagram to go to a moment.`;
   const focused = root.contains(document.activeElement);
-  patch(root, [
+  drawView(state, [
     h("div", { key: "head", class: "af-head" }, h("strong", null, "simulation"),
       h("span", null, "seed ", h("b", { "data-testid": "af-seed" }, data.seed)),
       h("span", null, "at ", h("b", { "data-testid": "af-now" }, instant(data.now))),
@@ -194,6 +190,7 @@ function draw(state) {
     propertyList(data.verdicts, ui),
     free ? story(data, act) : null,
     free ? deck(state, act) : null,
+    h("div", { key: "status", class: "af-status" }, notices(state, hint)),
     // A large graph and the buttons that play it must fit on one screen.
     data.graph?.is_large ? null : spacetime(state, ui, act),
     happened(data),
@@ -211,11 +208,21 @@ function draw(state) {
       button(ui.copied ? "copied" : "copy", { class: "af-mini", onClick: () => { navigator.clipboard && navigator.clipboard.writeText(ui.script); ui.copied = true; state.paint(); } }),
       button("✕", { class: "af-mini", "aria-label": "close", onClick: () => { ui.script = ""; state.paint(); } })),
       h("pre", { tabindex: 0, "data-testid": "af-script" }, ui.script)) : null,
-    alerts(data),
-    foot(state),
   ]);
   // Removing a focused button loses the focus, which would disable the shortcuts.
   if (focused && !root.contains(document.activeElement)) root.focus({ preventScroll: true });
+}
+
+/** Bind keys to buttons. `keys` maps each key to a button's test id. */
+function listen(root, keys) {
+  root.addEventListener("keydown", (event) => {
+    if (event.ctrlKey || event.metaKey || event.altKey || event.shiftKey) return;
+    if (event.target.closest("select, textarea, input:not([type=range]):not([type=checkbox])")) return;
+    const button = keys[event.key] && root.querySelector(`[data-testid="${keys[event.key]}"]`);
+    if (!button || button.disabled) return;
+    event.preventDefault();
+    button.click();
+  });
 }
 
 export default {
@@ -226,8 +233,6 @@ export default {
       draw: (state) => {
         if (!state.ui) listen(state.root, KEYS);
         state.ui = ui;
-        state.hint = state.data.past ? "You are viewing the past. An action rewinds the simulation to this moment first."
-          : `Keys: [P] play, [,] step back, [.] step forward${state.data.masters.length ? ", [W] write" : ""}, [S] kill or restart. Click the diagram to go to a moment.`;
         state.answered = (reply) => {
           // An action without a line of Python restores the hint.
           if (!reply.line && !reply.error) state.last = null;

@@ -1,22 +1,22 @@
 // The programs of a running workload, and the buttons that inject faults.
 
-import { h, patch, button, count, seconds } from "./dom.js";
-import { foot, view } from "./kernel.js";
+import { h, button, count, seconds } from "./dom.js";
+import { view } from "./kernel.js";
+import { drawView, notices } from "./notices.js";
 import { controls, fly, ring } from "./nodes.js";
 
 function draw(state, ui) {
   const { root, data } = state;
   const act = (name, given) => state.do(name, given || {});
   root.setAttribute("aria-label", `workload ${data.title}`);
-  patch(root, [
+  drawView(state, [
     h("div", { key: "head", class: "af-head" },
       h("strong", null, data.title),
       h("span", null, "time ", h("b", null, seconds(data.now))),
       h("span", null, "messages ", h("b", { "data-testid": "af-sent" }, count(data.sent))),
-      h("span", { class: "af-push" }),
-      button("heal", { key: "heal", disabled: !data.cuts.length, onClick: () => act("heal") })),
-    h("div", { key: "nodes", style: "max-width:480px;margin:auto" }, ring(state, ui, act), controls(state, ui, act)),
-    foot(state),
+      notices(state),
+      state.stale ? null : button("heal", { key: "heal", disabled: !data.cuts.length, onClick: () => act("heal") })),
+    h("div", { key: "nodes", style: "max-width:480px;margin:auto" }, ring(state, ui, act), state.stale ? null : controls(state, ui, act)),
   ]);
   fly(state, ui);
 }

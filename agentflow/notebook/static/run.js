@@ -1,7 +1,8 @@
 // The view of a run: bar, graph, attempts by worker, failures, tables, and the details of one task.
 
-import { h, patch, bar, button, count, many, seconds } from "./dom.js";
-import { foot, view } from "./kernel.js";
+import { h, bar, button, count, many, seconds } from "./dom.js";
+import { view } from "./kernel.js";
+import { drawView, notices } from "./notices.js";
 import { detail, follow, onExplanation, pickTask, retryButton } from "./task.js";
 import { followOutput, onOutput } from "./output.js";
 import { followValues, onValues } from "./values.js";
@@ -56,7 +57,6 @@ function draw(state) {
   const { root, data, ui } = state;
   if (!state.fixed) return;
   ui.width = root.clientWidth - 30;
-  state.hint = state.fixed.ids.length ? "click a task to see why it is waiting or why it failed" : "";
   const size = Math.max(state.fixed.ids.length, data.counts.reduce((a, b) => a + b, 0));
   const states = spread(data.states, size);
   const settled = data.counts[3] + data.counts[4] + data.counts[6] + data.counts[7];
@@ -67,26 +67,26 @@ function draw(state) {
   const toGo = (data.now / Math.max(1, settled + partial)) * (size - settled - partial);
   // Hide the estimate once no task has finished for twice the time until the last one did: it would only grow.
   const ended = ui.rows.length ? (ui.rows[ui.rows.length - 1][2] + ui.rows[ui.rows.length - 1][3]) / 1000 : 0;
-  const left = settled >= 5 && toGo >= 1 && data.now < 3 * ended ? `, about ${seconds(toGo)} to go` : "";
-  const end = !data.done ? "running for" : size === data.counts[3] ? "done in" : "ended after";
+  const left = !state.stale && settled >= 5 && toGo >= 1 && data.now < 3 * ended ? `, about ${seconds(toGo)} to go` : "";
+  const running = state.stale ? "last seen after" : "running for";
+  const end = !data.done ? running : size === data.counts[3] ? "done in" : "ended after";
   const took = data.timed ? `${end} ${seconds(data.now)}${data.done ? "" : left}` : "the masters have released this run";
   root.setAttribute("aria-label", `run ${state.fixed.id} of ${state.fixed.name}`);
-  root.classList.toggle("af-stale", Boolean(state.stale));
   follow(state, states);
   followOutput(state, states);
   followValues(state, states);
   const hadFocus = root.matches(":focus-within");
-  patch(root, [
+  drawView(state, [
     h("div", { key: "head", class: "af-head" }, h("strong", null, state.fixed.name), h("span", null, `${state.fixed.id}, ${many(size, "task")}`),
       h("span", { "data-testid": "af-progress" }, outcome(data, size) || h("b", null, `${size ? Math.floor((100 * (settled + partial)) / size) : 100} %`)),
       // Not at the right end, where the second click of a double click would hit "cancel".
       data.failed ? retryButton(state, "retry failed tasks") : null,
       data.provenance ? h("span", { key: "provenance", "data-testid": "af-provenance" }, data.provenance) : null,
-      !data.leader && !data.done ? h("span", { key: "lead", class: "af-bad" }, "✕ no leader: no new tasks start") : null,
+      !data.leader && !data.done && !state.stale ? h("span", { key: "lead", class: "af-bad" }, "✕ no leader: no new tasks start") : null,
       h("span", { class: "af-push" }), h("span", { key: "took" }, took),
       size > 1 ? searchField(state) : null,
       free ? button("cancel", { key: "cancel", onClick: () => state.do("cancel") }) : null),
-    h("div", { key: "bar", class: "af-part af-pad" }, bar(data.counts, null, partial),
+    h("div", { key: "bar", class: "af-part af-pad" }, bar(data.counts, { partial, isStale: state.stale, beside: notices(state) }),
       data.verdict ? h("div", { key: "verdict", class: "af-run-verdict", "data-testid": "af-run-verdict" }, data.verdict) : null),
     graphPart(state, states, data.cached && spread(data.cached, size)),
     boxList(state),
@@ -94,7 +94,6 @@ function draw(state) {
     failuresPart(state),
     size ? ganttPart(state) : null,
     size ? tablesPart(state) : null,
-    foot(state),
   ]);
   followSelection(state);
   // "retry" and "cancel" disappear once they have worked, and the focus would fall back to the page.

@@ -1,7 +1,8 @@
 // The table views, with a row filter and headers that sort.
 
-import { h, patch, caption, count, fit } from "./dom.js";
-import { foot, view } from "./kernel.js";
+import { h, caption, count, fit } from "./dom.js";
+import { view } from "./kernel.js";
+import { drawView, notices } from "./notices.js";
 import { agentsSection, onMail } from "./agents.js";
 import { locksSection } from "./locks.js";
 import { openedRun, runLink } from "./opened.js";
@@ -29,9 +30,9 @@ function draw(state) {
     return h("span", { class: column !== "name" && /^(down|offline|unhealthy|lost|failed)/.test(value) ? "af-bad" : "" }, fit(value, 60));
   };
   root.setAttribute("aria-label", title);
-  root.classList.toggle("af-stale", Boolean(state.stale));
   state.answered = (reply) => onMail(ui, reply);
-  patch(root, [
+  drawView(state, [
+    state.last?.error ? h("div", { key: "status", class: "af-status" }, notices(state)) : null,
     agents ? agentsSection(state, agents) : null,
     locks ? locksSection(state, locks) : null,
     h("div", { key: "head", class: "af-head" }, caption(agents ? "mailboxes" : title, data.text), h("span", { class: "af-push" }),
@@ -42,7 +43,6 @@ function draw(state) {
     }),
     rows.length > SHOWN ? h("div", { key: "more", class: "af-soft af-none" }, `and ${count(rows.length - SHOWN)} more`) : null,
     openedRun(state),
-    state.stale || state.last ? foot(state) : null,
   ]);
 }
 

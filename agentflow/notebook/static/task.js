@@ -73,15 +73,17 @@ export function detail(state, states) {
   const name = state.fixed.ids[ui.task];
   const mine = ui.rows.filter((row) => row[0] === ui.task);
   const now = states[ui.task];
+  const given = (ui.values?.task === ui.task && ui.values.given) || [];
+  const after = answer ? answer.after.filter((task) => !given.some((row) => row.source === task)) : [];
   const isSaidAbove = answer && now === 3 && mine.length === 1;
   return h("div", { key: "detail", class: "af-part af-pad af-detail", "data-testid": "af-detail", ref: (card) => reveal(ui, card) },
-    h("div", { class: "af-row" }, h("b", null, `${MARKS[now]} ${name}`), h("span", { class: now === 4 ? "af-bad" : "af-soft" }, WORDS[now]), h("span", { class: "af-push" }),
+    h("div", { class: "af-row" }, h("b", { class: now === 4 ? "af-bad" : null }, `${MARKS[now]} ${name}`), answer ? null : h("span", { class: "af-soft" }, WORDS[now]), h("span", { class: "af-push" }),
       now === 4 ? retryButton(state, "retry", { task: ui.task }) : null,
       button("✕", { key: "x", class: "af-mini", "aria-label": "close", onClick: () => { pickTask(state, null); state.paint(); } })),
     answer ? h("p", { key: "said" }, answer.text) : null,
     // The sentence has the innermost frame.
     answer && answer.stack.length > 1 ? h("pre", { key: "stack", tabindex: 0, "aria-label": "stack, innermost call last", "data-testid": "af-stack" }, answer.stack.join("\n")) : null,
-    answer && answer.after.length ? h("p", { key: "after", class: "af-soft" }, "after ", answer.after.map((task, i) => [i ? ", " : null, taskLink(state, task)]), answer.more_after ? ` and ${count(answer.more_after)} more` : null) : null,
+    after.length ? h("p", { key: "after", class: "af-soft" }, after.length < answer.after.length ? "also after " : "after ", after.map((task, i) => [i ? ", " : null, taskLink(state, task)]), answer.more_after ? ` and ${count(answer.more_after)} more` : null) : null,
     mine.length && !isSaidAbove ? h("ul", { key: "tries" }, mine.slice(-8).map(([, worker, start, length, end, number]) =>
       h("li", { key: number, class: BAD.has(end) ? "af-bad" : "" }, `attempt ${number} on ${state.data.workers[worker] || "a worker"}: ${ATTEMPT[end].replace("_", " ")}, started at ${seconds(start / 1000)}, took ${seconds(length / 1000)}`))) : null,
     outputParts(state),

@@ -4,6 +4,8 @@ import { h, bar, button, caption, count, many, seconds, WORDS } from "./dom.js";
 import { runLink } from "./opened.js";
 
 const LAYERS = ["low", "medium", "high", "urgent"];
+// The room for the list of runs within the least height of `.af-work`.
+const RUNS_PX = 186;
 
 /** Draw the runs with their progress. With `act`, the unfinished ones can be changed. With `opens`, a click opens a row. */
 export function runs(state, act, opens) {
@@ -13,9 +15,20 @@ export function runs(state, act, opens) {
     const none = data.closed ? "none" : "none yet: cluster.submit(flow)";
     return h("div", { key: "runs", class: "af-part" }, caption("runs", known ? none : "unknown while all masters are down"));
   }
-  return h("div", { key: "runs", class: "af-part" }, caption("runs"),
-    h("div", { key: "list", class: "af-runlist", tabindex: 0, role: "group", "aria-label": "runs" }, data.runs.map((run) => [runRow(state, run, act, opens), opens && memberRows(state, run, act)])),
-    data.more_runs ? h("div", { key: "more", class: "af-soft" }, data.more_runs) : null);
+  // The runs without a row unfold like a group. Any change of the rows may change them.
+  const unlisted = { label: data.more_runs, runs: { key: "unlisted" }, listed: data.runs };
+  const more = opens ? groupButton(state, unlisted) : h("span", { class: "af-soft" }, unlisted.label);
+  return h("div", { key: "runs", class: "af-part" },
+    h("div", { class: "af-runhead" }, caption("runs", data.more_runs || data.runs.length > 3 ? `${data.runs.length} listed` : ""), data.more_runs ? more : null),
+    h("div", { key: "list", class: "af-runlist", tabindex: 0, role: "group", "aria-label": "runs", ref: (list) => queueMicrotask(() => endAtRow(list)) },
+      data.more_runs ? memberRows(state, unlisted, act) : null, data.runs.map((run) => [runRow(state, run, act, opens), memberRows(state, run, act)])));
+}
+
+/** Limit the list's height to whole rows. An unfolded group doubles the room. */
+function endAtRow(list) {
+  const room = list.querySelector(".af-members") ? 2 * RUNS_PX : RUNS_PX;
+  const ends = [...list.querySelectorAll(".af-counts")].map((each) => each.offsetTop + each.offsetHeight);
+  list.style.maxHeight = `${ends.findLast((end) => end <= room) || room}px`;
 }
 
 function runRow(state, run, act, opens) {
@@ -23,29 +36,29 @@ function runRow(state, run, act, opens) {
   const isStalled = run.reasons.length && !run.counts[WORDS.indexOf("running")];
   let remark = isStalled ? `waits for ${run.reasons[0][1]}` : "";
   if (data.closed) remark = run.ended === null ? "when the cluster was closed" : "";
-  const canChange = act && run.ended === null;
+  const beside = act && run.ended === null && [priorityMenu(state, run, act),
+    button("cancel", { key: "cancel", "aria-label": `cancel ${run.name}`, onClick: () => act("cancel", run.runs) }, `cancel ${run.label}`)];
   const opener = run.id ? runLink(state, run.id) : groupButton(state, run);
   return h("div", { key: `${run.runs.key} ${run.runs.first}`, "data-testid": "af-run-row" },
     h("div", { class: "af-runhead" },
-      h("b", { title: run.name, onClick: (event) => event.target.nextSibling.click() }, run.name),
+      h("b", { onClick: (event) => event.target.nextSibling.click() }, run.name),
       opens ? opener : h("span", null, run.label),
       h("span", { class: "af-push" }),
-      h("span", null, seconds((run.ended ?? data.now) - run.began)),
-      canChange ? priorityMenu(run, act) : null,
-      canChange ? button("cancel", { key: "cancel", "aria-label": `cancel ${run.name}`, onClick: () => act("cancel", run.runs) }, `cancel ${run.label}`) : null),
-    bar(run.counts, remark));
+      h("span", null, seconds((run.ended ?? data.now) - run.began))),
+    bar(run.counts, { remark, beside, isStale: state.stale }));
 }
 
 /** Draw a menu that shows the priority of a row's waiting tasks, and changes it. */
-function priorityMenu({ name, priorities, runs: chosen }, act) {
+function priorityMenu({ last }, { name, priorities, runs: chosen }, act) {
   const current = priorities.length > 1 ? "mixed" : LAYERS[priorities[0] - 1] ?? "priority";
-  const onChange = ({ target }) => {
-    act("reprioritize", { ...chosen, priority: target.value });
-    // The first option shows what the cluster reports, also if it refuses the change.
-    target.selectedIndex = 0;
-  };
-  return h("select", { key: "priority", class: "af-input", "aria-label": `priority of ${name}`, title: "priority of the waiting tasks", onChange },
-    h("option", { value: "", hidden: true, label: current }), [...LAYERS].reverse().map((each) => h("option", { value: each, label: each })));
+  const onChange = ({ target }) => act("reprioritize", { ...chosen, priority: target.value });
+  // Show what the cluster reports, also if it refuses a change. Doing so at every update would disturb an open menu.
+  const refusal = last?.error ? last : null;
+  const ref = (menu) => queueMicrotask(() => {
+    if (menu.current !== current || (refusal && menu.refusal !== refusal)) Object.assign(menu, { current, refusal, value: LAYERS.includes(current) ? current : "" });
+  });
+  return h("select", { key: "priority", class: "af-input", "aria-label": `priority of ${name}`, title: "priority of the waiting tasks", onChange, ref },
+    h("option", { value: "", hidden: true, disabled: true, label: LAYERS.includes(current) ? "" : current }), [...LAYERS].reverse().map((each) => h("option", { value: each, label: each })));
 }
 
 function groupButton(state, { label, runs: { key } }) {
@@ -84,19 +97,22 @@ function vacancies({ reigns, now, closed }) {
 }
 
 /** Draw the depth of the queue as a step function: each sample holds until the next. */
-export function queue(data) {
+export function queue({ data, stale }) {
   const width = 300;
   const height = 120;
   const depth = (layers, upto = 4) => layers.slice(0, upto).reduce((a, b) => a + b, 0);
   const points = data.queue.map(([t, ...layers]) => [t, layers]);
-  const from = points.length ? points[0][0] : data.now;
-  const span = Math.max(1e-6, data.now - from);
+  const end = data.queue_end;
+  const from = points.length ? points[0][0] : end;
+  const span = Math.max(1e-6, end - from);
+  const present = data.closed ? "closed" : "now";
+  const ago = (t) => (t < data.now ? `${seconds(data.now - t)} ago` : present);
   const top = Math.max(0, ...points.map(([, layers]) => depth(layers)));
-  const x = (t) => (((t - from) / span) * width).toFixed(1);
+  const x = (t) => (((Math.min(t, end) - from) / span) * width).toFixed(1);
   const y = (v) => (height - (v / top) * height).toFixed(1);
   const steps = (layer) => points.map(([t, layers], i) => {
     const [low, high] = [depth(layers, layer), depth(layers, layer + 1)];
-    return high > low ? `M${x(t)} ${y(low)}V${y(high)}H${x(i + 1 < points.length ? points[i + 1][0] : data.now)}V${y(low)}Z` : "";
+    return high > low ? `M${x(t)} ${y(low)}V${y(high)}H${x(i + 1 < points.length ? points[i + 1][0] : end)}V${y(low)}Z` : "";
   }).join("");
   const waits = depth(data.waiting);
   // A task in its back-off has a reason to wait, but is not in the queue yet.
@@ -106,12 +122,12 @@ export function queue(data) {
     top ? [
       h("div", { key: "peak", class: "af-ends" }, h("span", null, `peak: ${many(top, "task")}`),
         h("span", { class: "af-legend" }, LAYERS.map((name, i) => h("span", { key: name }, h("i", { style: `background:var(--af-p${i + 1})` }), `${name} ${count(data.waiting[i])}`)))),
-      h("svg", { key: "curve", viewBox: `0 0 ${width} ${height}`, class: "af-queue", preserveAspectRatio: "none", role: "img", "aria-label": `queue depth over the last ${seconds(span)}, at most ${count(top)}: ${text}` },
+      h("svg", { key: "curve", viewBox: `0 0 ${width} ${height}`, class: "af-queue", preserveAspectRatio: "none", role: "img", "aria-label": `queue depth over ${seconds(span)}, at most ${count(top)}: ${text}` },
         [height / 2, height].map((level) => h("line", { x1: 0, y1: level, x2: width, y2: level, class: "af-axis" })),
-        vacancies(data).filter(([, until]) => until > from).map(([since, until]) => h("rect", { key: `gap${since}`, x: x(Math.max(since, from)), y: 0, width: Math.max(1.5, x(until) - x(Math.max(since, from))), height, class: "af-vacant" }, h("title", null, `no leader for ${seconds(until - since)}`))),
+        vacancies(data).filter(([since, until]) => until > from && since < end).map(([since, until]) => h("rect", { key: `gap${since}`, x: x(Math.max(since, from)), y: 0, width: Math.max(1.5, x(until) - x(Math.max(since, from))), height, class: "af-vacant" }, h("title", null, `no leader for ${seconds(until - since)}`))),
         LAYERS.map((name, layer) => h("path", { key: name, d: steps(layer), style: `fill:var(--af-p${layer + 1})` }))),
-      h("div", { key: "axis", class: "af-ends" }, h("span", null, `${seconds(span)} ago`), h("span", null, `${seconds(span / 2)} ago`), h("span", null, data.closed ? "closed" : "now")),
+      stale ? null : h("div", { key: "axis", class: "af-ends" }, h("span", null, ago(from)), h("span", null, ago(end))),
     ] : h("div", { key: "none", class: "af-soft" }, points.length ? `empty for the last ${seconds(span)}` : "no task has waited"),
-    data.closed ? null : h("div", { key: "reasons", class: "af-said", "data-testid": "af-reasons" },
+    data.closed || stale ? null : h("div", { key: "reasons", class: "af-said", "data-testid": "af-reasons" },
       data.reasons.map(([tasks, reason]) => h("span", null, h("b", null, count(tasks)), ` ${tasks === 1 ? "waits" : "wait"} for ${reason}`))));
 }

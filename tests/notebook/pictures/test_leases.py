@@ -67,3 +67,10 @@ def test_a_view_shows_nothing_without_locks_and_does_not_redraw_free_ones(sim):
     sim.run_for(100)
     assert LocksSection().snapshot(reading) == first
     assert "locks: 0 of 1 key held" in section.still(sim)
+
+
+def test_the_legend_has_only_the_symbols_in_use(sim):
+    sim.submit(int, locks="ledger", duration=1).wait()
+    assert words(sim.run_for(1).plot.leases()).endswith("# token")
+    sim.submit(int, locks="ledger", duration=9)
+    assert words(sim.run_for(1).plot.leases()).endswith("# token time left")

@@ -53,7 +53,7 @@ PROGRESS_SECS: Final = 0.25
 """The minimum interval between readings of the progress that running tasks report."""
 
 LINE_CHARS: Final = 300
-"""The maximum length of the line of Python that the footer shows."""
+"""The maximum length of the line of Python that the view shows."""
 
 
 class RunReading(msgspec.Struct):

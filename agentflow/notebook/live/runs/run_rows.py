@@ -15,10 +15,17 @@ from agentflow.errors import Refused
 from agentflow.ids import in_order
 from agentflow.notebook.live.scene import Action, short, word
 from agentflow.observe.status import RunSummary, parts_of
-from agentflow.observe.status.work import RunGroup, group_key, waits_of
+from agentflow.observe.status.work import RunGroup, group_key, latest_groups, waits_of
 
+RUNS: Final = 3
+UNFINISHED_RUNS: Final = 20
 REASONS: Final = 3
 MEMBERS: Final = 50
+
+
+def listed_groups(runs: Sequence[RunSummary]) -> list[RunGroup]:
+    """Return the groups that have a row."""
+    return latest_groups(runs, RUNS, UNFINISHED_RUNS)
 
 
 def group_row(group: RunGroup) -> dict[str, Any]:
@@ -48,7 +55,8 @@ def reason_rows(runs: Sequence[RunSummary]) -> list[tuple[float, str]]:
 
 def list_members(cluster: ClusterAPI, given: Mapping[str, Any]) -> Action:
     """Return the query for the single runs of a row: the failed ones first, then the unfinished ones."""
-    runs = sorted(_runs_of(cluster, given), key=lambda run: (run.state != "FAILED", run.finished is not None))
+    runs = _unlisted(cluster) if word(given, "key") == "unlisted" else _runs_of(cluster, given)
+    runs.sort(key=lambda run: (run.state != "FAILED", run.finished is not None))
     rows = [group_row(RunGroup([run], run.finished)) for run in runs[:MEMBERS]]
     answer = {"key": given["key"], "rows": rows, "more": len(runs) - len(rows)}
     return Action("", lambda: {"members": answer}, changes=False)
@@ -86,6 +94,13 @@ def _runs_of(cluster: ClusterAPI, given: Mapping[str, Any]) -> list[RunSummary]:
     key, first, last = word(given, "key"), in_order(word(given, "first")), in_order(word(given, "last"))
     runs = cluster.read(lambda: parts_of(backend_of(cluster)))["runs"]
     return [run for run in runs if first <= in_order(run.id) <= last and _key(run) == key]
+
+
+def _unlisted(cluster: ClusterAPI) -> list[RunSummary]:
+    """Return the runs that have no row, the newest first."""
+    runs = cluster.read(lambda: parts_of(backend_of(cluster)))["runs"]
+    listed = {run.id for group in listed_groups(runs) for run in group.runs}
+    return [run for run in reversed(runs) if run.id not in listed]
 
 
 def _key(run: RunSummary) -> str:
