@@ -35,7 +35,7 @@ def test_a_graph_fits_lists_failures_first_and_shows_what_a_task_needs(sheet, pi
     boxes.nth(1).click(position={"x": 20, "y": 10})
     rows = listed.locator("tbody tr")
     expect(rows).to_have_count(50)
-    expect(rows.first).to_contain_text("parse-42✗ failedZeroDivisionError")
+    expect(rows.first).to_contain_text("parse-42parse(read(41))✗ failedZeroDivisionError")
     rows.first.get_by_role("button").click()
     expect(view).to_contain_text("parse-42 needs 1 task and is needed by 3")
     expect(view.locator(".af-edge.af-related")).to_have_count(4)

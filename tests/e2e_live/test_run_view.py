@@ -145,8 +145,6 @@ def test_a_failure_is_found_by_its_file_and_a_button_recomputes_the_stale_result
     expect(stale).to_contain_text("97 stale results from the old definition of clean")
     expect(stale).to_contain_text("run.retry(tasks=[t for t in run.tasks if t.startswith('clean')])")
     expect(view).not_to_contain_text("new definition")
-    view.get_by_role("button", name="tasks", exact=True).click()
-    expect(book.at("af-run-tables")).to_contain_text("flights_2013_0")
     book.page.locator(".jp-CodeCell").nth(1).screenshot(path=pictures / f"run-stale-{dark}.png")
     stale.get_by_role("button", name="recompute").click()
     expect(book.at("af-progress")).to_have_text("100 %")

@@ -585,7 +585,7 @@ class RunManager:
         command = RetryRun(run.id, with_failed_dependents(progress, tasks), everything)
         count = self._send_retry(progress, command, reports_repeats=not is_recomputing)
         if advice := stale_advice(progress):
-            _log.warning("%s keeps %s", run.id, advice)
+            _log.warning("the retry of %s kept %s", run.id, advice)
         return count
 
     def _renew_places(self, run: RunProgress) -> None:

@@ -48,7 +48,7 @@ function tasksTable(state, tables, only) {
   refreshTasks(state, tables);
   if (!tables.answer) return null;
   const { columns: all, more } = tables.answer;
-  const hasCalls = tables.answer.rows.some((row) => row[all.indexOf("call")]);
+  const hasCalls = only && tables.answer.rows.some((row) => row[all.indexOf("call")]);
   const columns = (only || all).filter((name) => hasCalls || name !== "call");
   const places = columns.map((name) => all.indexOf(name));
   const rows = tables.answer.rows.map((row) => [...places, all.length].map((at) => row[at]));

@@ -78,8 +78,14 @@ def task_table(
     def with_call(row: _Row) -> _Row:
         return (*row[:_CALL], describe(row[-1]) or None, row[-1])
 
-    if words:
-        rows = [row for row in rows if _has(row, words, describe)]
+    # The name of a state or a function selects its own tasks, and not all those whose calls mention it.
+    names = {*WORDS.values(), *map(str.lower, seen.numbers)}
+    for each in words:
+        rows = [
+            row
+            for row in rows
+            if each in _text(row) or (each not in names and each in describe(row[-1]).lower())
+        ]
     if column == _CALL:
         rows = list(map(with_call, rows))
     first = rows[:ROWS] if column is None else _first(rows, column, bool(given.get("descending")))
@@ -120,12 +126,8 @@ def _rows(
             )
 
 
-def _has(row: _Row, words: Sequence[str], describe: Callable[[int], str]) -> bool:
-    text = " ".join([row[at] or "" for at in _TEXT]).lower()
-    # The name of a state selects by state, and need not be sought in the calls of all other tasks.
-    return all(
-        each in text or (each not in WORDS.values() and each in describe(row[-1]).lower()) for each in words
-    )
+def _text(row: _Row) -> str:
+    return " ".join([row[at] or "" for at in _TEXT]).lower()
 
 
 def _first(rows: Sequence[_Row], column: int, descending: bool) -> list[_Row]:
