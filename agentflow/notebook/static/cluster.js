@@ -39,7 +39,8 @@ function workers(state, ui, act) {
     rows = [...groups, ...all.filter((each) => each.status in REVIVE || each.status === "DRAINING").slice(0, ABSENT)].slice(0, 12);
   }
   return h("div", { key: "workers", class: "af-part" },
-    caption("workers", !all.length ? "" : `${up.length} of ${all.length + data.more_workers} up, ${count(sum(up, "busy"))} of ${count(sum(up, "room"))} slots in use`),
+    h("div", { class: "af-row" }, caption("workers", !all.length ? "" : `${up.length} of ${all.length + data.more_workers} up, ${count(sum(up, "busy"))} of ${count(sum(up, "room"))} slots in use`),
+      h("span", { class: "af-push" }), ui.act ? button("add worker", { onClick: () => act("add_worker") }) : null),
     rows.length ? h("div", { class: "af-workers" }, rows.map((each) => workerRow(each, ui, act))) : h("div", { class: "af-soft" }, "no workers"),
     all.length > SINGLY ? button(ui.listsWorkers ? "▴ by group" : "▾ each worker", { key: "each", class: "af-mini", onClick: () => { ui.listsWorkers = !ui.listsWorkers; state.paint(); } }) : null,
     data.shared_memory ? h("small", { key: "shared" }, `memory of this process: ${megabytes(data.shared_memory)}`) : null);
@@ -106,8 +107,7 @@ function draw(state) {
           slider("latency", data.latency[1], 200, 5, `${Math.round(data.latency[1])} ms`, (value) => act("latency", { value })),
           !data.paced ? null : h("label", { key: "speed", class: "af-slider" }, "speed",
             h("select", { value: String(data.speed), "aria-label": "speed", onChange: (event) => act("speed", { value: Number(event.target.value) }) },
-              [...new Set([...SPEEDS, data.speed])].sort((a, b) => a - b).map((each) => h("option", { key: each, value: String(each), selected: each === data.speed }, each === 0 ? "stopped" : `×${each}`)))),
-          button("add worker", { key: "add", onClick: () => act("add_worker") })) : null),
+              [...new Set([...SPEEDS, data.speed])].sort((a, b) => a - b).map((each) => h("option", { key: each, value: String(each), selected: each === data.speed }, each === 0 ? "stopped" : `×${each}`))))) : null),
       h("div", { key: "right", class: "af-right" }, replay(state), logs(state), elections(state, 0.62, openTerm), workers(state, ui, act))),
     state.fixed?.agents ? agentsSection(state, state.fixed.agents) : null,
     state.fixed?.locks ? locksSection(state, state.fixed.locks) : null,

@@ -13,11 +13,11 @@ export function drawView({ root, stale }, parts) {
 export function notices({ last, stale, data }, hint) {
   if (stale) return null;
   return h("div", { key: "notices", class: "af-notices", ref: trackHeight },
-    hint && !last ? h("div", { key: "hint", class: "af-soft" }, hint) : null,
     h("div", { class: "af-pinned", "aria-live": "polite" },
       last?.line ? h("code", { "data-testid": "af-line", title: "your last action, in Python" }, last.line) : null,
       last?.error ? h("div", { class: "af-bad", "data-testid": "af-error" }, last.error) : null,
-      data.alerts?.map((each) => h("div", { key: each, class: "af-bad", role: "alert" }, h("b", { "aria-hidden": "true" }, "! "), each))));
+      data.alerts?.map((each) => h("div", { key: each, class: "af-bad", role: "alert" }, h("b", { "aria-hidden": "true" }, "! "), each))),
+    hint && !last ? h("div", { key: "hint", class: "af-soft" }, hint) : null);
 }
 
 /** The style sheet keeps this height while the pointer is further down, so that no button moves from under it. */

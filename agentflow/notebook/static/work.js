@@ -5,7 +5,7 @@ import { runLink } from "./opened.js";
 
 const LAYERS = ["low", "medium", "high", "urgent"];
 // The room for the list of runs within the least height of `.af-work`.
-const RUNS_PX = 186;
+const RUNS_PX = 203;
 
 /** Draw the runs with their progress. With `act`, the unfinished ones can be changed. With `opens`, a click opens a row. */
 export function runs(state, act, opens) {
@@ -24,11 +24,11 @@ export function runs(state, act, opens) {
       data.more_runs ? memberRows(state, unlisted, act) : null, data.runs.map((run) => [runRow(state, run, act, opens), memberRows(state, run, act)])));
 }
 
-/** Limit the list's height to whole rows. An unfolded group doubles the room. */
+/** Limit the list's height to whole rows, at least three. An unfolded group doubles the room. */
 function endAtRow(list) {
   const room = list.querySelector(".af-members") ? 2 * RUNS_PX : RUNS_PX;
   const ends = [...list.querySelectorAll(".af-counts")].map((each) => each.offsetTop + each.offsetHeight);
-  list.style.maxHeight = `${ends.findLast((end) => end <= room) || room}px`;
+  list.style.maxHeight = `${ends.findLast((end, at) => at < 3 || end <= room) || room}px`;
 }
 
 function runRow(state, run, act, opens) {
