@@ -4,7 +4,8 @@
 export function keepKeys(holder) {
   const decide = (event) => {
     const isForNotebook = event.ctrlKey || event.metaKey || event.key === "Escape" || (event.key === "Enter" && (event.shiftKey || event.altKey));
-    holder.toggleAttribute("data-lm-suppress-shortcuts", !isForNotebook && event.composedPath()[0] !== holder);
+    // On an ancestor it would not help: the shortcuts' selectors match the focused element itself.
+    event.target.toggleAttribute("data-lm-suppress-shortcuts", !isForNotebook && event.composedPath()[0] !== holder);
   };
   // The window gets a key before the document, where JupyterLab listens.
   holder.addEventListener("focusin", () => window.addEventListener("keydown", decide, true));
