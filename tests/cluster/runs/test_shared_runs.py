@@ -18,7 +18,7 @@ import pickle, sys, types
 from agentflow.cluster.runs.shared_runs import read_run
 from agentflow.execution.submission.shared_values import shared_values
 
-manager = types.SimpleNamespace(cluster=None, backend=None)
+manager = types.SimpleNamespace(cluster=None, progress_by_id=None, backend=None)
 run = read_run(shared_values(sys.argv[1]), pickle.load(sys.stdin.buffer), manager)
 print(run.id, run.flow.name, run.ends, run.tasks, run.flow["total"].node.retries, run.flow.calls["total"].fn([4, 5], 6))
 """
