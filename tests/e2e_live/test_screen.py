@@ -75,7 +75,7 @@ def test_names_rows_and_films_fit_and_earlier_runs_unfold(sheet):
 
 
 def test_keys_stay_in_the_controls_except_those_that_run_a_cell(sheet):
-    book = sheet(WORK + BACKLOG, "cluster", FILM, height=2400, reduced_motion="reduce")
+    book = sheet(WORK + BACKLOG, "cluster", FILM, height=2400)
     assert book.run()
     page, line = book.page, book.at("af-line")
     menu = page.get_by_label("priority of map download_invoices")
@@ -87,7 +87,8 @@ def test_keys_stay_in_the_controls_except_those_that_run_a_cell(sheet):
     expect(line).to_have_text("cluster.network.loss = 0.01")
     page.get_by_role("button", name="check", exact=True).press("m")
     seek = page.locator(".af-film").get_by_role("slider")
-    for key in ("ArrowRight", "m", "ArrowUp"):
+    seek.click()  # stops the film
+    for key in ("End", "Home", "ArrowRight", "m", "ArrowUp"):
         seek.press(key)
     expect(seek).to_have_value("2")
     expect(page.locator(".jp-CodeCell")).to_have_count(3)
