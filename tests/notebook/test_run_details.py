@@ -10,15 +10,20 @@ import pytest
 from polling import SOON, until
 
 import agentflow as af
+from agentflow.cli.operate import _runs
+from agentflow.cluster.api import backend_of
 from agentflow.cluster.runs.run import progress_of
 from agentflow.introspection.cells import with_cell_names
 from agentflow.notebook.live.runs.run import RunScene
+from agentflow.notebook.live.runs.run_rows import group_row
 from agentflow.notebook.live.runs.task_table import COLUMNS, ROWS
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.pictures.theme import FUNCTIONS
-from agentflow.observe.status import run_status
-from agentflow.observe.status.arguments import call_text, value_text
+from agentflow.observe.status import published, run_status
+from agentflow.observe.status.arguments import value_text
+from agentflow.observe.status.descriptions import Descriptions
+from agentflow.observe.status.work import latest_groups
 
 RATES = {"eur": 1.1}
 
@@ -89,14 +94,14 @@ def test_arguments_are_shown_as_they_were_submitted(sim):
     flow.map(measure, flow.add(range, 7, 9), years, id="each")
     run = sim.submit(flow).wait()
     settings["year"] = 2024
-    calls = {task: call_text(progress_of(run), at) for at, task in enumerate(run.tasks)}
+    calls = {task: Descriptions(progress_of(run)).of(at) for at, task in enumerate(run.tasks)}
     assert calls["years"] == "measure({'year': 2023}, <DataFrame of 2,000 × 1>)"
-    assert calls["each[1]"] == "measure(8, <result of 'years'>)"
+    assert calls["each[1]"] == f"measure(8, {calls['years']})"
 
 
 def test_the_call_is_the_users_own_whichever_method_submitted_it(sim):
     runs = sim.map(price, ["eur"], [2]), sim.apply(price, af.grid(currency=["eur"], amount=[2]))
-    calls = [call_text(progress_of(run), 0) for run in runs]
+    calls = [Descriptions(progress_of(run)).of(0) for run in runs]
     assert calls == ["price('eur', 2)", "price(currency='eur', amount=2)"]
 
 
@@ -105,7 +110,7 @@ def test_passwords_and_tokens_among_the_arguments_are_masked(sim):
 
     arguments = "postgresql://ann:s3cret@db/sales", "s3cret", {"Authorization": "s3cret"}
     run = sim.submit(fetch, *arguments, api_key="s3cret", max_tokens=5)
-    assert call_text(progress_of(run), 0) == (
+    assert Descriptions(progress_of(run)).of(0) == (
         "fetch('postgresql://ann:***@db/sales', ***, {'Authorization': ***}, api_key=***, max_tokens=5)"
     )
 
@@ -130,6 +135,17 @@ def test_the_retry_button_uses_a_redefined_function_and_the_view_says_so(sim):
     scene.action("retry", {}).call()
     assert run.result() == 3
     assert look(scene, sim)["provenance"] == "retried with the new definition of rate"
+
+
+def test_a_retried_run_has_one_duration_in_every_view_and_table(sim):
+    run = sim.map(price, ["eur", "yen"], duration=2).wait()
+    for retries in (1, 2):
+        sim.run_for(20)
+        shown, status = look(RunScene(run.retry().wait()), sim), published(backend_of(sim))
+        row, (listed,) = group_row(*latest_groups(status.runs, 1, 1)), _runs(status, 0)
+        durations = [shown["now"], row["ended"] - row["began"], listed["seconds"], *sim.frames.runs().run_s]
+        assert durations == pytest.approx([run_status(progress_of(run)).elapsed] * 4, abs=0.002)
+        assert shown["retried"] == retries
 
 
 def test_retrying_one_task_also_retries_what_it_held_up(sim, monkeypatch):

@@ -7,20 +7,21 @@ from typing import Any
 
 import msgspec
 
+from agentflow.backends.run_duration import pauses_of
 from agentflow.backends.started import Started
 from agentflow.backends.telemetry import NO_TELEMETRY, Telemetry
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import AttemptRow, RunState
-from agentflow.observe.status.arguments import call_text
 from agentflow.observe.status.clusters import PATIENCE_SECS, within
+from agentflow.observe.status.descriptions import Descriptions
 from agentflow.observe.status.failures import causes_of
 from agentflow.observe.status.functions import function_names, recorded_functions
 from agentflow.observe.status.milestones import Milestone, during, end_of, milestones
 from agentflow.observe.status.provenance import provenance, read_cache_hits
 from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.status.run_time.reading import setting_of
-from agentflow.observe.status.run_time.timeline import pauses_of
 from agentflow.observe.status.run_time.verdict import explained
+from agentflow.observe.status.stale_results import stale_advice, stale_note
 from agentflow.observe.status.statuses import AttemptStatus, Cause, RunStatus
 from agentflow.observe.tables.rows import final_output
 from agentflow.task_output.live_output import LiveOutput
@@ -53,7 +54,7 @@ def run_status(run: RunFacts) -> RunStatus:
     read_cache_hits(run)
     return msgspec.structs.replace(
         status if setting is None else explained(status, setting),
-        provenance=provenance(run),
+        provenance=provenance(run, stale_advice(run)),
         causes=causes_in(run),
         milestones=tuple(during(events, status.submitted, end)),
     )
@@ -62,7 +63,7 @@ def run_status(run: RunFacts) -> RunStatus:
 def causes_in(run: RunFacts) -> tuple[Cause, ...]:
     """Group a run's failed tasks by cause."""
     reports = {task: failure.report for task, failure in run.failures.items()}
-    return causes_of(reports, run.ids, lambda task: call_text(run, task))
+    return causes_of(reports, run.ids, Descriptions(run).of)
 
 
 def finished_attempt(
@@ -99,7 +100,7 @@ def published_provenance(run: RunFacts) -> str:
     """Return the run's `provenance`, without the hits of workers if the loop does not respond in time."""
     if run.cache_hits is not None and not all(map(run.cache_hits.get, run.attempts)):
         within(PATIENCE_SECS, lambda: read_cache_hits(run))
-    return provenance(run)
+    return provenance(run, stale_note(run))
 
 
 def _run_parts(plane: Any, facts: RunFacts, telemetry: Telemetry) -> dict[str, Any] | None:

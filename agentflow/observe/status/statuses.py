@@ -128,6 +128,12 @@ class RunSummary(msgspec.Struct, frozen=True):
     waits: tuple[Wait, ...] = ()
     priorities: tuple[int, ...] = ()
     """The priorities of its unfinished tasks."""
+    paused: float = 0.0
+    """The seconds between its ends and its retries."""
+
+    def seconds(self, now: float) -> float:
+        """Return how long the run took, or has taken so far, without its pauses."""
+        return max(0.0, (now if self.finished is None else self.finished) - self.submitted - self.paused)
 
     @property
     def state(self) -> str:
@@ -316,7 +322,7 @@ class RunStatus(msgspec.Struct, frozen=True):
     cached: bytes = b""
     """1 for each task whose result came from the cache; empty if that is unknown."""
     provenance: str = ""
-    """How many results came from the cache and how old they are, and which redefined functions a retry used."""
+    """How many results came from the cache and how old they are, how many are stale, and which redefined functions a retry used."""
     pauses: tuple[Span, ...] = ()
     """The intervals from each end of the run to its retry."""
     verdict: Verdict = Verdict()

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import contextvars
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import groupby
 from typing import Any, ClassVar, Final
 
 import msgspec
 
 from agentflow._util.text import shorten
+from agentflow.backends.run_duration import pauses_of
 from agentflow.backends.started import Started
 from agentflow.cluster.runs.run import cluster_of, progress_of
 from agentflow.core.control.commands import AttemptState
@@ -25,15 +26,17 @@ from agentflow.notebook.live.runs.run_analysis import SHARE, RunAnalysis
 from agentflow.notebook.live.runs.task_graph import RunGraph
 from agentflow.notebook.live.runs.task_table import task_table
 from agentflow.notebook.live.runs.task_values import CardValues
-from agentflow.notebook.live.scene import Action, ClusterReading, Pace, Scene, short, without
+from agentflow.notebook.live.scene import Action, ClusterReading, Pace, Scene, short, without, word
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.runs.functions import OTHER, abridged_names
 from agentflow.notebook.pictures.theme import FUNCTION_INK
 from agentflow.observe.status import AttemptStatus, RunStatus
+from agentflow.observe.status.descriptions import Descriptions
 from agentflow.observe.status.milestones import Milestone, during
 from agentflow.observe.status.provenance import provenance, read_cache_hits
-from agentflow.observe.status.run_time.timeline import pauses_of, run_clock
+from agentflow.observe.status.run_time.timeline import run_clock
 from agentflow.observe.status.runs import finished_attempt, running_attempts
+from agentflow.observe.status.stale_results import recomputing_line, stale_ids, stale_note
 
 ROWS: Final = 1500
 """The maximum number of attempts in one snapshot; the rest follow in the next."""
@@ -53,7 +56,7 @@ PROGRESS_SECS: Final = 0.25
 """The minimum interval between readings of the progress that running tasks report."""
 
 LINE_CHARS: Final = 300
-"""The maximum length of the line of Python that the footer shows."""
+"""The maximum length of the line of Python that the view shows."""
 
 
 class RunReading(msgspec.Struct):
@@ -92,6 +95,8 @@ class RunScene(Scene):
         self._seen: RunReading | None = None
         self._reopened_tasks = 0
         self._values = CardValues()
+        self._calls: dict[int, str] = {}
+        """The descriptions of tasks, since the latest retry. A search needs all of them."""
         self._context = contextvars.copy_context()
         """Makes the warnings of a retry appear under the cell that opened the view. A click belongs to no cell."""
 
@@ -109,9 +114,11 @@ class RunScene(Scene):
 
     @property
     def version(self) -> int:
-        """Twice the number of updates that the run has received, plus one if more are expected."""
+        """Twice the number of updates and retries that the run has received, plus one if more are expected."""
         run = self.subject
-        return -1 if run is None else 2 * progress_of(run).version + (not run.done)
+        if run is None:
+            return -1
+        return 2 * (progress_of(run).version + progress_of(run).revision.number) + (not run.done)
 
     # --- names and graph ----------------------------------------------------------------------------------
 
@@ -185,6 +192,7 @@ class RunScene(Scene):
                 return None
             if len(tables.reopened) != self._reopened_tasks:
                 self._reopened_tasks, self._analysis.pauses = len(tables.reopened), pauses_of(tables)
+                self._calls = {}
             rows, may_have_cached = tables.history[seen_so_far:], self._seen is None or 1 in self._seen.cached
             finished = tables.finished_at if tables.finished_at >= 0 else None
             started = Started(plane, telemetry.unstarted())
@@ -248,6 +256,7 @@ class RunScene(Scene):
             "states": lengths(seen.states),
             **({"cached": lengths(seen.cached)} if 1 in seen.cached else {}),
             **({"provenance": remark} if remark else {}),
+            **self._stale_results(run, is_done),
             "counts": counts,
             "from": first,
             "rows": self._rows[first:],
@@ -266,6 +275,12 @@ class RunScene(Scene):
             "timed": self._seen is not None,
             "leader": reading.cluster.leader is not None,
         }
+
+    def _stale_results(self, run: Any, is_done: bool) -> dict[str, Any]:
+        if not (note := stale_note(progress_of(run))):
+            return {}
+        line = recomputing_line(progress_of(run), self.variable_name) if is_done else ""
+        return {"stale_results": {"note": note, "line": line}}
 
     def essentials(self, data: Mapping[str, Any]) -> Any:
         """Leave out the durations, which grow while a task runs."""
@@ -362,11 +377,18 @@ class RunScene(Scene):
                 shorten(line, LINE_CHARS, keep_end=True),
                 lambda: self._context.copy().run(run.retry, tasks=tasks),
             )
+        if name == "recompute":
+            return Action(
+                recomputing_line(progress_of(run), variable),
+                lambda: self._context.copy().run(run.retry, tasks=stale_ids(progress_of(run))),
+            )
         if name == "related":
             selected = _position(run, given)
             return Action(f"{variable}.graph()", lambda: self._graph.related(selected), changes=False)
         if name == "tasks":
             return Action(f"{variable}.frames.tasks()", lambda: self._task_table(run, given), changes=False)
+        if name == "search":
+            return Action("", lambda: self._search(run, word(given, "text")), changes=False)
         if name == "output":
             task = _position(run, given)
             return Action(f"{variable}.frames.attempts()", lambda: task_card.output(run, task), changes=False)
@@ -392,7 +414,15 @@ class RunScene(Scene):
         states = bytes(progress.states) if seen is None or run.done else seen.states
         span = (0.0, 0.0) if seen is None else (seen.submitted, seen.now)
         box = self._graph.box_of(_position(run, given)) if "task" in given else None
-        return task_table(progress.ids, states, self._analysis, span, given, box)
+        return task_table(progress.ids, states, self._analysis, span, given, self._describer(run), box)
+
+    def _search(self, run: Any, text: str) -> dict[str, Any]:
+        describe, wanted = self._describer(run), text.lower()
+        found = (at for at in range(len(run.tasks)) if wanted in describe(at).lower())
+        return {"found": {"text": text, "task": next(found, -1)}}
+
+    def _describer(self, run: Any) -> Callable[[int], str]:
+        return Descriptions(progress_of(run), self._calls).of if self.shows_values else lambda task: ""
 
 
 def _position(run: Any, given: Mapping[str, Any]) -> int:
