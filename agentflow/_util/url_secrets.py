@@ -18,6 +18,7 @@ _PASSWORD: Final = re.compile(r"://[^/:@\s]*:([^/\s]*)@")
 # SQLAlchemy also accepts '@' in the user's name, and '/' or a space in the password.
 _DATABASE_PASSWORD: Final = re.compile(r"://[^/:]*:([^@]*(?:@[^=]*)?)@")
 _OPTION: Final = re.compile(r"[?&]([^?&=]*)=([^&]*(?:&[^&=]*(?=&|$))*)")
+_SECRET_OPTION: Final = re.compile(r"key|app_?id|pwd|sig|.*signature", re.IGNORECASE)
 _HARMLESS_OPTION: Final = re.compile(
     r"""(host|hostaddr|port|user|dbname|database|db|service|unix_socket|passfile|read_default_(file|group)
     |\w*timeout|keepalives\w*|target_session_attrs|load_balance_hosts|channel_binding|gssencmode
@@ -47,7 +48,7 @@ def hide_secrets(text: str) -> str:
     hidden = {at for found in password.finditer(text) for at in range(*found.span(1))}
     for option in _OPTION.finditer(text):
         is_unknown = is_database and not _HARMLESS_OPTION.fullmatch(option[0][1:])
-        if is_unknown or SECRET_NAME.search(option[1]):
+        if is_unknown or SECRET_NAME.search(option[1]) or _SECRET_OPTION.fullmatch(option[1]):
             hidden.update(range(*option.span(2)))
     if not hidden:
         return text

@@ -1,7 +1,7 @@
 """Formats a task's call with its arguments, briefly however large they are.
 
 The result of another task appears by its name.
-The text ends up in saved notebooks, so what looks like a password or a token is masked.
+The text ends up in exceptions and saved notebooks, so what looks like a password or a token is masked.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ ARGUMENTS: Final = 20
 LONGEST_URL: Final = 2000
 
 _ITEM: Final = re.compile(r"(.*)\[(\d+)\]", re.DOTALL)
+_SETTING: Final = re.compile(r"""\b(\w+)=(b?'[^']*'|b?"[^"]*"|[^\s&;,()]+)""")
 _ARRAY_PACKAGES: Final = ("numpy", "pandas", "polars", "pyarrow")
 _BRACKETS: Final[dict[type, str]] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}"}
 
@@ -201,7 +202,7 @@ def value_text(value: Any, depth: int = 2, follow: _Follow | None = None) -> str
     if isinstance(value, TaskHandle | MapHandle):
         return (follow and follow(value)) or f"<result of {value.id!r}>"
     if kind is str:
-        value = hide_secrets(value[:LONGEST_URL]) + value[max(LONGEST_URL, len(value) - VALUE_CHARS) :]
+        value = _masked(value[:LONGEST_URL]) + value[max(LONGEST_URL, len(value) - VALUE_CHARS) :]
     if isinstance(value, str | bytes | bytearray) and len(value) > 2 * VALUE_CHARS:
         value = value[:VALUE_CHARS] + value[-VALUE_CHARS:]  # type: ignore[operator]
     elif isinstance(value, dict) and value:
@@ -216,7 +217,15 @@ def value_text(value: Any, depth: int = 2, follow: _Follow | None = None) -> str
         return f"<Series {_listed('{}', cells, len(value), depth)}>"
     elif kind.__module__.startswith(_ARRAY_PACKAGES) and getattr(value, "shape", None):
         return f"<{kind.__name__} of {' × '.join(f'{size:,}' for size in value.shape)}>"
-    return guarded_repr(value, VALUE_CHARS)
+    text = guarded_repr(value, LONGEST_URL)
+    return shorten(text if kind is str else _masked(text), VALUE_CHARS, placeholder="...", keep_end=True)
+
+
+def _masked(text: str) -> str:
+    """Hide the secrets in a string or in an object's repr. Do so before shortening, which may cut off their names."""
+    if "=" not in text and "@" not in text:
+        return text
+    return _SETTING.sub(lambda each: f"{each[1]}=***" if is_secret(each[1]) else each[0], hide_secrets(text))
 
 
 def _listed(brackets: str, items: Iterable[str], count: int, depth: int) -> str:

@@ -2,6 +2,7 @@
 
 import functools
 import re
+from types import SimpleNamespace
 
 import pytest
 from polling import SOON
@@ -100,3 +101,19 @@ def test_arguments_do_not_reach_the_masters_in_the_error_of_a_nested_run():
         (error,) = run.frames.tasks().error
     assert "ZeroDivisionError" in error
     assert "oslo" not in error
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        SimpleNamespace(model="m" * 90, api_key="x" * 50 + "tiger"),
+        SimpleNamespace(db=SimpleNamespace(password="a tiger")),
+        SimpleNamespace(url="postgresql://ann:tiger@db/sales"),
+        "host=db password=tiger",
+        "https://maps.example/find?q=oslo&key=tiger",
+    ],
+)
+def test_an_exception_hides_the_secrets_among_a_calls_settings(sim, settings):
+    with pytest.raises(af.TaskFailed, match=r"divmod\(1, .*\*\*\*") as raised:
+        sim.submit(divmod, 1, settings).result()
+    assert "tiger" not in str(raised.value)
