@@ -9,10 +9,6 @@ A draw that only sets the length of a pause does not count, nor does a seed that
 
 from __future__ import annotations
 
-import ast
-import functools
-import itertools
-import linecache
 import random
 import types
 from collections.abc import Container, Iterable
@@ -33,7 +29,8 @@ PYTHON: Final = "random"
 
 _KEEP: Final = 'keep the first result with @af.cache_key(ignore="random")'
 
-_PLAIN_NODES: Final = (ast.Constant, ast.Name, ast.Attribute, ast.Load, ast.Compare, ast.cmpop)
+_CYCLIC_SOLVERS: Final = ("sklearn.covariance._graph_lasso", "sklearn.linear_model._glm._newton_solver")
+"""The modules that always call coordinate descent with `random=False`."""
 
 _undecided: Final[set[Draws]] = set()
 """The running calls that have neither seeded NumPy's generator nor drawn from it. Readers take a copy."""
@@ -121,29 +118,13 @@ def _is_switched_off(frame: types.FrameType) -> bool:
 
     Such code seeds a generator of its own in any case. What becomes of the seed cannot be seen there, but the switch can.
     """
-    if module_of(frame).startswith("sklearn.svm."):  # the switch is passed in a later call
+    module = module_of(frame)
+    if module.startswith("sklearn.svm."):
         return getattr(frame.f_locals.get("self"), "probability", True) is not True
-    switch = _switch_in_call(frame.f_code, frame.f_lasti)
-    return switch is not None and eval(switch, frame.f_globals, dict(frame.f_locals)) is False
-
-
-@functools.lru_cache(1024)
-def _switch_in_call(code: types.CodeType, offset: int) -> types.CodeType | None:
-    """Return the expression that the call at an offset passes as `random`, if evaluating it again has no effect."""
-    first, last, begin, _ = next(itertools.islice(code.co_positions(), offset // 2, None))
-    text = "".join(linecache.getlines(code.co_filename)[first - 1 : last])[begin:] if first else ""
-    try:
-        call = ast.parse(text, mode="eval").body
-    except SyntaxError:  # the call is a part of a longer line, so the draw counts
-        return None
-    if not isinstance(call, ast.Call):
-        return None
-    by_keyword = [each.value for each in call.keywords if each.arg == "random"]
-    by_position = [each for each in call.args if isinstance(each, ast.Name) and each.id == "random"]
-    for switch in (*by_keyword, *by_position):
-        if all(isinstance(each, _PLAIN_NODES) for each in ast.walk(switch)):
-            return compile(ast.Expression(switch), code.co_filename, "eval")
-    return None
+    if module == "sklearn.linear_model._coordinate_descent":
+        of_estimator = getattr(frame.f_locals.get("self"), "selection", None)
+        return bool(frame.f_locals.get("selection", of_estimator) == "cyclic")
+    return module in _CYCLIC_SOLVERS
 
 
 # --- NumPy ------------------------------------------------------------------------------------------------------
