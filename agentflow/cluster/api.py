@@ -315,8 +315,8 @@ class ClusterAPI(Watchable, SuggestsNames):
             those gets the column, or else the level of the index, of its name; if there is none, a keyword from
             `options` or its default. `**kwargs` gets all other columns.
         rows : DataFrame, Series or groupby
-            The rows, for example from `grid`. They are copied. A dict of columns and a list of dicts are converted to a
-            DataFrame.
+            The rows, for example from `grid`. They are copied. A dict of columns, a list of dicts, and a DataFrame or
+            Series of Polars are converted to pandas. Their nulls reach the function as None.
         chunksize : int, optional
             The number of rows per task, for calls of less than a millisecond. If a call raises, the other rows of its
             chunk are still computed and appear in the table. Retries and timeouts apply to whole chunks. By default each

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from agentflow._util.text import a_kind, short_repr
 from agentflow.cluster.dataframes.apply_calls import WithGroup, WithValue
-from agentflow.cluster.dataframes.apply_inputs import copy_as_frame, read_groups, read_rows
+from agentflow.cluster.dataframes.apply_inputs import copy_as_frame, from_polars, read_groups, read_rows
 from agentflow.cluster.submitting.submit import positional_names
 from agentflow.core.scheduling import Call, Option, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
@@ -32,6 +32,7 @@ from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.batches import EveryItem, map_in_batches
 from agentflow.ids import TaskId
 from agentflow.introspection.late_annotations import signature_of
+from agentflow.introspection.lookup import is_a
 from agentflow.objects.copying import CopyContext
 from agentflow.observe.tables.layout import Layout
 from agentflow.observe.tables.tidy import exact_column
@@ -114,6 +115,8 @@ def apply_flow(fn: Callable[..., Any], rows: Any, chunksize: int | None, options
         raise InvalidConfig(
             f"apply takes the function first, then the rows, and {a_kind(fn)} is not a function", field="fn"
         )
+    if is_polars := is_a(rows, "polars", "DataFrame", "Series"):
+        rows = from_polars(rows)
     call: Callable[..., Any]
     if isinstance(rows, pd.api.typing.DataFrameGroupBy | pd.api.typing.SeriesGroupBy):
         items, frame, layout = read_groups(rows, options.pop("include_groups", None))
@@ -128,7 +131,8 @@ def apply_flow(fn: Callable[..., Any], rows: Any, chunksize: int | None, options
         from agentflow.cluster.dataframes.lazy_row import WithRow  # which imports pandas
 
         layout = _pop_row_options(options)
-        items, dtype = read_rows(frame)
+        # In a row of Polars, an integer beside a float stays an integer.
+        items, dtype = read_rows(frame.astype(object) if is_polars else frame)
         call = WithRow(fn, frame.columns, dtype, rows.attrs if isinstance(rows, pd.DataFrame) else {})
     _check_call(fn, options)
     if chunksize is None and len(items) > MAX_ITEMS:

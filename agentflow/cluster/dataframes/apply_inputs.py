@@ -8,13 +8,21 @@ from typing import TYPE_CHECKING, Any
 from agentflow._util.system.garbage import gc_paused
 from agentflow._util.text import a_kind
 from agentflow.errors import InvalidConfig
+from agentflow.introspection.lookup import is_a
 from agentflow.observe.tables.layout import Layout
 from agentflow.observe.tables.tidy import EXACT_FLOAT_MAX, exact_column
 
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["copy_as_frame", "read_groups", "read_rows"]
+__all__ = ["copy_as_frame", "from_polars", "read_groups", "read_rows"]
+
+
+def from_polars(rows: Any) -> Any:
+    """Convert a DataFrame or Series of Polars. Its `to_pandas` needs PyArrow, and turns [10, None] into [10.0, nan]."""
+    if is_a(rows, "polars", "Series"):
+        return exact_column(rows.to_list()).rename(rows.name or None)
+    return _exact_frame(rows.to_dict(as_series=False))
 
 
 def copy_as_frame(rows: Any) -> pd.DataFrame:
@@ -26,8 +34,11 @@ def copy_as_frame(rows: Any) -> pd.DataFrame:
         advice = "pass its to_pandas()" if hasattr(rows, "to_pandas") else "map(fn, items) takes any iterable"
         if isinstance(rows, pd.api.typing.Resampler):
             advice = "pass df.groupby(pd.Grouper(freq=...))"
+        elif is_a(rows, "polars", "LazyFrame"):
+            advice = "pass its collect()"
         raise InvalidConfig(
-            f"apply needs a pandas DataFrame, Series or groupby, not {a_kind(rows)}; {advice}", field="rows"
+            f"apply needs a pandas DataFrame, Series or groupby, or a Polars DataFrame or Series, not {a_kind(rows)}; {advice}",
+            field="rows",
         )
     try:
         frame = pd.DataFrame(rows) if isinstance(rows, pd.DataFrame | pd.Series) else _exact_frame(rows)

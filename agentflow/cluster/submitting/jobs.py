@@ -20,6 +20,7 @@ from agentflow.core.scheduling import Option, Workflow
 from agentflow.core.scheduling.signatures import takes_keyword
 from agentflow.errors import InvalidConfig
 from agentflow.execution.submission.compile import Keep
+from agentflow.introspection.lookup import is_a
 
 __all__ = ["Job", "job_of_apply", "job_of_map", "job_of_starmap", "job_of_submit", "pop_return_exceptions"]
 
@@ -62,7 +63,8 @@ def job_of_starmap(fn: Any, rows: Any, words: dict[str, Any]) -> Job:
 
 def job_of_apply(fn: Any, rows: Any, words: dict[str, Any]) -> Job:
     """Return the job of `apply`."""
-    columns = rows.columns if hasattr(type(rows), "columns") else ()
+    is_frame = is_a(rows, "pandas", "DataFrame") or is_a(rows, "polars", "DataFrame")
+    columns = rows.columns if is_frame else ()
     own, chunksize, returns_exceptions = _pop_map_options(fn, words, columns)
     if own["keep"] is None:
         # If a row fails, the results of the other chunks exist only as intermediate values.
