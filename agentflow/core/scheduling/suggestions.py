@@ -51,7 +51,7 @@ OF_OPTIONS: Final = suggestion_table(
             "default_retry_delay retry_backoff retry_backoff_max retry_delay retry_delay_seconds retry_delays "
             "retry_exponential_backoff retry_jitter retry_jitter_factor"
         ),
-        "cluster.map(function, items, chunksize=100); elsewhere leave it out, since short calls are batched anyway": "batch_size chunk_size chunksize",
+        "cluster.map(function, items, chunksize=100); elsewhere leave it out, since short calls are batched anyway": "chunk_size chunksize",
         "cluster.submit(flow, keep=False)": "ignore_result",
         "the arguments after the function: submit(function, *args)": "args",
         "group=": "node_pool pool queue worker_group",
