@@ -7,8 +7,8 @@ options of tasks do not count, except for the stream that `task_seed=` gives a c
 Equal calls of one job that depend on equal calls are numbered, so that a hundred repetitions of a simulation stay a
 hundred results.
 
-In the keys of agentflow 0.5 all parts of a client count. A call with a client therefore has such a *former* key too, and
-an entry that is found under it moves to the current one.
+In the keys of agentflow 0.5 all parts of a client count, and up to 0.6 some extras do; see `ValueHash`. A call with
+either therefore has such a *former* key too, and an entry that is found under it moves to the current one.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import AttemptId, TaskId
 
 __all__ = [
+    "SEED",
     "CallDigests",
     "CallKey",
     "Checks",
@@ -69,7 +70,7 @@ _VERSIONS: Final = {
     "the version of agentflow": KEY_VERSION,
 }
 _RC_PARAMS: Final = "matplotlib.rcParams"
-_SEED: Final = "task_seed="
+SEED: Final = "task_seed="
 """Stands for that option among the `arguments` of a `CallKey`."""
 _SALT: Final = f"keys {KEY_VERSION}".encode()
 _INPUTS: Final = Workflow("inputs")
@@ -196,7 +197,7 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
         """Return the key of the result, for a map that of the item at a position; empty if it has none."""
         if not self.digest or not all(inputs) or item == b"":
             return b""
-        if item and _SEED in self.arguments:
+        if item and SEED in self.arguments:
             item = digest_of(item, at)
         return digest_of(self.digest, inputs, item) if inputs or item else self.digest
 
@@ -314,7 +315,7 @@ class RunKeys(msgspec.Struct, dict=True):
         """Return `call.key`, and prepare `find` and `find_all` to look under the former key too."""
         key = call.key(inputs, item, at)
         if key and call.former_digest:
-            former = CallKey(call.former_digest).key(inputs, item)
+            former = CallKey(call.former_digest, arguments=call.arguments).key(inputs, item, at)
             if self.folder.may_hold(former):
                 self._former_keys[key] = former, call, inputs
         return key
@@ -426,8 +427,39 @@ class Surveyor(Fingerprinter):
 
     @functools.cached_property
     def former(self) -> Fingerprinter:
-        """Takes the fingerprints for former keys."""
-        return Fingerprinter(is_thorough=True, hasher=self._hasher, has_whole_clients=True)
+        """Takes the fingerprints for the keys of agentflow 0.5."""
+        return Fingerprinter(
+            is_thorough=True, hasher=self._hasher, has_whole_clients=True, counts_extras=True
+        )
+
+    @functools.cached_property
+    def with_extras(self) -> Fingerprinter:
+        """Takes the fingerprints for the keys of agentflow 0.6."""
+        return Fingerprinter(is_thorough=True, hasher=self._hasher, counts_extras=True)
+
+    def fingerprints(
+        self, call: Call, current: Fingerprint, code: Sequence[Any]
+    ) -> tuple[Fingerprint, Fingerprint | None]:
+        """Return the fingerprints for a call's key and for its latest former key, given what `thorough` has found."""
+        whole = None
+        if self.has_filtered_client(call, code):
+            whole, _, _ = next(self.former.thorough([call]))
+            if not whole.doubt and any("cookies" in names_in(self.hash_of(each)) for each in code):
+                return whole, None  # code that reads cookies depends on them
+        if self.may_have_extras:
+            with_extras, _, _ = next(self.with_extras.thorough([call]))
+            if with_extras != current:
+                return (
+                    (with_extras, None) if self._may_read_message_id(call, code) else (current, with_extras)
+                )
+        return current, whole
+
+    def _may_read_message_id(self, call: Call, code: Sequence[Any]) -> bool:
+        """Return whether a call holds a message of LangChain, whose random id counts for code that names it."""
+        surveys = list(map(self.hash_of, code))
+        installed = (name for each in (*surveys, *self._hash_data(call)[1]) for name in each.installed)
+        has_message = any(name.startswith(b"langchain_core.messages") for name in installed)
+        return has_message and any("id" in names_in(each) for each in surveys)
 
     def reach(self, code: Any) -> Reach:
         """Return what a piece of code reaches."""
@@ -443,9 +475,17 @@ class Surveyor(Fingerprinter):
         """Return the user's classes in the reaches so far, by digest, except those that cannot be told apart."""
         found: dict[bytes, list[type]] = {}
         for cls in self._classes.values():
-            if self.hash_of(cls).has_filtered_client:  # it comes first, since `class_digests` takes the last
-                found.setdefault(self.former.code_mark(cls)[1], []).append(cls)
-            found.setdefault(self.code_mark(cls)[1], []).append(cls)
+            hashed = self.hash_of(cls)
+            # The current digest comes last, since `class_digests` takes that.
+            makers = {
+                self.former: hashed.has_filtered_client,
+                self.with_extras: hashed.may_have_extras,
+                self: True,
+            }
+            for digest in dict.fromkeys(
+                each.code_mark(cls)[1] for each, applies in makers.items() if applies
+            ):
+                found.setdefault(digest, []).append(cls)
         return {digest: alike[0] for digest, alike in found.items() if digest and len(alike) == 1}
 
 
@@ -481,10 +521,10 @@ class CallDigests:
         self._lineages[task] = lineage
         return digest_of(self._salt, data, call.code, self._repeats.number(lineage)), after
 
-    def former_digest(self, task: TaskId, call: Fingerprint) -> bytes:
-        """Return the `former_digest` of the task that was added last, given its fingerprint with whole clients."""
+    def former_digest(self, task: TaskId, call: Fingerprint, seed: bytes) -> bytes:
+        """Return the `former_digest` of the task that was added last, given its former fingerprint."""
         number = self._repeats.number_again(self._lineages[task] + call.data + call.code)
-        return b"" if call.doubt else digest_of(self._salt, call.data, call.code, number)
+        return b"" if call.doubt else digest_of(self._salt, call.data + seed, call.code, number)
 
 
 class KeyMaker:
@@ -526,21 +566,13 @@ class KeyMaker:
             if fingerprint.doubt:
                 calls[task] = CallKey(doubt=fingerprint.doubt)
                 continue
-            whole = None
-            if surveyor.has_filtered_client(call, code):
-                whole, _, _ = next(surveyor.former.thorough([call]))
-            if (
-                whole
-                and not whole.doubt
-                and any("cookies" in names_in(surveyor.hash_of(each)) for each in code)
-            ):
-                fingerprint, whole = whole, None  # code that reads cookies depends on them
+            fingerprint, earlier = surveyor.fingerprints(call, fingerprint, code)
             seed, checksums = b"", _checksums(call, digests)
             if task in seeds:
-                seed, whole = seeds[task].label, None  # no former key has a seed
-                checksums[_SEED] = zlib.crc32(seed)
+                seed = seeds[task].label
+                checksums[SEED] = zlib.crc32(seed)
             digest, after = numbering.add(task, fingerprint, takes, before, sources.get(task), seed)
-            former = numbering.former_digest(task, whole) if whole else b""
+            former = numbering.former_digest(task, earlier, seed) if earlier else b""
             calls[task] = CallKey(digest, "", takes, after, function, checksums, reaches, former)
         rc_params = digest_of(settings.rc_params).hex() if settings.rc_params else ""
         return RunKeys(

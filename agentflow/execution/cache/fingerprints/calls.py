@@ -94,7 +94,7 @@ class Fingerprinter:
         Hash everything at once, however large it is.
     hasher : callable
         Creates the `CodeHash` for each piece of code.
-    has_whole_clients : bool
+    has_whole_clients, counts_extras : bool
         As for `ValueHash`.
 
     Examples
@@ -112,7 +112,11 @@ class Fingerprinter:
         is_thorough: bool = False,
         hasher: Callable[[Budget], CodeHash] = CodeHash,
         has_whole_clients: bool = False,
+        counts_extras: bool = False,
     ) -> None:
+        self.may_have_extras = False
+        """Whether `counts_extras` may change any fingerprint so far."""
+        self._counts_extras = counts_extras
         self._has_whole_clients = has_whole_clients
         self._has_met_client = False
         self._hasher = hasher
@@ -229,6 +233,7 @@ class Fingerprinter:
             return digest, [], True
         hashed = ArgumentHash(self._budget)
         hashed.has_whole_clients = True  # the cookies of a session may be all that a task has produced
+        hashed.counts_extras = True  # the digest of a result has no former version
         try:
             digest = hashed.digest_of(value)
         except Incomparable:
@@ -272,13 +277,14 @@ class Fingerprinter:
         known = self._code.get(id(code))
         if known is None:
             hashed, kind = self._hasher(Budget(self._code_bytes)), type(code).__name__
-            hashed.has_whole_clients = self._has_whole_clients
+            hashed.has_whole_clients, hashed.counts_extras = self._has_whole_clients, self._counts_extras
             try:
                 mark = kind, hashed.digest_of(code), ""
             except Incomparable as error:
                 mark = kind, b"", error.reason("its function")
             known = self._code[id(code)] = code, mark, hashed
             self._has_met_client |= hashed.has_filtered_client
+            self.may_have_extras |= hashed.may_have_extras
         return known[1]
 
     def hashed_code(self) -> list[Any]:
@@ -322,7 +328,7 @@ class Fingerprinter:
         known = self._arguments.get(id(value))
         if known is None:
             hashed = ArgumentHash(self._budget)
-            hashed.has_whole_clients = self._has_whole_clients
+            hashed.has_whole_clients, hashed.counts_extras = self._has_whole_clients, self._counts_extras
             try:
                 known = value, hashed.digest_of(value), hashed
             except TooLarge:
@@ -331,6 +337,7 @@ class Fingerprinter:
                 known = value, error.args, hashed  # the error's traceback would keep the arguments alive
             self._arguments[id(value)] = known
             self._has_met_client |= hashed.has_filtered_client
+            self.may_have_extras |= hashed.may_have_extras
         if isinstance(known[1], tuple):
             raise Incomparable(*known[1])
         return known[1], known[2]
@@ -366,7 +373,7 @@ class Fingerprinter:
             if id(value) not in self._strings:
                 self._strings[id(value)] = value, _strings_in(value)
             strings += self._strings[id(value)][1]
-        return list(variables_named(scopes, strings).values())
+        return list(variables_named(scopes, strings, counts_extras=self._counts_extras).values())
 
 
 def _parts(call: Call) -> tuple[Any, ...]:

@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple
 from agentflow._util.live_handles import has_handles
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import TaskHandle
+from agentflow.core.values.value_copies import library_of
 from agentflow.execution.cache.fingerprints.cache_key import ALL_GLOBALS, ignored_by
 from agentflow.execution.cache.fingerprints.code_origin import (
     installed_name,
@@ -33,7 +34,7 @@ from agentflow.execution.cache.fingerprints.code_origin import (
     version_of,
 )
 from agentflow.execution.cache.fingerprints.configuration import cookies_given, part_used
-from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash
+from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash, is_code
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.introspection.cells import is_ipythons_open
 from agentflow.introspection.code_reading import Use, reading_of
@@ -58,6 +59,9 @@ _LOOKUP_NAMES: Final = frozenset({"__globals__", "__subclasses__", "f_globals", 
 
 _EXPRESSION_READERS: Final = frozenset({"duckdb", "formulaic", "numexpr", "patsy", "statsmodels"})
 """Packages that, like `pandas.eval`, look up the words of a string among their caller's variables."""
+
+_WITHOUT_OPERANDS: Final = frozenset({"_io", "agentflow", "matplotlib", "sqlite3", "statsmodels"})
+"""Packages whose objects are no terms of an expression: open files, clusters, runs, figures, connections and fitted models."""
 
 _GENERATORS: Final = {"random": "getstate", "numpy.random": "get_state"}
 """The modules with a global random generator, and their functions that return its state."""
@@ -112,9 +116,13 @@ class Scope(NamedTuple):
     pattern: re.Pattern[str]
     function: str
     is_sql: bool = False
+    needs_formula: bool = False
+    """Whether the function uses statsmodels without a sign of formulas, so that words count only if one turns up."""
 
 
-def variables_named(scopes: Iterable[Scope], strings: Iterable[str]) -> dict[tuple[str, str], Any]:
+def variables_named(
+    scopes: Iterable[Scope], strings: Iterable[str], *, counts_extras: bool
+) -> dict[tuple[str, str], Any]:
     """Return the globals that these strings may refer to, keyed by variable name and function name."""
     text = "\n".join(strings)
     return {
@@ -122,7 +130,22 @@ def variables_named(scopes: Iterable[Scope], strings: Iterable[str]) -> dict[tup
         for scope in scopes
         for name in sorted(scope.variables.keys() & scope.pattern.findall(text))
         if not scope.is_sql or _is_table(scope.variables[name])
+        if counts_extras or not _is_ordinary_word(name, scope, text)
     }
+
+
+def _is_ordinary_word(name: str, scope: Scope, text: str) -> bool:
+    """Return whether a word only happens to be a variable's name too, as in `cov_type="cluster"`.
+
+    Any other word may become a term, since programs join formulas from pieces.
+    """
+    if scope.needs_formula and "~" not in text:
+        return True
+    value = scope.variables[name]
+    is_no_operand = library_of(type(value)) in _WITHOUT_OPERANDS and not (callable(value) or is_code(value))
+    # `C(name)` marks a column as categorical. Any other function may take such an object.
+    member_or_argument = rf"\b{name}(\.\w|\[)|((?<!\bC)\b\(|[,=]) *{name} *[,)]"
+    return is_no_operand and not re.search(member_or_argument, text)
 
 
 def _is_table(value: Any) -> bool:
@@ -169,7 +192,8 @@ class CodeHash(ValueHash):
         digest = super().digest_of(value)
         done: set[tuple[str, str]] = set()
         while self.scopes:
-            named = variables_named(self.scopes, _strings(self._plain))
+            self.may_have_extras = True
+            named = variables_named(self.scopes, self._evaluable_strings(), counts_extras=self.counts_extras)
             new = [key for key in named if key not in done]
             if not new:
                 break
@@ -180,7 +204,19 @@ class CodeHash(ValueHash):
                 except Incomparable as error:
                     error.locate(name, a_kind(named[name, function]), function)
                     raise
+        if self.scopes and any("~" in each for each in self._evaluable_strings()):
+            # The terms of that formula may be among the arguments.
+            self.scopes = [each._replace(needs_formula=False) for each in self.scopes]
         return digest
+
+    def _evaluable_strings(self) -> Iterable[str]:
+        """Return the strings so far, without the docstrings that no code reads."""
+        strings = set(_strings(self._plain))
+        if self.counts_extras or any(
+            reading_of(fn.__code__).names & {"__doc__", "getdoc"} for fn in self.functions
+        ):
+            return strings
+        return strings - {fn.__doc__ for fn in self.functions}
 
     def write_plain(self, value: Any) -> None:
         """Write plain data, and keep it so that its strings can be searched for the names of variables."""
@@ -314,6 +350,10 @@ class CodeHash(ValueHash):
                 error.locate(use.name, "a module" if use.scope == "import" else a_kind(value), fn.__name__)
                 self.refuse(fn, error)
         self._is_unconditional = was_unconditional
+        if (
+            "from_formula" in analysis.names and not is_vouched
+        ):  # of a model's class, wherever that comes from
+            self.scopes.append(Scope(fn.__globals__, _WORD, fn.__name__))
         for name in () if is_vouched else analysis.assigned:
             if name not in self._ignored:
                 self.note_written(name, None, "")
@@ -350,7 +390,12 @@ class CodeHash(ValueHash):
             self.add_unloaded_edit(space)
             module, value, path = value.__name__, space[path[0]], path[1:]
         if package := _word_reader(value, path or ()):
-            self.scopes.append(Scope(fn.__globals__, _WORD, fn.__name__, package in ("duckdb", "polars")))
+            # `smf` is statsmodels.formula.api, and its functions are named `from_formula`.
+            signs = " ".join([getattr(value, "__name__", ""), *reading_of(fn.__code__).names])
+            needs_formula = package == "statsmodels" and "formula" not in signs
+            self.scopes.append(
+                Scope(fn.__globals__, _WORD, fn.__name__, package in ("duckdb", "polars"), needs_formula)
+            )
         if path != () and _is_library(value):
             self.write_installed(version_of(value.__name__))
             self._add_library_state(value, path or (), is_imported=use.scope == "import")

@@ -22,7 +22,15 @@ from typing import Any, Final, TypeAlias
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.introspection.slots import slots_of
 
-__all__ = ["client_parts", "configuration_of", "cookies_given", "login_cookies", "named_class", "part_used"]
+__all__ = [
+    "client_parts",
+    "configuration_of",
+    "cookies_given",
+    "login_cookies",
+    "named_class",
+    "part_used",
+    "without_derived",
+]
 
 _Rule: TypeAlias = tuple[str, ...] | Callable[[Any], tuple[Any, ...] | None]
 """The attributes that do not count, or a function that returns the parts that do."""
@@ -67,6 +75,32 @@ def _filtered(part: Any, filters: _Filters) -> Any:
         return part
     select = filters[name]
     return name, select and select(value)
+
+
+def without_derived(value: Any, parts: tuple[Any, ...]) -> tuple[Any, ...] | None:
+    """Return the `parts_of` an object without what its library has added, or None if no rule applies."""
+    names = _derived_in(next(each for each in type(value).__mro__ if not is_local(each.__module__)))
+    if "id" in names and (
+        value.id is None or "id" in getattr(value, "model_fields_set", names)
+    ):  # it was not generated
+        return None
+    return _without(parts, names) if names else None
+
+
+def _without(part: Any, names: tuple[str, ...]) -> Any:
+    """Drop attributes from a pickled state, and from the pairs that the user's subclass adds to that."""
+    if type(part) is tuple and not _attribute_name(part):
+        return tuple(_without(each, names) for each in part if _attribute_name(each) not in names)
+    if type(part) is not dict:
+        return part
+    if "__dict__" in part:  # the state of a pydantic model
+        return part | {"__dict__": _without(part["__dict__"], names)}
+    return {name: each for name, each in part.copy().items() if name not in names}
+
+
+def _attribute_name(part: Any) -> str:
+    is_pair = type(part) is tuple and len(part) == 2 and type(part[0]) is str
+    return part[0] if is_pair else ""
 
 
 def named_class(kind: type) -> type:
@@ -118,6 +152,11 @@ def _rule_for(kind: type) -> _Rule | None:
 @functools.lru_cache(1024)
 def _filters_for(kind: type) -> _Filters | None:
     return next((filters for pattern, filters in _CLIENTS.items() if _matches(kind, pattern)), None)
+
+
+@functools.lru_cache(1024)
+def _derived_in(kind: type) -> tuple[str, ...]:
+    return next((names for pattern, names in _DERIVED.items() if _matches(kind, pattern)), ())
 
 
 def _matches(kind: type, pattern: str) -> bool:
@@ -240,6 +279,15 @@ _CLIENTS: Final[dict[str, _Filters]] = {
     "*._base_client.BaseClient": {"timeout": None, "max_retries": None},
 }
 """By the same patterns. They are not among `_RULES`, because results and the keys of agentflow 0.5 have whole clients."""
+
+_DERIVED: Final = {
+    "langchain_core.*.BaseMessage": ("id",),  # a random one, which `==` ignores too
+    "langchain_core.*.RunnableLambda": ("deps",),
+    "langchain_core.*.Serializable": ("_serialized", "_injected_args_keys"),
+    "langgraph.*.PregelNode": ("flat_writers", "node", "input_cache_key"),
+    "*._resource.*APIResource": ("with_raw_response", "with_streaming_response"),  # of OpenAI and others
+}
+"""By the same patterns, the attributes that a library adds, mostly on first use. The keys of agentflow 0.6 have them."""
 
 _DISPLAYS: Final = ("tqdm.std.tqdm", "rich.console.Console", "rich.progress.Progress", "structlog.*Logger*")
 _OUTPUT_METHODS: Final = frozenset(

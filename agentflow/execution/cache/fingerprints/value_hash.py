@@ -25,7 +25,12 @@ from agentflow._util.text import a_kind
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.core.values.value_copies import library_of
 from agentflow.execution.cache.fingerprints.code_origin import installed_name, is_local
-from agentflow.execution.cache.fingerprints.configuration import client_parts, login_cookies, named_class
+from agentflow.execution.cache.fingerprints.configuration import (
+    client_parts,
+    login_cookies,
+    named_class,
+    without_derived,
+)
 from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.fingerprints.value_parts import (
     METHODS,
@@ -94,12 +99,16 @@ class ValueHash:
         Whether all parts of a client count, and not only its `client_parts`. Set it before hashing.
     has_filtered_client : bool
         Whether `has_whole_clients` would have changed the digest.
+    counts_extras : bool
+        Whether derived attributes count, and the variables that ordinary words seem to name. Set it before hashing.
+    may_have_extras : bool
+        Whether `counts_extras` may change the digest.
     is_built_in : bool
         Whether it has met only scalars and built-in containers.
     """
 
     is_built_in = True
-    has_whole_clients = has_filtered_client = False
+    has_whole_clients = has_filtered_client = counts_extras = may_have_extras = False
 
     def __init__(self, budget: Budget) -> None:
         self.seen: dict[int, tuple[int, Any]] = {}
@@ -279,6 +288,8 @@ class ValueHash:
             if library_of(type(value)) != "pytz":  # pytz creates a class for each zone; the parts identify it
                 self.add(named_class(type(value)))
             parts = parts_of(value)
+            if not self.counts_extras and (unused := without_derived(value, parts)):
+                parts, self.may_have_extras = unused, True
             if not self.has_whole_clients and (filtered := client_parts(type(value), parts)):
                 # Passing a session is how a program names an account, which must not get the results of another.
                 logins = login_cookies(value) if isinstance(self, ArgumentHash) else ()
