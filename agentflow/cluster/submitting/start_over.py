@@ -4,14 +4,18 @@ Entries are found only by key, and searching a large cache would take seconds. S
 few items, a small entry that leads from the function's name and the item to the key of the result. A map that finds no
 result follows the trail of its own items. New items have none.
 
+A map with `task_seed=` also leaves the order of all its items, since an item that moves gets another stream.
+
 Invariant: a trail decides only about the message, never about a result.
 """
 
 from __future__ import annotations
 
+import itertools
 import logging
 import statistics
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -26,12 +30,14 @@ from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import Entry
-from agentflow.execution.cache.keys import digest_of
+from agentflow.execution.cache.keys import SEED, digest_of
 from agentflow.execution.cache.outdated import changes_since
 from agentflow.execution.cache.plan import Plan
 from agentflow.execution.submission.batches import InBatches
+from agentflow.execution.task_context.task_seeds import TaskSeed, seeds_of
 from agentflow.ids import TaskId
 from agentflow.introspection.code_reading import reading_of
+from agentflow.objects.value_files import Damaged
 
 if TYPE_CHECKING:
     from agentflow.cluster.dataframes.lazy_row import WithRow
@@ -59,10 +65,16 @@ def report_start_over(flow: Workflow, plan: Plan) -> None:
         if bracket:
             maps.setdefault(name, []).append(task)
     trails: dict[bytes, _Step] = {}
+    entries, seeds = [], seeds_of(flow)
     for tasks in maps.values():
+        if len(tasks) < TRAIL_ITEMS and tasks[0] not in seeds:
+            continue
+        each = _Map(flow, plan, tasks)
+        if tasks[0] in seeds:
+            entries += each.report_moves(seeds[tasks[0]])
         if len(tasks) >= TRAIL_ITEMS:
-            trails |= _Map(flow, plan, tasks).report()
-    entries = [
+            trails |= each.report()
+    entries += [
         (Entry(key, step.key, created=time.time()), [msgspec.msgpack.encode(step)])
         for key, step in trails.items()
     ]
@@ -99,6 +111,7 @@ class _Map:
         self._fn = call_in(flow, tasks[0]).fn
         self._name = plan.keys.calls[tasks[0]].function
         self._with_row = _row_wrapper(self._fn) if flow.rows else None
+        self._has_warned = False
 
     def report(self) -> dict[bytes, _Step]:
         """Log the warning if it is due, and return the steps of the trail that must be written."""
@@ -106,7 +119,7 @@ class _Map:
         steps, finding = self._steps(items), None
         if self._plan.hits.keys().isdisjoint(self._tasks):
             finding = self._follow(items, steps, ()) or self._follow_without_last_columns()
-        if finding and not finding.is_sweep:
+        if finding and not (finding.is_sweep or self._has_warned):
             _log.warning(
                 "%s() starts over: the cache has results for these items, but %s. Its %s tasks take about %s in all. %s",
                 self._name,
@@ -121,6 +134,49 @@ class _Map:
             for key, (task, label) in items.items()
             if key not in steps or steps[key].key != wanted[task]
         }
+
+    # --- Seeded items ---------------------------------------------------------------------------------------
+
+    def report_moves(self, seed: TaskSeed) -> list[tuple[Entry, list[bytes]]]:
+        """Log a warning if items are computed again because they have moved. Return the order, if it must be written."""
+        key = digest_of(
+            "order", self._name, self._plan.keys.calls[self._tasks[0]].makeup(()).parts, seed.label
+        )
+        items = [(task, item) for task in self._tasks for item in self._identities(task)]
+        new, old = [item for _, item in items], []
+        if found := self._folder.find_all([key], lists=False).get(key):
+            with suppress(OSError, Damaged):  # it was evicted meanwhile, which costs only the message
+                old = msgspec.msgpack.decode(self._folder.packed_value(key, found.entry.digest))
+        left = Counter(was for was, item in itertools.zip_longest(old, new) if was and was != item)
+        arrived = Counter(
+            item
+            for at, (task, item) in enumerate(items)
+            if task not in self._plan.hits and item not in old[at : at + 1]
+        )
+        if moved := (left & arrived).total():
+            self._has_warned = True
+            _log.warning(
+                "%s() computes %s of its earlier items again, with other random numbers: their positions changed, and "
+                "task_seed= gives each position its stream. Add new items at the end, or replace task_seed= by a seed "
+                "column, as in af.grid(..., seed=range(10)), and draw from np.random.default_rng(seed)",
+                self._name,
+                f"{moved:,}",
+            )
+        if new == old:
+            return []
+        return [(Entry(key, digest_of(new), created=time.time()), [msgspec.msgpack.encode(new)])]
+
+    def _identities(self, task: TaskId) -> list[bytes]:
+        """Identify each item of a task without its stream and its row's label, which move with it. Empty bytes are unknown."""
+        call, is_chunk = self._plan.keys.calls[task], isinstance(self._fn, InBatches)
+        arguments = {which: each for which, each in call.arguments.items() if which != SEED}
+        own = [b"in the arguments"]
+        if is_chunk or self._with_row:
+            del arguments[1]
+            first = call_in(self._flow, task).args[0]
+            items = first if is_chunk else [first]
+            own = [_digest(each[:-1] if self._with_row else each) for each in items]
+        return [each and digest_of(each, arguments, call.inputs(self._plan.receipt))[:8] for each in own]
 
     # --- The trail ------------------------------------------------------------------------------------------
 

@@ -4,6 +4,7 @@ import pandas as pd
 import pytest
 from cached import Notebook, cached_tasks
 
+import agentflow as af
 from agentflow.cluster.submitting import start_over
 from agentflow.execution.cache.packs import Record
 
@@ -104,3 +105,17 @@ def test_quick_calls_get_no_message_and_few_entries_are_read(book, cluster, capl
     cluster.map(ask, range(300), model=1).wait()
     assert not said(caplog)
     assert len(read) < 10 * start_over.TRAIL_ITEMS
+
+
+@pytest.mark.parametrize("chunksize", [None, 2])
+@pytest.mark.parametrize("fn", [lambda a, b: a + b, lambda row: row.a + row.b], ids=["columns", "rows"])
+def test_seeded_rows_that_move_are_counted_once(cluster, caplog, fn, chunksize):
+    for a, b in [(3, 4), (4, 4), (4, 6), (4, 6)]:
+        cluster.apply(fn, af.grid(a=range(a), b=range(b)), task_seed=1, chunksize=chunksize).wait()
+    assert ["computes 12 of its earlier items again" in each for each in caplog.messages] == [True]
+
+
+def test_more_repetitions_and_new_items_have_not_moved(cluster, caplog):
+    for items in ([0] * 3, [0] * 6, [1, 2], [0] * 6):
+        cluster.map(abs, items, task_seed=1).wait()
+    assert not caplog.messages
