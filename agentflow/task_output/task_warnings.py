@@ -20,8 +20,10 @@ from agentflow.errors.suspect_results import SuspectResults, warn_at
 __all__ = [
     "MIXED",
     "NOT_CACHED",
+    "UNSEEDED",
     "NotCached",
     "ShownWarnings",
+    "UnseededWarning",
     "forget_shown",
     "module_of",
     "printed_warning",
@@ -51,6 +53,13 @@ class MixedResults(NotCached, SuspectResults):
 
 
 MIXED: Final = ((__name__, MixedResults.__name__), *NOT_CACHED)
+
+
+class UnseededWarning(SuspectResults):
+    """A call with `task_seed=` has made a generator that the option does not seed."""
+
+
+UNSEEDED: Final = ((__name__, UnseededWarning.__name__),)
 
 
 def printed_warning() -> TaskWarning | None:
@@ -127,10 +136,10 @@ class ShownWarnings:
         texts = self._texts.setdefault((warning.classes, warning.file, warning.line), set())
         if warning.text in texts or len(texts) == MAX_WARNINGS:
             return
-        if warning.classes in (NOT_CACHED, MIXED):
+        if warning.classes in (NOT_CACHED, MIXED, UNSEEDED):
             if texts:  # one reason for each function is enough
                 return
-            is_filtered = False  # the worker made it after the call
+            is_filtered = False  # the worker made it without the module `warnings`
         texts.add(text := warning.text)
         if len(texts) == MAX_WARNINGS:
             text += " (further warnings of this line are only in run.frames.attempts().stdout)"

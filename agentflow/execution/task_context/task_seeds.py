@@ -23,6 +23,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.handles import item_ids, item_position
 from agentflow.core.scheduling.workflow import nodes_in
+from agentflow.execution.cache.observing.new_generators import watch_new_generators
 from agentflow.execution.global_state import numpy_generator, python_generator
 from agentflow.execution.global_state.calls import call_here
 from agentflow.execution.global_state.python_generator import is_native
@@ -99,7 +100,8 @@ class TaskSeeds:
             seed = TaskSeed(seed.value, item_position(order.id))
         import numpy.random  # noqa: F401  # the task may import it later
 
-        running = call_here()
+        if running := call_here():
+            watch_new_generators(running)
         if running and python_generator.is_hooked() and not numpy_generator.Router.is_refused:
             numpy_generator.give_private_stream(running)
             python_generator.give_private_stream(running, lambda: self._draws_natively(call))

@@ -388,6 +388,7 @@ STORED = {
     "fixed_order": "from sklearn.linear_model import Lasso; Lasso().fit([[0], [1]], [0, 1]).n_iter_",
     "fixed_by_comparison": "from sklearn import linear_model as m; m.MultiTaskLasso().fit(np.eye(2), np.eye(2)).n_iter_",
     "fixed_by_position": "from sklearn import linear_model as m; m.Lasso(precompute=True).fit(np.eye(2), [0, 1]).n_iter_",
+    "given_start": "from scipy.sparse.linalg import eigsh; eigsh(np.diag(np.arange(1.0, 40)), 1, v0=np.ones(39))",
     "fixed_by_keyword": "from sklearn.covariance import graphical_lasso; graphical_lasso(np.eye(3) + 0.5, 0.1)",
     "jitter": "import email.utils; bool(email.utils.make_msgid(domain='a'))",
     "request_id": "len(uuid.uuid4().hex)",

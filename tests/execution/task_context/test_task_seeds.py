@@ -4,8 +4,10 @@ import asyncio
 import functools
 import pickle
 import random
+import secrets
 import sys
 import threading
+import warnings
 
 import cloudpickle
 import numpy as np
@@ -220,3 +222,34 @@ def test_what_a_batch_carries_does_not_grow_with_the_map():
     flow = af.Workflow()
     flow.map(draw, range(1000), task_seed=1)
     assert len(pickle.dumps(compile_flow(flow, key="k", payload="k")[1].settings.seeds)) < 300
+
+
+@pytest.mark.parametrize("executor", ["threads", "processes", "auto"])
+def test_only_a_generator_without_a_seed_gets_a_warning_and_secrets_never_repeat(executor):
+    def unseeded(_):
+        return np.random.default_rng().random()
+
+    async def awaited(_):
+        await asyncio.sleep(0)
+        return np.random.default_rng().random()
+
+    def advised(item):
+        rng = np.random.default_rng(np.random.randint(2**31, size=4))
+        return rng.random(), np.random.RandomState(item).rand()
+
+    def secret(_):
+        return secrets.randbits(128)
+
+    with (
+        warnings.catch_warnings(record=True) as seen,
+        af.Cluster(masters=1, workers=1, executor=executor) as cluster,
+    ):
+        warnings.simplefilter("always")
+        for fn in (unseeded, awaited, advised, secret):
+            first, second = (cluster.map(fn, ITEMS, task_seed=1).result() for _ in range(2))
+            assert (first == second) == (fn is advised)
+        cluster.map(lambda _: np.random.default_rng().random(), ITEMS).result()
+    said = [
+        (str(each.message).split()[0], each.filename) for each in seen if "default_rng" in str(each.message)
+    ]
+    assert said == [("unseeded()", __file__), ("awaited()", __file__)]

@@ -72,6 +72,11 @@ class Caller(NamedTuple):
     memos: list[str]
 
     @property
+    def above_hooked(self) -> FrameType | None:
+        """The frame that has called the hooked function, if that is written in Python."""
+        return self.between[1] if len(self.between) > 1 else self.user
+
+    @property
     def packages(self) -> set[str]:
         """The top-level packages of `between`."""
         return {module_of(each).partition(".")[0] for each in self.between}

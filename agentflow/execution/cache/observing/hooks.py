@@ -21,7 +21,13 @@ from agentflow.execution.cache.observing.facts import Aspect, shown
 from agentflow.execution.cache.observing.file_log import FileLog, file_names
 from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.patches import Hook
-from agentflow.execution.cache.observing.randomness import NUMPY, PYTHON, Draws, overwrites_entropy
+from agentflow.execution.cache.observing.randomness import (
+    NUMPY,
+    NUMPY_SEED_BITS,
+    PYTHON,
+    Draws,
+    overwrites_entropy,
+)
 
 __all__ = ["HOOKS"]
 
@@ -401,8 +407,8 @@ def _seed_numpy(seen: Observer, seed: Any = None) -> None:
 
 def _take_entropy(seen: Observer, _generator: Any, k: int = 0) -> None:
     by = caller()
-    frame = by.between[1] if len(by.between) > 1 else by.user
-    if k == 128 and not (frame and module_of(frame) == "random"):  # the size of NumPy's seeds
+    frame = by.above_hooked
+    if k == NUMPY_SEED_BITS and not (frame and module_of(frame) == "random"):
         if frame is None or not overwrites_entropy(frame):
             seen.draws.note("a new generator", by)
     elif by.packages <= {"random", "secrets"}:  # a client's nonce does not count

@@ -23,9 +23,19 @@ from agentflow.execution.global_state.numpy_generator import NUMPY, Router, foll
 from agentflow.introspection.call_sites import loads_of_call, pause_offsets, variable_uses
 from agentflow.introspection.global_generators import global_generator
 
-__all__ = ["NUMPY", "PYTHON", "Draws", "observe_numpy", "only_pauses", "overwrites_entropy"]
+__all__ = [
+    "NUMPY",
+    "NUMPY_SEED_BITS",
+    "PYTHON",
+    "Draws",
+    "is_unseeded_generator",
+    "observe_numpy",
+    "only_pauses",
+    "overwrites_entropy",
+]
 
 PYTHON: Final = "random"
+NUMPY_SEED_BITS: Final = 128
 
 _KEEP: Final = 'keep the first result with @af.cache_key(ignore="random")'
 
@@ -150,10 +160,21 @@ def observe_numpy(patches: Patches) -> None:
             each.suspect(NUMPY)
 
 
+def is_unseeded_generator(by: Caller) -> bool:
+    """Return whether a request for `NUMPY_SEED_BITS` of entropy seeds a generator that may affect the result."""
+    frame = by.above_hooked
+    if frame is None or not _counts(by) or overwrites_entropy(frame):
+        return False
+    # NumPy's compiled code has no frame, so only the names tell it from `secrets.randbits(128)`.
+    return {"randbits", "getrandbits"}.isdisjoint(map(str, loads_of_call(frame.f_code, frame.f_lasti)))
+
+
 def overwrites_entropy(frame: types.FrameType) -> bool:
-    """Return whether NumPy discards the entropy that it takes for a frame's call, as in `RandomState(1)` or a copy."""
+    """Return whether the entropy that NumPy takes for a frame's call is discarded, as in `RandomState(1)` or a copy."""
     if module_of(frame).startswith(NUMPY):
         return True
+    if module_of(frame).startswith("scipy.sparse.linalg.") and frame.f_locals.get("v0") is not None:
+        return True  # ARPACK has its starting vector, which is how scikit-learn passes `random_state` on
     loads = loads_of_call(frame.f_code, frame.f_lasti)
     if not loads or {"RandomState", "jumped"}.isdisjoint(map(str, loads)):
         return False
