@@ -13,7 +13,7 @@ from typing import NamedTuple
 from agentflow.core.control import poison
 from agentflow.core.control.batching import BatchPlan, cost_of
 from agentflow.core.control.limits import handover, sharing
-from agentflow.core.control.limits.reserved_locks import reserved_for
+from agentflow.core.control.limits.reserved_locks import most_urgent_rival, reserved_for
 from agentflow.core.control.placement import ANY_LOCKS, Demand, Head, WorkerState, least_loaded, shape_of
 from agentflow.core.control.runs import RunState
 from agentflow.core.control.tables import Tables
@@ -60,11 +60,11 @@ def has_free_locks(tables: Tables, head: Head) -> bool:
 
 
 class Choice(NamedTuple):
-    """The task to assign; the `winner`, whose queue position its run uses; and the highest priority that competed."""
+    """The task to assign; the `winner`, whose queue position its run uses; and the most urgent task that competed."""
 
     head: Head
     winner: Head
-    highest: int
+    top: Head
 
 
 class Round:
@@ -129,14 +129,14 @@ class Round:
         if not heads:
             return None
         if len(heads) == 1 and not heads[0].demand[3]:
-            return Choice(heads[0], heads[0], heads[0].lane.priority)
-        winner, highest = self._tables.turns.choose(heads)
+            return Choice(heads[0], heads[0], heads[0])
+        winner, top = self._tables.turns.choose(heads)
         run = winner.waiting.run
         if not run.place(winner.waiting.task):
-            return Choice(winner, winner, highest)
+            return Choice(winner, winner, top)
         # The run's order also decides between its tasks that ask for different resources, locks or workers.
         own = [each for each in self._heads(shapes, run) if each.lane.base_score == winner.lane.base_score]
-        return Choice(min(own, key=Head.place_in_run), winner, highest)
+        return Choice(min(own, key=Head.place_in_run), winner, top)
 
     def _heads(self, shapes: list[Demand], run: RunState | None = None) -> list[Head]:
         return self._tables.queue.heads(shapes, self._may_start, self._tables.gate.wanted, run)
@@ -186,8 +186,9 @@ class Round:
         """Assign the head of a lane to a shared `slot` or to a free one, there possibly as the first task of a batch."""
         tables = self._tables
         waiting, demand, lane = choice.head
+        top = most_urgent_rival(tables, choice.head, choice.top) if demand[3] else choice.top
         tables.queue.serve(choice.head)
-        passes_higher = bool(waiting.run.rules.turn_secs) and lane.priority < choice.highest
+        passes_higher = bool(waiting.run.rules.turn_secs) and choice.winner is not choice.top
         batch: Sequence[int] = ()
         if worker.is_given_batches and not passes_higher and cost_of(waiting.run, waiting.task) is not None:
             able = [each for each in tables.workers.values() if each.alive and each.meets(demand)]
@@ -200,7 +201,7 @@ class Round:
             tables.assign_batch(waiting, batch, lane, worker)
         else:
             tables.assign(waiting, worker, slot)
-        tables.turns.begin(choice.winner, choice.highest, tables.attempts_made, tables.at)
+        tables.turns.begin(choice.winner, top, tables.attempts_made, tables.at)
 
 
 def _has_room(worker: WorkerState) -> bool:

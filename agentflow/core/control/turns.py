@@ -3,7 +3,7 @@
 The first tasks of the priorities compete by score, but a task gains no age while its priority is being served.
 Otherwise every task of an old backlog would outscore an urgent one.
 
-Law: between two tasks of the highest waiting priority, at most one of each lower priority starts on the same kind of worker.
+Law: a task of the highest waiting priority is passed by at most one of each lower priority and kind of worker.
 Law: a lower priority gets a turn once it has gone unserved for 25 s per level longer than the highest one.
 
 Runs whose rules lack `turn_secs` age from their entry, and leave no record here.
@@ -18,7 +18,7 @@ from typing import TypeAlias
 import msgspec
 
 from agentflow.core.control.attempts import LiveAttempts
-from agentflow.core.control.placement import Demand, Head, Position, position_of
+from agentflow.core.control.placement import Demand, Head, Position, position_of, reserves_locks
 from agentflow.core.policy import AGEING_PER_SECOND
 from agentflow.ids import AttemptId
 
@@ -34,6 +34,8 @@ class Turn(msgspec.Struct, array_like=True):
     attempt: AttemptId | None
     started: float
     until: float
+    passed: int | None
+    """The queue position of the more urgent task that it has passed, until that one starts."""
 
 
 class Turns:
@@ -44,15 +46,19 @@ class Turns:
     def __init__(self, latest: Iterable[tuple[Contest, Turn]] = ()) -> None:
         self.latest = dict(latest)
 
-    def choose(self, heads: Sequence[Head]) -> tuple[Head, int]:
-        """Return the head that goes first, and the highest priority among them."""
+    def choose(self, heads: Sequence[Head]) -> tuple[Head, Head]:
+        """Return the head that goes first, and the first one of the highest priority."""
         firsts: dict[int, Head] = {}
         for head in sorted(heads, key=position_of):
             firsts.setdefault(head.lane.priority, head)
         highest = max(firsts)
-        return min(
-            firsts.values(), key=lambda head: position_of(head, self.ages_from(head, highest))
-        ), highest
+        top = firsts[highest]
+        entitled = [head for head in firsts.values() if not self._has_passed_task(head, top)]
+        return min(entitled, key=lambda head: position_of(head, self.ages_from(head, highest))), top
+
+    def _has_passed_task(self, head: Head, top: Head) -> bool:
+        won = self.latest.get(_contest(head, top.lane.priority))
+        return won is not None and won.passed == top.waiting.order
 
     def ages_from(self, head: Head, highest: int) -> float:
         """Return the time from which a task's age counts while it competes with priorities up to `highest`."""
@@ -61,12 +67,11 @@ class Turns:
         if not waiting.run.rules.turn_secs:
             return since
         won = self.latest.get(_contest(head, highest))
-        was_skipped = won is not None and position_of(head) < won.position
         if lane.priority == highest:
-            # From the start, not the end: otherwise lower priorities could alternate beside one long urgent task.
-            return since if won is None or was_skipped else max(since, won.started)
+            return since if won is None else max(since, won.started)
         # A task that has to collect resources or locks keeps its turn when a later task starts in the meantime.
-        keeps_turn = was_skipped and (bool(demand[1]) or len(demand[3]) > 1)
+        was_skipped = won is not None and position_of(head) < won.position
+        keeps_turn = was_skipped and (bool(demand[1]) or reserves_locks(demand))
         if won is not None and not keeps_turn:
             since = max(since, won.until)
         # Tasks with another demand may run all the time beside those of a higher priority that block this one.
@@ -80,10 +85,15 @@ class Turns:
         lead = higher.lane.base_score - head.lane.base_score
         return self.ages_from(head, higher.lane.priority) + lead / AGEING_PER_SECOND
 
-    def begin(self, head: Head, highest: int, attempt: AttemptId, now: float) -> None:
-        """Record that the choice of this head has led to an attempt."""
+    def begin(self, head: Head, top: Head, attempt: AttemptId, now: float) -> None:
+        """Record that the result of `choose` has led to an attempt."""
+        for turn in self.latest.values():
+            if turn.passed == head.waiting.order:  # the position may remain, if its run prefers another lane
+                turn.passed = None
         if head.waiting.run.rules.turn_secs:
-            self.latest[_contest(head, highest)] = Turn(head.demand, position_of(head), attempt, now, now)
+            passed = None if head is top else top.waiting.order
+            turn = Turn(head.demand, position_of(head), attempt, started=now, until=now, passed=passed)
+            self.latest[_contest(head, top.lane.priority)] = turn
 
     def extend(self, attempts: LiveAttempts, now: float) -> None:
         """Count the time since the previous log entry as service for the turns that were running."""

@@ -11,6 +11,7 @@ import pytest
 
 from agentflow.core.control.commands import (
     Batch,
+    Cap,
     ClientOp,
     Completion,
     RegisterWorker,
@@ -160,14 +161,46 @@ def test_a_priority_that_is_served_elsewhere_still_gets_what_urgent_tasks_use(sc
 
 @pytest.mark.parametrize("mine", [LOW, MEDIUM, URGENT])
 @pytest.mark.parametrize("theirs", [LOW, URGENT])
-def test_a_task_gets_two_locks_that_others_take_in_turn(mine, theirs):
+@pytest.mark.parametrize("other", [{"locks": ("b",)}, {"resources": (("cpu", 4.0),)}, {"cap": Cap("f", 1)}])
+def test_a_task_gets_a_lock_and_another_thing_that_others_take_in_turn(mine, theirs, other):
     made = Load(slots=4)
-    for at, key in enumerate("ab"):
-        made.submit(2 * at, "holder", theirs, 1, 5.0, locks=(key,))
-        made.submit(4, "rival", theirs, 100, 5.0, locks=(key,))
-        made.submit(4, "later", mine, 100, 5.0, locks=(key,))
-    made.submit(3, "both", mine, 1, 1.0, locks=("a", "b"))
+    for at, needs in enumerate([{"locks": ("a",)}, other]):
+        made.submit(2 * at, "holder", theirs, 1, 5.0, **needs)
+        made.submit(4, "rival", theirs, 100, 5.0, **needs)
+        made.submit(4, "later", mine, 100, 5.0, **needs)
+    made.submit(3, "both", mine, 1, 1.0, **other | {"locks": ("a", *other.get("locks", ()))})
     assert starts(made.run(), "both")[0] <= 25 * max(0, theirs - mine) + 25
+
+
+NEEDS = [
+    {"locks": ("a",)},
+    {"locks": ("b",)},
+    {"locks": ("a", "b")},
+    {"locks": ("a",), "resources": (("cpu", 4.0),)},
+    {"locks": ("b",), "cap": Cap("f", 1)},
+    {"resources": (("cpu", 1.0),)},
+    {"cap": Cap("f", 1)},
+    {},
+]
+
+
+@pytest.mark.parametrize("seed", [*range(20), 235, 303, 388])
+@pytest.mark.parametrize(("mine", "theirs", "due"), [(LOW, URGENT, 75), (URGENT, LOW, 0)])
+def test_a_task_starts_in_time_whatever_it_and_the_old_backlogs_need(seed, mine, theirs, due):
+    rng, made = random.Random(seed), Load(slots=4)
+    for at in range(3):
+        made.submit(at, "backlog", theirs, 100, rng.uniform(5, 10), **rng.choice(NEEDS))
+    made.submit(100, "mine", mine, 1, 1.0, **rng.choice(NEEDS))
+    assert starts(made.run(), "mine")[0] <= 100 + due + 40
+
+
+def test_lower_priorities_do_not_alternate_at_a_lock_while_other_urgent_tasks_run():
+    made = Load(slots=2)
+    made.submit(0, "elsewhere", URGENT, 1000, 3.0, width=1)
+    for priority in LOW, MEDIUM:
+        made.submit(0, "backlog", priority, 10, 100.0, locks=("a",))
+    made.submit(150, "mine", URGENT, 1, 1.0, locks=("a",))
+    assert starts(made.run(), "mine")[0] <= 400
 
 
 def test_a_large_low_task_keeps_its_turn_while_it_collects_resources():

@@ -1,22 +1,38 @@
-"""Keeps free locks for a task that needs several. Otherwise tasks that need one each could take them in turn for ever.
+"""Keeps locks free for a task that needs further locks, resources or a cap.
 
-Invariant: a task reserves locks only while a running attempt holds another of its locks, and no such holder is known to be
-waiting. So the reservation ends with that attempt, and cannot block the runs that the holder waits for.
+Otherwise others could take each thing in turn for ever.
+
+Invariant: a task reserves locks only while running attempts hold the rest of what it needs, and none of them is known to be
+waiting. So the reservation ends with those attempts, and cannot block the runs that they wait for.
 """
 
 from __future__ import annotations
 
-from agentflow.core.control.placement import Head, position_of
+from agentflow.core.control.attempts import Live
+from agentflow.core.control.placement import Head, position_of, reserves_locks
 from agentflow.core.control.tables import Tables
+from agentflow.ids import AttemptId
 
 
 def reserved_for(tables: Tables, head: Head) -> Head | None:
     """Return a task for which one of this task's locks is kept free, if there is one."""
-    for key in head.demand[3]:
-        for waiter in tables.queue.first_with_several_locks(key):
-            if _goes_first(tables, waiter, head) and _waits_only_for_holders(tables, waiter):
-                return waiter
-    return None
+    earlier = (each for each in _waiters(tables, head) if _goes_first(tables, each, head))
+    return next((each for each in earlier if _is_next_in_line(tables, each)), None)
+
+
+def most_urgent_rival(tables: Tables, head: Head, top: Head) -> Head:
+    """Return `top`, or a more urgent task whose reservation this one overrides because its turn is due."""
+    for waiter in _waiters(tables, head):
+        if waiter.lane.priority > top.lane.priority and _is_next_in_line(tables, waiter):
+            top = waiter
+    return top
+
+
+def _waiters(tables: Tables, head: Head) -> list[Head]:
+    # Sorted, because the order of the index's rows differs after a snapshot.
+    return sorted(
+        (each for key in head.demand[3] for each in tables.queue.first_to_reserve(key)), key=position_of
+    )
 
 
 def _goes_first(tables: Tables, waiter: Head, head: Head) -> bool:
@@ -29,14 +45,43 @@ def _goes_first(tables: Tables, waiter: Head, head: Head) -> bool:
     if waiter.lane.priority < head.lane.priority:
         return tables.turns.due_at(waiter, head) < tables.at
     # Two tasks must not each reserve locks against the other.
-    return len(head.demand[3]) == 1 or not _goes_first(tables, head, waiter)
+    has_turn = reserves_locks(head.demand) and _goes_first(tables, head, waiter)
+    return not has_turn
 
 
-def _waits_only_for_holders(tables: Tables, waiter: Head) -> bool:
-    _, _, _, locks, _, rate, _, cap = waiter.demand
+def _is_next_in_line(tables: Tables, waiter: Head) -> bool:
+    """Return whether a task could start once some running attempts have ended."""
+    rate, holders = waiter.demand[5], _holders(tables, waiter)
+    if not holders or (rate and not tables.rates.is_open(rate)):  # a rate limit may stay used up for hours
+        return False
+    # More earlier tasks may follow such a holder, and the locks would be idle for all that time.
+    is_behind_backlog = any(_is_earlier(tables, tables.live[each], waiter) for each in holders)
+    return not is_behind_backlog and tables.caps.waits.keys().isdisjoint(holders)
+
+
+def _holders(tables: Tables, waiter: Head) -> list[AttemptId]:
+    """Return the attempts that have what a task lacks, provided that some worker could run it."""
+    _, resources, _, locks, _, _, _, cap = demand = waiter.demand
+    able = [each for each in tables.workers.values() if each.takes_tasks and each.meets(demand)]
+    if not able:
+        return []
     holders = [tables.gate.wanted[key] for key in locks if key in tables.gate.wanted]
-    if not holders or any(each in tables.caps.waits for each in holders):
+    capped = cap.function if cap and not tables.caps.is_open(cap) else None
+    lacking = set() if any(each.has_room(demand) for each in able) else {name for name, _ in resources}
+    if capped or lacking:
+        for attempt, live in tables.live.singles.items():
+            options = live.run.option(live.task)
+            has_resource = not lacking.isdisjoint(dict(options.resources)) and live.worker.meets(demand)
+            if has_resource or (options.cap and options.cap.function == capped):
+                holders.append(attempt)
+    return holders
+
+
+def _is_earlier(tables: Tables, holder: Live, waiter: Head) -> bool:
+    """Return whether an attempt was ahead of a task in the order of their priority."""
+    run, task = holder.run, holder.task
+    if run.priority(task) != waiter.lane.priority:
         return False
-    if (rate and not tables.rates.is_open(rate)) or (cap and not tables.caps.is_open(cap)):
-        return False
-    return any(each.takes_tasks and each.meets(waiter.demand) for each in tables.workers.values())
+    if run is waiter.waiting.run and run.place(task):
+        return (run.place(task), task) < waiter.place_in_run()
+    return (tables.entered_at(run, task), -run.rank(task), holder.order) < waiter.waiting.place()
