@@ -14,7 +14,7 @@ from agentflow.core.control.runs import RunState
 from agentflow.observe.explaining.findings import Finding, some
 from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
-from agentflow.observe.explaining.tasks_ahead import queued_task, tasks_ahead
+from agentflow.observe.explaining.tasks_ahead import ahead_at_limits, queued_task, tasks_ahead
 
 __all__ = ["capped", "held_back", "lock_held", "rate_limited", "why_ready"]
 
@@ -33,14 +33,9 @@ def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bo
     account = snapshot.account()
     cause, waits = account.cause(run, task), f"{name!r} has waited {waited_s:.1f} s"
     facts: dict[str, Any] = {"task": name, "waited_s": waited_s}
-    if cause.reason is Reason.LOCK and not plane.gate.is_open(options.locks, plane.at):
-        return lock_held(snapshot, run, task, waits)
-    if options.locks and (waiter := reserved_for(plane.tables, queued_task(plane, run, task))):
-        return _lock_reserved(waiter, options.locks, waits, facts)
-    if cause.reason is Reason.MAX_RUNNING and options.cap and not plane.caps.is_open(options.cap):
-        return capped(snapshot, options.cap, waits, facts)
-    if cause.reason is Reason.RATE_LIMIT and options.rate and not plane.rates.is_open(options.rate):
-        return rate_limited(snapshot, options.rate, waits, facts)
+    if limited := _limited(snapshot, run, task, cause, waits, facts):
+        rivals = ahead_at_limits(snapshot, queued_task(plane, run, task)).sentences(plane) if placed else ""
+        return Finding(limited.cause, limited.said + rivals, limited.facts)
     waited = f"{waits} for {cause.text if cause.run or held_back(account, cause) else 'a worker'}"
     workers = [worker for worker in plane.workers.values() if worker.alive]
     if not workers:
@@ -79,6 +74,22 @@ def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bo
     if why := held_back(account, cause):  # the slots are taken but idle, so more of them would not help
         text = f"{waited}: {why}."
     return Finding(found.cause, text + (ahead.sentences(plane) if ahead else ""), found.facts)
+
+
+def _limited(
+    snapshot: ClusterSnapshot, run: RunState, task: int, cause: Cause, waits: str, facts: dict[str, Any]
+) -> Finding | None:
+    """Report the lock, cap or rate limit that keeps a task waiting, if there is one."""
+    plane, options = snapshot.plane, run.option(task)
+    if cause.reason is Reason.LOCK and not plane.gate.is_open(options.locks, plane.at):
+        return lock_held(snapshot, run, task, waits)
+    if options.locks and (waiter := reserved_for(plane.tables, queued_task(plane, run, task))):
+        return _lock_reserved(waiter, options.locks, waits, facts)
+    if cause.reason is Reason.MAX_RUNNING and options.cap and not plane.caps.is_open(options.cap):
+        return capped(snapshot, options.cap, waits, facts)
+    if cause.reason is Reason.RATE_LIMIT and options.rate and not plane.rates.is_open(options.rate):
+        return rate_limited(snapshot, options.rate, waits, facts)
+    return None
 
 
 def held_back(account: Account, cause: Cause) -> str:
@@ -170,8 +181,8 @@ def _lock_reserved(waiter: Head, locks: tuple[str, ...], waits: str, facts: dict
     other, key = run.ids[waiter.waiting.task], next(each for each in locks if each in wanted)
     return Finding(
         "reserved",
-        f"{waits} for the lock {key!r}. It is kept free for {other!r} of {run.id}, which goes first and needs "
-        f"{some(wanted)} together.",
+        f"{waits} for the lock {key!r}. It is kept free for {other!r} of {run.id}, which goes first and waits "
+        "for the rest of what it needs.",
         {**facts, "locks": locks, "reserved_for": other},
     )
 

@@ -23,7 +23,7 @@ ASSIGNED: Final = "already assigned"
 
 @dataclass
 class Ahead:
-    """The tasks ahead at one worker, by their run's id and the reason. After `turn_in_s` its priority passes higher ones."""
+    """The tasks ahead, by their run's id and the reason. After `turn_in_s` its priority passes higher ones."""
 
     counts: Counter[tuple[str, str]] = field(default_factory=Counter)
     turn_in_s: float | None = None
@@ -56,29 +56,49 @@ def queued_task(plane: Plane, run: RunState, task: int) -> Head:
 def tasks_ahead(snapshot: ClusterSnapshot, mine: Head, workers: list[WorkerState]) -> Ahead:
     """Return what is ahead of a task on the worker where that is least. All `workers` could run it."""
     plane = snapshot.plane
-    heads = [Head(lane.tasks[0], demand, lane) for demand, lane in plane.queue.demand_lanes()]
     # A task that waits for a lock or a limit is in nobody's way.
-    rivals = [each for each in heads if plane.admitted([each.demand]) and has_free_locks(plane.tables, each)]
+    rivals = [
+        each for each in _heads(plane) if plane.admitted([each.demand]) and has_free_locks(plane.tables, each)
+    ]
     distinct = {(worker.group, *(worker.meets(each.demand) for each in rivals)): worker for worker in workers}
-    found = [_queued_ahead(snapshot, mine, rivals, worker) for worker in distinct.values()]
+    found = [_ahead_at_worker(snapshot, mine, rivals, worker) for worker in distinct.values()]
     ahead = min(found, key=lambda each: each.counts.total())
     for run, count in _assigned_ahead(snapshot, mine, workers):
         ahead.counts[run.id, ASSIGNED] += count
     return ahead
 
 
-def _queued_ahead(snapshot: ClusterSnapshot, mine: Head, rivals: list[Head], worker: WorkerState) -> Ahead:
+def ahead_at_limits(snapshot: ClusterSnapshot, mine: Head) -> Ahead:
+    """Return what is ahead of a task among those that share one of its locks, its cap or its rate limit."""
+    limits = _limits(mine)
+    return _ahead_among(snapshot, mine, [each for each in _heads(snapshot.plane) if limits & _limits(each)])
+
+
+def _limits(head: Head) -> set[object]:
+    _, _, _, locks, _, rate, _, cap = head.demand
+    return {*locks, *((type(each), each.function) for each in (rate, cap) if each)}
+
+
+def _heads(plane: Plane) -> list[Head]:
+    return [Head(lane.tasks[0], demand, lane) for demand, lane in plane.queue.demand_lanes()]
+
+
+def _ahead_at_worker(snapshot: ClusterSnapshot, mine: Head, rivals: list[Head], worker: WorkerState) -> Ahead:
+    rivals = [each for each in rivals if worker.meets(each.demand)]
+    preferred = [each for each in rivals if worker.prefers(each.demand[0])]
+    if worker.prefers(mine.demand[0]):
+        return _ahead_among(snapshot, mine, preferred)
+    ahead = _ahead_among(snapshot, mine, [each for each in rivals if not worker.prefers(each.demand[0])])
+    why = f"in the group {worker.group!r}, which {worker.id} serves first whatever the priority"
+    ahead.counts.update((each.run.id, why) for head in preferred for each in head.lane.positions())
+    return ahead
+
+
+def _ahead_among(snapshot: ClusterSnapshot, mine: Head, rivals: list[Head]) -> Ahead:
     ahead, priority = Ahead(), mine.lane.priority
     firsts = {priority: mine}
     for rival in sorted(rivals, key=position_of):
         _, demand, lane = rival
-        is_preferred = worker.prefers(demand[0])
-        if not worker.meets(demand) or (worker.prefers(mine.demand[0]) and not is_preferred):
-            continue
-        if is_preferred and not worker.prefers(mine.demand[0]):
-            why = f"in the group {worker.group!r}, which {worker.id} serves first whatever the priority"
-            ahead.counts.update((each.run.id, why) for each in lane.positions())
-            continue
         firsts[lane.priority] = min(firsts.get(lane.priority, rival), rival, key=position_of)
         if lane.priority > priority:
             ahead.counts.update((each.run.id, HIGHER) for each in lane.positions())

@@ -69,3 +69,12 @@ def test_the_worker_that_is_advised_could_run_the_task():
     sim.submit(int, group="gpu", duration=20)
     sim.run_for(3)
     assert "cluster.add_worker('gpu') adds slots" in sim.submit(int, group="gpu").explain("int")
+
+
+@pytest.mark.parametrize("limit", [{"locks": ["db"]}, {"max_running": 1}, {"rate_limit": "1/min"}])
+def test_the_tasks_that_wait_for_the_same_limit_are_named(limit):
+    sim = af.Simulation(masters=1, workers=1, seed=1)
+    sim.map(int, range(5), duration=20, **limit)
+    sim.map(abs, range(5), duration=20, locks=["other"])
+    sim.run_for(3)
+    assert "Ahead: 4 of run-1 (map int), earlier in the queue." in sim.submit(int, **limit).explain("int")

@@ -132,14 +132,15 @@ class Measures:
     def _add(self, stretch: Stretch, secs: float) -> None:
         shares_slots = stretch.running > self.setting.slots + 1  # as coroutines do
         room = MORE_SLOTS * stretch.running if shares_slots else self.setting.slots
-        more = min(stretch.waiting, room - stretch.running)
+        waiting = stretch.waiting  # a sum over the causes, and each task may wait for its own lock
+        more = min(waiting, room - stretch.running)
         for wait in stretch.waits:
             self.waited[wait.cause] += secs * min(wait.count, 1.0)
             if wait.cause.reason is Reason.SLOTS:
                 self.lost[wait.cause] += secs * min(wait.count, 1.0) * (1 - 1 / MORE_SLOTS)
             elif more > 0:
                 idle_share = more / max(stretch.running + more, 1.0)
-                self.lost[wait.cause] += secs * idle_share * wait.count / stretch.waiting
+                self.lost[wait.cause] += secs * idle_share * wait.count / waiting
 
     def total_secs(self, tries: Sequence[AttemptStatus]) -> float:
         """Return the sum of the durations of some attempts."""
