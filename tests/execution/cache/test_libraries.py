@@ -62,6 +62,7 @@ def is_served(tmp_path, monkeypatch):
         "return OLS.from_formula('y ~ w', df).fit().params",
         "return smf.ols('y ~ scaled(first)', df).fit().params",
         "return smf.ols('y ~ first.exog', df).fit().params",
+        "name = 'first'; return smf.ols(f'y ~ {name}.exog', df).fit().params",
     ],
 )
 def test_a_result_depends_only_on_what_its_call_uses(is_served, body):

@@ -145,7 +145,10 @@ def _is_ordinary_word(name: str, scope: Scope, text: str) -> bool:
     is_no_operand = library_of(type(value)) in _WITHOUT_OPERANDS and not (callable(value) or is_code(value))
     # `C(name)` marks a column as categorical. Any other function may take such an object.
     member_or_argument = rf"\b{name}(\.\w|\[)|((?<!\bC)\b\(|[,=]) *{name} *[,)]"
-    return is_no_operand and not re.search(member_or_argument, text)
+    if not is_no_operand or re.search(member_or_argument, text):
+        return False
+    # The attribute may be in another piece than the name, as in f"{name}.resid".
+    return set(dir(value)).isdisjoint(re.findall(r"(?:^|}|%s)\.(\w+)", text, re.MULTILINE))
 
 
 def _is_table(value: Any) -> bool:
@@ -350,9 +353,8 @@ class CodeHash(ValueHash):
                 error.locate(use.name, "a module" if use.scope == "import" else a_kind(value), fn.__name__)
                 self.refuse(fn, error)
         self._is_unconditional = was_unconditional
-        if (
-            "from_formula" in analysis.names and not is_vouched
-        ):  # of a model's class, wherever that comes from
+        # A method of a model's class, wherever that comes from.
+        if "from_formula" in analysis.names and not is_vouched:
             self.scopes.append(Scope(fn.__globals__, _WORD, fn.__name__))
         for name in () if is_vouched else analysis.assigned:
             if name not in self._ignored:

@@ -80,10 +80,8 @@ def _filtered(part: Any, filters: _Filters) -> Any:
 def without_derived(value: Any, parts: tuple[Any, ...]) -> tuple[Any, ...] | None:
     """Return the `parts_of` an object without what its library has added, or None if no rule applies."""
     names = _derived_in(next(each for each in type(value).__mro__ if not is_local(each.__module__)))
-    if "id" in names and (
-        value.id is None or "id" in getattr(value, "model_fields_set", names)
-    ):  # it was not generated
-        return None
+    if "id" in names and (value.id is None or "id" in getattr(value, "model_fields_set", names)):
+        return None  # the id was not generated
     return _without(parts, names) if names else None
 
 
