@@ -35,6 +35,7 @@ from agentflow.cluster.submitting.handle_checks import check_handles
 from agentflow.cluster.submitting.reuse import Reusable, reusable, some_of, tables_of
 from agentflow.cluster.submitting.revision import revise, with_failed_dependents
 from agentflow.cluster.submitting.slot_shortage import SlotShortage, count_slots
+from agentflow.cluster.submitting.stale_inputs import earlier_runs, stale_inputs
 from agentflow.cluster.submitting.start_over import report_start_over
 from agentflow.cluster.submitting.submit import map_flow
 from agentflow.core.control.commands import (
@@ -573,12 +574,11 @@ class RunManager:
         progress = progress_of(run)
         self._check_can_run_again(progress)
         note_retry(progress.marks, progress.flow)
-        if not self.backend.closed and self._has_calls(run.key):
-            variable = variable_of(run) or f"{variable_of(self.cluster, 'cluster')}.runs[{run.id!r}]"
-            returned = functools.partial(self._returned_payloads, run.id)
-            revise(progress, RetryRun(run.id, tasks, everything), returned, variable)
-            if tasks or everything or not progress.ok:
-                self._renew_places(progress)  # the user may have corrected a helper or a global since
+        self._revise(
+            progress,
+            RetryRun(run.id, tasks, everything),
+            has_work=bool(tasks) or everything or not progress.ok,
+        )
         # The output of the submitting cell is gone if the user has corrected the function there.
         progress.context = contextvars.copy_context()
         progress.caller.note_retry()
@@ -586,9 +586,23 @@ class RunManager:
         is_recomputing = bool(tasks) and set(tasks).issubset(stale_ids(progress))
         command = RetryRun(run.id, with_failed_dependents(progress, tasks), everything)
         count = self._send_retry(progress, command, reports_repeats=not is_recomputing)
-        if advice := stale_advice(progress):
+        earlier = earlier_runs(progress)
+        for each in earlier:
+            self._revise(each, RetryRun(each.id), has_work=False)
+        progress.revision = progress.revision._replace(inputs=stale_inputs(progress, earlier))
+        for advice in filter(None, (stale_advice(progress), progress.revision.inputs)):
             _log.warning("the retry of %s kept %s", run.id, advice)
         return count
+
+    def _revise(self, run: RunProgress, command: RetryRun, *, has_work: bool) -> None:
+        if self.backend.closed or not self._has_calls(run.key):
+            return
+        handle = self.registry.get(run.id)
+        variable = variable_of(handle) if handle is not None else ""
+        variable = variable or f"{variable_of(self.cluster, 'cluster')}.runs[{run.id!r}]"
+        revise(run, command, functools.partial(self._returned_payloads, run.id), variable, has_work=has_work)
+        if has_work:
+            self._renew_places(run)  # the user may have corrected a helper or a global since
 
     def _renew_places(self, run: RunProgress) -> None:
         if self.backend.deployment.holds_nodes and not self.backend.moves_time:

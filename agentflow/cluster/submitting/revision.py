@@ -50,13 +50,19 @@ __all__ = ["revise", "with_failed_dependents"]
 _log = logging.getLogger("agentflow")
 
 
-def revise(run: RunProgress, command: RetryRun, returned: Callable[[], Iterable[Key]], variable: str) -> None:
+def revise(
+    run: RunProgress,
+    command: RetryRun,
+    returned: Callable[[], Iterable[Key]],
+    variable: str,
+    *,
+    has_work: bool,
+) -> None:
     """Store a run's calls with the latest definitions, if there are any, and set its `revision`.
 
-    `returned` lists the payloads of the workflows that its tasks returned. If the command has no task to run, the
+    `returned` lists the payloads of the workflows that its tasks returned. Unless the command `has_work`, the
     stored calls stay as they are.
     """
-    has_work = command.tasks or command.everything or not run.ok
     submitted = _callables(run.flow.calls.values())
 
     def choose(fn: Any) -> Any:
@@ -92,7 +98,7 @@ def revise(run: RunProgress, command: RetryRun, returned: Callable[[], Iterable[
             run.id,
             ", ".join(held),
         )
-    run.revision = Revision(run.revision.number + 1, edits, held, variable)
+    run.revision = Revision(run.revision.number + 1, edits, held, variable, run.revision.inputs)
 
 
 def with_failed_dependents(run: RunProgress, tasks: tuple[TaskId, ...]) -> tuple[TaskId, ...]:

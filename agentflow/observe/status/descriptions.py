@@ -64,9 +64,8 @@ class _Task(NamedTuple):
             return None
         run = source.run
         is_map = run.ids[source.at] in run.flow.expansions
-        may_have_gaps = is_map and run.states.count(StateCode.SKIPPED) > len(
-            run.roots
-        )  # a task skipped itself
+        # A task that skipped itself has no root cause, and shifts the later items.
+        may_have_gaps = is_map and run.states.count(StateCode.SKIPPED) > len(run.roots)
         return TaskHandle(self.run.flow, f"{items.id}[{index}") if is_map and not may_have_gaps else None
 
     def input(self, handle: TaskHandle | MapHandle) -> _Task | None:
@@ -93,9 +92,8 @@ class Descriptions:
         if at not in self._texts:
             try:
                 self._texts[at] = self._describe(_Task(self._run, at))
-            except (
-                Exception
-            ) as error:  # an argument's class may raise anything, which must not hide the task's error
+            except Exception as error:
+                # An argument's class may raise anything, which must not hide the task's error.
                 return f"<a call whose arguments raise {type(error).__name__}>"
         return self._texts[at]
 

@@ -31,7 +31,7 @@ def provenance(run: RunFacts, stale: str = "") -> str:
         ages = [time.time() - each for each in times if each]
         span = " to ".join(dict.fromkeys(map(_age, (min(ages), max(ages))))) if ages else ""
         parts.append(f"{len(times):,} from the cache" + (span and f", {span} old"))
-    return "; ".join(filter(None, [*parts, stale, *retry_notes(run)]))
+    return "; ".join(filter(None, [*parts, stale, *retry_notes(run), run.revision.inputs]))
 
 
 def read_cache_hits(run: RunFacts) -> None:

@@ -29,6 +29,8 @@ class Revision(NamedTuple):
     edits: Sequence[Edit] = ()
     held: Sequence[str] = ()
     variable: str = "run"
+    inputs: str = ""
+    """What to say of the stale results that it has taken from other runs."""
 
 
 class RunFacts(Protocol):

@@ -238,3 +238,20 @@ def test_a_retry_says_that_a_returned_workflow_is_not_built_again(sim, book):
     run = sim.submit(names["flow_over"], [2, 0]).wait()
     exec("def flow_over(items): return share(1)", names)
     assert repr(run.retry().wait()).endswith("skipped; retried with the old definition of flow_over>")
+
+
+@pytest.mark.parametrize("is_recomputed", [False, True])
+def test_a_retry_counts_the_stale_inputs_from_earlier_maps(anywhere, book, caplog, is_recomputed):
+    names = book.restart(BROKEN + "    def load(x): return x")
+    names["cluster"] = anywhere
+    run = anywhere.map(names["share"], anywhere.map(abs, anywhere.map(names["load"], [2, 0]))).wait(SOON)
+    run.retry().wait(SOON)
+    assert not caplog.messages
+    exec("def load(x): return x + 1", names)
+    if is_recomputed:
+        list(anywhere.runs.values())[-3].retry(failed_only=False).wait(SOON)
+    assert "2 stale inputs of other runs, from the old definition of load" in repr(run.retry().wait(SOON))
+    exec(offered(caplog), names)
+    assert run.result(timeout=SOON) == [2, 6]
+    assert "stale" not in repr(run)
+    assert not caplog.messages
