@@ -127,7 +127,7 @@ def queue(
     parts.append(svg.line(left, top + height, width, top + height, "wire"))
     parts.append(svg.text(left - 5, top + 8, svg.brief(deepest), "m", 10, "end"))
     parts.append(svg.text(left - 5, top + height, "0", "m", 10, "end"))
-    parts.append(svg.text(left, top + height + 12, f"{svg.seconds(now - begin)} ago", "m", 10))
+    parts.append(svg.text(left, top + height + 12, f"{svg.seconds(max(now, end) - begin)} ago", "m", 10))
     parts.append(svg.text(width, top + height + 12, last_label, "m", 10, "end"))
     y = top + height + 28
     return "".join([*parts, legend(y)]), y + 4
