@@ -45,7 +45,10 @@ ARGUMENTS: Final = 20
 LONGEST_URL: Final = 2000
 
 _ITEM: Final = re.compile(r"(.*)\[(\d+)\]", re.DOTALL)
-_SETTING: Final = re.compile(r"""\b(\w+)=(b?'[^']*'|b?"[^"]*"|[^\s&;,()]+)""")
+_NAME_IN_TEXT: Final = SECRET_NAME.pattern.replace("$", r"\b")
+_SECRET_SETTING: Final = re.compile(
+    rf"""((?:{_NAME_IN_TEXT})\w*(?:=|['"]: ?))(?:b?'[^']*'|b?"[^"]*"|[^\s&;,()]+)""", re.IGNORECASE
+)
 _ARRAY_PACKAGES: Final = ("numpy", "pandas", "polars", "pyarrow")
 _BRACKETS: Final[dict[type, str]] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}"}
 
@@ -223,9 +226,9 @@ def value_text(value: Any, depth: int = 2, follow: _Follow | None = None) -> str
 
 def _masked(text: str) -> str:
     """Hide the secrets in a string or in an object's repr. Do so before shortening, which may cut off their names."""
-    if "=" not in text and "@" not in text:
+    if "=" not in text and ":" not in text:
         return text
-    return _SETTING.sub(lambda each: f"{each[1]}=***" if is_secret(each[1]) else each[0], hide_secrets(text))
+    return _SECRET_SETTING.sub(r"\1***", hide_secrets(text))
 
 
 def _listed(brackets: str, items: Iterable[str], count: int, depth: int) -> str:
