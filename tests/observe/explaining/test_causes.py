@@ -96,9 +96,10 @@ def test_a_task_that_waits_for_its_rate_limit_says_until_when_and_hides_no_other
     sim.submit(int, group="gpu")
     sim.run_for(9.5)
     said = run.explain("abs[6]")
-    assert said.startswith(
+    assert said == (
         "'abs[6]' has waited 10.0 s for the rate limit of builtins.abs: 2 calls per 60 s in the whole cluster. 5 tasks "
-        "are queued for it; the next can start in 51.0 s, and the last at least 120 s after that."
+        "are queued for it; the next can start in 51.0 s, and the last at least 120 s after that. "
+        "Ahead: 4 of run-1 (map abs), earlier in the queue. run.reprioritize() changes the order."
     )
     assert (said.limit, said.period_s, said.queued) == (2, 60.0, 5)
     assert sim.diagnose().causes == ("rate_limit", "no_group")
