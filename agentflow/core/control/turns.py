@@ -17,7 +17,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from agentflow.core.control.attempts import LiveAttempts
+from agentflow.core.control.attempts import Live, LiveAttempts
 from agentflow.core.control.placement import Demand, Head, Position, position_of, reserves_locks
 from agentflow.core.policy import AGEING_PER_SECOND
 from agentflow.ids import AttemptId
@@ -48,9 +48,7 @@ class Turns:
 
     def choose(self, heads: Sequence[Head]) -> tuple[Head, Head]:
         """Return the head that goes first, and the first one of the highest priority."""
-        firsts: dict[int, Head] = {}
-        for head in sorted(heads, key=position_of):
-            firsts.setdefault(head.lane.priority, head)
+        firsts = first_by_priority(heads)
         highest = max(firsts)
         top = firsts[highest]
         entitled = [head for head in firsts.values() if not self._has_passed_task(head, top)]
@@ -116,9 +114,12 @@ class Turns:
         """Forget the turn of an attempt that could not start. Its task would otherwise waste all turns of its priority."""
         self.latest = {contest: turn for contest, turn in self.latest.items() if turn.attempt != attempt}
 
-    def has_passed(self, attempt: AttemptId, priority: int) -> bool:
-        """Return whether an attempt won its turn against a priority at least this high."""
-        return any(
+    def yields_to(self, attempt: AttemptId, live: Live, priority: int) -> bool:
+        """Return whether an attempt that has not started gives way to a task of this priority.
+
+        One that has won its turn against that priority does not, or its own would starve.
+        """
+        return live.run.priority(live.task) < priority and not any(
             turn.attempt == attempt and highest >= priority > own
             for (_, _, own, highest), turn in self.latest.items()
         )
@@ -129,6 +130,14 @@ class Turns:
             turn.started += seconds
             turn.until += seconds
             turn.position = (turn.position[0] + AGEING_PER_SECOND * seconds, *turn.position[1:])
+
+
+def first_by_priority(heads: Iterable[Head]) -> dict[int, Head]:
+    """Return the task that goes first within each priority."""
+    firsts: dict[int, Head] = {}
+    for head in sorted(heads, key=position_of):
+        firsts.setdefault(head.lane.priority, head)
+    return firsts
 
 
 def _contest(head: Head, highest: int) -> Contest:

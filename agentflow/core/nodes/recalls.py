@@ -108,10 +108,7 @@ def _goes_first(plane: Plane, demand: Demand, lane: Lane, attempt: AttemptId, li
     if is_preferred != live.worker.prefers(run.option(task).group):
         return is_preferred
     if run.rules.turn_secs:
-        # A priority whose turns were recalled would starve.
-        return lane.priority > run.priority(task) and not plane.tables.turns.has_passed(
-            attempt, lane.priority
-        )
+        return plane.tables.turns.yields_to(attempt, live, lane.priority)
     lead = lane.base_score - entry_score(run.priority(task), run.failures.get(task, 0))
     younger_secs = lane.tasks[0].at - plane.tables.entered_at(run, task)
     return lane.priority > run.priority(task) and lead > AGEING_PER_SECOND * younger_secs

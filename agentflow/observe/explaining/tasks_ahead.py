@@ -11,6 +11,7 @@ from agentflow.core.control.assigning import has_free_locks
 from agentflow.core.control.placement import Head, WorkerState, demand_of, position_of
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState
+from agentflow.core.control.turns import first_by_priority
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 MAX_NAMED: Final = 3
@@ -96,10 +97,9 @@ def _ahead_at_worker(snapshot: ClusterSnapshot, mine: Head, rivals: list[Head], 
 
 def _ahead_among(snapshot: ClusterSnapshot, mine: Head, rivals: list[Head]) -> Ahead:
     ahead, priority = Ahead(), mine.lane.priority
-    firsts = {priority: mine}
+    firsts = first_by_priority([mine, *rivals])
     for rival in sorted(rivals, key=position_of):
         _, demand, lane = rival
-        firsts[lane.priority] = min(firsts.get(lane.priority, rival), rival, key=position_of)
         if lane.priority > priority:
             ahead.counts.update((each.run.id, HIGHER) for each in lane.positions())
         elif lane.priority == priority or not rival.waiting.run.rules.turn_secs:
@@ -126,12 +126,8 @@ def _assigned_ahead(
     snapshot: ClusterSnapshot, mine: Head, workers: list[WorkerState]
 ) -> Iterator[tuple[RunState, int]]:
     """Yield the tasks that these workers hold and have not started, unless the leader will ask for them back."""
-    names, priority = {each.id for each in workers}, mine.lane.priority
+    names, turns = {each.id for each in workers}, snapshot.plane.tables.turns
     for attempt, (live, count) in snapshot.account().started.waiting.items():
-        is_recalled = (
-            live.run.priority(live.task) < priority
-            and live.worker.can_return(attempt)
-            and not snapshot.plane.tables.turns.has_passed(attempt, priority)
-        )
+        is_recalled = live.worker.can_return(attempt) and turns.yields_to(attempt, live, mine.lane.priority)
         if live.worker.id in names and not live.run.waiting[live.task] and not is_recalled:
             yield live.run, count

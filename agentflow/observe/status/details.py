@@ -12,7 +12,7 @@ from agentflow._util.text import short_repr
 from agentflow.backends.backend import BackendView
 from agentflow.backends.waiting import Account
 from agentflow.core.agents.messages import AgentMessage
-from agentflow.core.control.placement import position_of
+from agentflow.core.control.turns import first_by_priority
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.core.scheduling import WorkerRegistry
 from agentflow.core.scheduling.queue import TaskQueue, waiting_times
@@ -84,11 +84,9 @@ def waiting_in_cluster(cluster: Source) -> QueueStatus:
         for run, task, count in Account(plane, cluster.telemetry().unstarted()).ready():
             waited = now - plane.tables.entered_at(run, task)
             found += [(run.priority(task), run.failures.get(task, 0), waited)] * count
-        heads = plane.queue.heads(plane.queue.shapes())
-        turns, ages = plane.tables.turns.as_of(plane.live, now), dict[int, float]()
-        highest = max((each.lane.priority for each in heads), default=0)
-        for head in sorted(heads, key=position_of):
-            ages.setdefault(head.lane.priority, now - turns.ages_from(head, highest))
+        firsts = first_by_priority(plane.queue.heads(plane.queue.shapes()))
+        turns = plane.tables.turns.as_of(plane.live, now)
+        ages = {priority: now - turns.ages_from(head, max(firsts)) for priority, head in firsts.items()}
         return _scored(found, ages)
 
     return QueueStatus(getattr(cluster, "name", None) or type(cluster).__name__, cluster.read(look))
@@ -113,9 +111,8 @@ def _scored(
     found = []
     for priority, retries, seconds in entries:
         waited = max(0.0, seconds)
-        score = entry_score(priority, retries) + AGEING_PER_SECOND * min(
-            waited, max(0.0, ages.get(priority, waited))
-        )
+        age = min(waited, max(0.0, ages.get(priority, waited)))
+        score = entry_score(priority, retries) + AGEING_PER_SECOND * age
         found.append((priority, score, waited))
     return tuple(found)
 
