@@ -4,6 +4,7 @@ from .agents import AgentStats as AgentStats
 from .agents import DeadLetter as DeadLetter
 from .agents import MessageType as MessageType
 from .backends.checks import EvenMasters as EvenMasters
+from .backends.realtime_backend import LeftRunning as LeftRunning
 from .check.linearizable import check_linearizable as check_linearizable
 from .check.linearizable import linearizable as linearizable
 from .check.properties import always as always
@@ -12,7 +13,6 @@ from .check.properties import never as never
 from .check.properties import sometimes as sometimes
 from .cluster.cache import Cache as Cache
 from .cluster.cluster import Cluster as Cluster
-from .cluster.cluster import LeftRunning as LeftRunning
 from .cluster.cluster import connect as connect
 from .cluster.dataframes.apply import grid as grid
 from .cluster.queue import PriorityTaskQueue as PriorityTaskQueue

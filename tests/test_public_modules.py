@@ -89,3 +89,13 @@ def test_internal_names_are_found_in_imports_attributes_and_prose(public):
         "agentflow.executors.perform",
         "agentflow.ids.NodeId",
     }
+
+
+def test_a_module_that_defines_all_is_public(public):
+    paths = (path for path in (ROOT / "agentflow").rglob("*.py") if path.name != "__init__.py")
+    defining = {
+        ".".join(path.relative_to(ROOT).with_suffix("").parts)
+        for path in paths
+        if re.search(r"^__all__\b", path.read_text(encoding="utf-8"), re.MULTILINE)
+    }
+    assert defining <= {name.rpartition(".")[0] for name in public}

@@ -7,8 +7,6 @@ from collections.abc import Callable, Collection
 from importlib.machinery import ModuleSpec
 from typing import Any
 
-__all__ = ["AfterImport"]
-
 
 class AfterImport:
     """An import hook that passes the names of some modules to a function after they have been executed."""

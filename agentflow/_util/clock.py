@@ -6,10 +6,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from time import monotonic, sleep
+from time import monotonic
+from time import sleep as sleep
 from typing import TypeAlias
-
-__all__ = ["Clock", "Sleep", "default", "sleep"]
 
 Clock: TypeAlias = Callable[[], float]
 """Returns the seconds since an arbitrary origin. It never goes backwards."""

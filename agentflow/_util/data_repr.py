@@ -15,8 +15,6 @@ from typing import Any, Final
 from agentflow._util.text import short_repr, shorten
 from agentflow.introspection.slots import slots_of
 
-__all__ = ["data_repr", "is_plain_object", "public_fields"]
-
 _BRACKETS: Final[dict[type, tuple[str, str]]] = {
     list: ("[", "]"),
     tuple: ("(", ")"),

@@ -11,8 +11,6 @@ from typing import Any, Final
 
 from agentflow.introspection.cells import current_shell
 
-__all__ = ["install", "summary_first"]
-
 MAX_SIGNATURE_LINES: Final = 8
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import weakref
 from typing import Final
 
-__all__ = ["USES_HANDLE", "LiveHandle", "has_handles", "register_handle"]
-
 USES_HANDLE: Final = "it uses an agent or the key-value store"
 """The reason why such a call is neither cached nor reused."""
 

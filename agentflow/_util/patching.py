@@ -19,8 +19,6 @@ from typing import Any, Final
 from agentflow._util.after_import import AfterImport
 from agentflow._util.system.forks import free_in_children
 
-__all__ = ["BORROWED", "FOR_TASKS", "Patches"]
-
 LINGER_SECS: Final = 0.5
 """Unused patches stay for this long, and at most twice as long, since applying them takes milliseconds."""
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-__all__ = ["Result_co"]
-
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 

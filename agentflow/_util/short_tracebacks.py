@@ -16,8 +16,6 @@ from agentflow.errors import AgentflowError, InvariantViolated
 from agentflow.errors.tracebacks import up_to_user, without_ours
 from agentflow.introspection.late_annotations import signature_of
 
-__all__ = ["ends_at_caller", "errors_end_at_caller", "iterates_to_caller"]
-
 Given = ParamSpec("Given")
 Returned = TypeVar("Returned")
 Class = TypeVar("Class", bound=type)

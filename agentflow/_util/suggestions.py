@@ -10,8 +10,6 @@ import functools
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, TypeVar
 
-__all__ = ["OF_PACKAGE", "SuggestsNames", "suggestion_table", "suggests_arguments", "unexpected"]
-
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 

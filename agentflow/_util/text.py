@@ -9,18 +9,6 @@ from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import Any, Final
 
-__all__ = [
-    "a_kind",
-    "distinguished",
-    "local_time",
-    "plural",
-    "seconds",
-    "short_repr",
-    "shorten",
-    "visible",
-    "visible_lines",
-]
-
 _CONTROL: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 """Control characters, line separators, marks that change the direction of text, and lone surrogates."""
 

@@ -6,8 +6,6 @@ import re
 from itertools import groupby
 from typing import Final
 
-__all__ = ["SECRET_NAME", "hide_secrets"]
-
 SECRET_NAME: Final = re.compile(
     r"passw|secret|token$|(api|access|private)[-_]?key|credential|authorization", re.IGNORECASE
 )

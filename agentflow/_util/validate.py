@@ -12,8 +12,6 @@ from agentflow._util import numeric
 from agentflow._util.text import short_repr
 from agentflow.errors import InvalidConfig
 
-__all__ = ["flag", "integer", "number", "seconds"]
-
 
 def integer(field: str, value: object, *, minimum: int | None = None, hint: str = "") -> int:
     """Validate a whole number. `hint` is appended to the error message.

@@ -19,8 +19,6 @@ from agentflow.agents.definition import Definition
 from agentflow.agents.node import AgentNode, Serials
 from agentflow.errors import Closed
 
-__all__ = ["Activities"]
-
 T = TypeVar("T")
 
 _log = logging.getLogger("agentflow")

@@ -47,7 +47,6 @@ if TYPE_CHECKING:
     from agentflow.observe.explaining import Explanation
     from agentflow.observe.status.details import MailStatus
 
-__all__ = ["OF_AGENT", "AgentCommunication", "agent_of", "status_of"]
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -25,8 +25,6 @@ from agentflow.core.agents.messages import MessageType
 from agentflow.errors import Closed
 from agentflow.runtime.trace import canonical
 
-__all__ = ["AUDIT", "AuditLog", "as_row"]
-
 AUDIT: Final = Schema(
     "audit",
     "one row for each step of a message",

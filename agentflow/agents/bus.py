@@ -29,7 +29,6 @@ from agentflow.runtime.trace import Trace
 if TYPE_CHECKING:
     from agentflow.observe.status.details import MailStatus
 
-__all__ = ["Bus", "journaled"]
 
 P = ParamSpec("P")
 R = TypeVar("R")

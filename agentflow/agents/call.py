@@ -20,8 +20,6 @@ from typing import Any, Protocol, TypeVar, cast
 from agentflow._util.system.forks import free_in_children
 from agentflow.errors import Refused, TimedOut
 
-__all__ = ["Call"]
-
 T = TypeVar("T")
 
 _log = logging.getLogger("agentflow")

@@ -32,8 +32,6 @@ from agentflow.errors import Closed, RequestTimeout
 from agentflow.execution.telemetry.tracing import spans_here
 from agentflow.execution.worker.failures import report_of
 
-__all__ = ["Consumer", "Handling", "current", "current_agent"]
-
 READER_TIMEOUT_SECS: Final = 600.0
 """A streaming handler fails if its reader asks for no more parts for this many seconds."""
 

@@ -9,8 +9,6 @@ from collections.abc import Callable
 from types import CodeType
 from typing import Any, NamedTuple
 
-__all__ = ["Definition", "definition_of"]
-
 
 class Definition(NamedTuple):
     """One compiled `def` statement. All closures, bound methods and partials of it have the same `code`."""

@@ -16,8 +16,6 @@ from agentflow.observe.tables.frames import ClusterFrames
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["AgentFrames"]
-
 
 class AgentFrames:
     """Tables of a bus as DataFrames, computed at every call.

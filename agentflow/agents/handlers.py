@@ -14,8 +14,6 @@ from typing import Any, Final
 from agentflow.core.agents.messages import AgentMessage, MessageType
 from agentflow.core.agents.subjects import as_pattern, matches
 
-__all__ = ["MESSAGE_TYPES", "Handler", "Handlers", "as_topic"]
-
 Handler = Callable[[AgentMessage], Any]
 
 MESSAGE_TYPES: Final = frozenset(MessageType)

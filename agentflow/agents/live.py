@@ -26,7 +26,6 @@ from agentflow.runtime.host import Host
 if TYPE_CHECKING:
     from agentflow.runtime.realtime import RealtimeDriver
 
-__all__ = ["LiveBus", "kernel_bus"]
 
 _T = TypeVar("_T")
 

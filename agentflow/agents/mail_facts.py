@@ -12,8 +12,6 @@ from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
 
-__all__ = ["mail_facts"]
-
 _ANSWERS = ("RemoteError:", "MailboxFull:", "Expired:")
 """Prefixes of the errors that arrive as a reply, as opposed to those that the requester raises itself."""
 

@@ -16,8 +16,6 @@ from agentflow.errors import Closed, NoResponders, NoSuchNode, PeerDown
 from agentflow.execution.cache.observing.patches import note_handle_use
 from agentflow.ids import NodeId
 
-__all__ = ["AgentNode", "HostedAgent", "Serials"]
-
 _T = TypeVar("_T")
 
 

@@ -26,8 +26,6 @@ from agentflow.errors import InvalidConfig, Refused
 from agentflow.execution.telemetry.tracing import spans_here
 from agentflow.ids import NodeId
 
-__all__ = ["Outbox", "milliseconds"]
-
 Query: TypeAlias = tuple[Any, Callable[[Any, bool], None]]
 """A request to the agent's own state machine, and the callback for its replies."""
 

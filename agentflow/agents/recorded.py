@@ -20,8 +20,6 @@ from agentflow.runtime.trace import canonical
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["RecordedAnswers"]
-
 
 class _Answer(NamedTuple):
     """A recorded reply and its delay."""

@@ -27,8 +27,6 @@ from agentflow.errors import Expired, InvalidConfig, MailboxFull, NoResponders, 
 from agentflow.ids import NodeId
 from agentflow.introspection.cells import with_cell_names
 
-__all__ = ["Request", "Requests", "type_of_request"]
-
 _OnReply: TypeAlias = Callable[[AgentMessage | BaseException], None]
 """Receives each reply to a request, or the error that ends it."""
 

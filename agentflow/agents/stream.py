@@ -16,8 +16,6 @@ from agentflow.agents.bus import Bus
 from agentflow.agents.call import Call, CallContext
 from agentflow.core.agents.messages import AgentMessage
 
-__all__ = ["END", "PartBuffer", "Stream", "parts_of"]
-
 END: Final = Ellipsis
 """Follows the last part. It is not plain data, and keeps its identity when it is pickled."""
 
@@ -26,11 +24,18 @@ class Parts(Protocol):
     """The source of a stream: a `PartBuffer`, or its proxy in another process."""
 
     @property
-    def bus(self) -> CallContext: ...
+    def bus(self) -> CallContext:
+        """The bus that the stream's calls run on."""
+
     @property
-    def ended(self) -> bool: ...
-    def next(self) -> Call[Any]: ...
-    def close(self) -> None: ...
+    def ended(self) -> bool:
+        """Whether the stream has ended."""
+
+    def next(self) -> Call[Any]:
+        """Request the next part."""
+
+    def close(self) -> None:
+        """Stop the stream."""
 
 
 class PartBuffer:

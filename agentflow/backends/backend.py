@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from agentflow.locks import LockInfo
     from agentflow.transport.tcp import Tally
 
-__all__ = ["Backend", "BackendView", "Callback"]
 
 _T = TypeVar("_T")
 

@@ -28,15 +28,6 @@ from agentflow.runtime.host import Host
 from agentflow.runtime.stable import StableMemory
 from agentflow.transport.network import Network
 
-__all__ = [
-    "ONLY_IN_THIS_PROCESS",
-    "CustomNodes",
-    "NodeFactory",
-    "as_defined_now",
-    "check_factory",
-    "checked_nodes",
-]
-
 NodeFactory: TypeAlias = Callable[[], Any]
 """A class with callbacks, or a function that returns an instance of one."""
 

@@ -17,8 +17,6 @@ from agentflow.core.control.plane import Plane
 from agentflow.executors.adapter import Capacity, has_resources
 from agentflow.ids import NodeId
 
-__all__ = ["Backlog", "share_of", "trouble_of", "with_wanted_resources"]
-
 MIN_SLOTS: Final = 4
 """The slots for an engine without workers. Calls must wait there, or it would not start any."""
 

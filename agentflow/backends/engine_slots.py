@@ -15,8 +15,6 @@ from agentflow.execution.engines.adapters import adapter_for
 from agentflow.executors.adapter import Adapter, Capacity
 from agentflow.ids import NodeId
 
-__all__ = ["EngineSlots"]
-
 POLL_SECS: Final = 0.5
 
 

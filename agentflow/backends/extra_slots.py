@@ -17,8 +17,6 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.worker import Resize
 from agentflow.ids import NodeId
 
-__all__ = ["MAX_THREADS", "ExtraSlots"]
-
 MAX_THREADS: Final = 512
 """The most calls for which slots are added. More are cheaper as coroutines."""
 

@@ -30,7 +30,6 @@ from agentflow.task_output.task_warnings import ShownWarnings
 if TYPE_CHECKING:
     from agentflow.locks import LockInfo
 
-__all__ = ["LeftRunning", "RealtimeBackend", "display_name"]
 
 _T = TypeVar("_T")
 

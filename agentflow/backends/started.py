@@ -18,8 +18,6 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.ids import AttemptId, RunId
 
-__all__ = ["Started"]
-
 
 class Started:
     """The calls in progress at one instant. Create and use it on the loop.

@@ -23,8 +23,6 @@ from agentflow.execution.worker.launcher import RunnerLauncher
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.task_output.live_output import LiveOutput
 
-__all__ = ["CANNOT_WAIT", "NO_TELEMETRY", "LocalTelemetry", "Telemetry", "refresh_until_measured"]
-
 CANNOT_WAIT: Final = Stack(why_missing="code on the cluster's event loop cannot wait for the worker")
 
 

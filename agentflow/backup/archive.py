@@ -29,17 +29,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.objects import Key
 from agentflow.remote.homes.home import HomeSettings
 
-__all__ = [
-    "Backup",
-    "BackupWriter",
-    "Item",
-    "Manifest",
-    "PackedValues",
-    "items_of",
-    "read_backup",
-    "write_backup",
-]
-
 FORMAT: Final = 2
 """Format 1 has whole exceptions in place of their outlines, and is read in the same way."""
 

@@ -23,8 +23,6 @@ from agentflow.errors import StorageFailed
 from agentflow.ids import Index, NodeId, Term
 from agentflow.storage.sqlite import SqliteDisk
 
-__all__ = ["apply_commands", "first_write", "jump", "largest_token", "save_to", "start_tokens_above"]
-
 RUNS_PER_SEC_MAX: Final = 10_000
 
 JUMP_MIN: Final = 1_000_000

@@ -21,8 +21,6 @@ from agentflow.ids import NodeId
 from agentflow.observe.explaining.findings import some
 from agentflow.remote.homes.home import Home
 
-__all__ = ["disks_at", "recover", "survivors_of"]
-
 
 @contextlib.contextmanager
 def disks_at(place: Path) -> Iterator[dict[NodeId, Path]]:

@@ -29,8 +29,6 @@ from agentflow.remote.homes.home import FORMAT, SETTINGS, Home, new_cluster_id
 from agentflow.remote.values import MARKER, home_values, ignore_values_in_git
 from agentflow.transport.certificates import check_name
 
-__all__ = ["restore_home", "restore_machines"]
-
 TOKENS_PER_SEC_MAX: Final = 100_000
 
 _STAGING: Final = ".restoring"

@@ -16,8 +16,6 @@ from typing import IO, Final
 from agentflow.objects.value_files import Damaged, pack_value, split_value
 from agentflow.serialization.exceptions import PACKED, strip_exception
 
-__all__ = ["strip_errors"]
-
 _CHUNK_BYTES: Final = 1 << 20
 _OVERLAP_BYTES: Final = 100
 """More than the length of a match of `PACKED`."""

@@ -32,8 +32,6 @@ from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.tcp import Address, Credentials, Links, Roster
 from agentflow.transport.tcp.first_contact import wait_for_peer
 
-__all__ = ["Survivors", "TablesSnapshot", "read_disks", "read_running"]
-
 LEADER_SECS: Final = 30.0
 """How long to wait for a leader that a majority follows."""
 

@@ -39,8 +39,6 @@ from agentflow.remote.values import MARKER, OBJECTS, home_values
 from agentflow.transport.tcp import Address, Credentials, Role
 from agentflow.transport.tcp.first_contact import credentials_for, find_masters
 
-__all__ = ["back_up_home", "back_up_machines"]
-
 ROUNDS: Final = 4
 """The maximum number of copy rounds. After that, runs that were released meanwhile are dropped from the tables."""
 

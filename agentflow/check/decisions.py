@@ -17,15 +17,6 @@ from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = [
-    "DECISIONS",
-    "UNIFORM",
-    "checked_decisions",
-    "decision_properties",
-    "is_about_decisions",
-    "judge_decisions",
-]
-
 DECISIONS: Final = {"agreement": agreement, "validity": validity}
 """The properties of decisions, by name."""
 

@@ -8,8 +8,6 @@ from typing import Any
 from agentflow.check.verdict import Verdict, kept, violated
 from agentflow.errors import InvalidConfig
 
-__all__ = ["check_kind", "record_violation", "summarize"]
-
 
 def check_kind(kind: str, known: Collection[str], subject: str) -> None:
     """Raise `InvalidConfig` for an unknown kind of fact."""

@@ -9,8 +9,6 @@ from agentflow.check.masters.raft import SAFETY
 from agentflow.check.masters.raft_safety import AppliedOnce
 from agentflow.check.masters.raft_service import LivesAfterHealing
 
-__all__ = ["MEANINGS"]
-
 RAFT: Final[tuple[type[Judge], ...]] = (*SAFETY, AppliedOnce, LivesAfterHealing)
 
 MEANINGS: Final[dict[str, str]] = {

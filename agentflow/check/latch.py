@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-__all__ = ["Latch"]
-
 
 class Latch(NamedTuple):
     """What the states so far say about one `eventually`. It knows no times, so a search can keep it in a state.

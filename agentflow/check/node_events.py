@@ -12,8 +12,6 @@ from agentflow.check.state import Asked
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
 
-__all__ = ["NodeEvents", "describe_event", "describe_message", "describe_moment", "needs_recovery"]
-
 
 class NodeEvents:
     """Collects the requests, replies and decisions of some nodes.

@@ -11,8 +11,6 @@ from agentflow._util.text import shorten
 from agentflow.core.custom_nodes.context import Context
 from agentflow.core.values.value_copies import alike
 
-__all__ = ["changed_fields", "fields_of"]
-
 LAYERS_MAX: Final = 8
 """How deep objects within objects are flattened; a linked list has no such limit."""
 

@@ -25,19 +25,6 @@ from agentflow.check.state import State, is_about_down_node
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import without_ours
 
-__all__ = [
-    "Property",
-    "agreement",
-    "always",
-    "checked_properties",
-    "complaint_of",
-    "eventually",
-    "never",
-    "property_of",
-    "sometimes",
-    "validity",
-]
-
 
 class Property(msgspec.Struct, frozen=True):
     """A condition on every state of a run, or on a state that the run must reach.

@@ -25,8 +25,6 @@ from agentflow.core.record import Record
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.ids import NodeId
 
-__all__ = ["FinalState", "PropertyMonitor", "describe_nodes", "warn_of_lost_goals"]
-
 EXTERNAL_EVENTS: Final = frozenset(
     {"ask", "start", "restart", "crash", "remove", "stop", "pause", "resume", "fault", "nemesis", "healed"}
 )

@@ -21,8 +21,6 @@ from agentflow.check.verdict import Verdict
 from agentflow.introspection.outline import Outline, outline_of
 from agentflow.introspection.reach import ABSENT, cells_of
 
-__all__ = ["Ambiguous", "interpret"]
-
 _USE_BOOL: Final = "return True or False, or a pair such as (False, 'the reason')"
 
 

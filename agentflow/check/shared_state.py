@@ -25,8 +25,6 @@ from agentflow.introspection.global_names import assigned_globals, global_names
 from agentflow.introspection.reach import ABSENT, content_of, defaults_of
 from agentflow.introspection.slots import slot_values
 
-__all__ = ["SHARING", "SharedState", "judge_sharing", "sharing_message", "warn_of_sharing"]
-
 SHARING = "nodes share only messages"
 
 _WRAPPED: Final = ("__func__", "__wrapped__", "fget", "fset", "func", "args", "keywords")

@@ -14,8 +14,6 @@ from agentflow._util.suggestions import SuggestsNames, suggestion_table
 from agentflow.core.custom_nodes.topology import naming_hint, vertex_name
 from agentflow.ids import NodeId
 
-__all__ = ["Asked", "InFlight", "State", "is_about_down_node"]
-
 _NOTHING: Final[Mapping[Any, Any]] = {}
 
 

@@ -20,8 +20,6 @@ import signal
 import sys
 from typing import Any
 
-__all__ = ["main"]
-
 INTERRUPTED = 130
 
 

@@ -22,8 +22,6 @@ from agentflow.remote.homes.home import Home
 from agentflow.remote.homes.run_variables import VARIABLES
 from agentflow.transport.tcp.addresses import read_addresses
 
-__all__ = ["run_backup", "run_recover", "run_restore"]
-
 NOT_CONFIRMED: Final = 1
 
 

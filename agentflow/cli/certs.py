@@ -12,8 +12,6 @@ from agentflow.manifests.kubernetes import secrets_of
 from agentflow.transport.certificate_folder import CertificateFolder
 from agentflow.transport.certificates import Role
 
-__all__ = ["names_in", "run_certs", "show_secrets"]
-
 ROLE_BY_INITIAL: Final = {"m": Role.MASTER, "w": Role.WORKER}
 """The role of a node in `--nodes`, by the first letter of its name."""
 

@@ -18,8 +18,6 @@ from agentflow.cli.lock import lock
 from agentflow.cli.maelstrom import maelstrom
 from agentflow.errors import InvalidConfig
 
-__all__ = ["app"]
-
 app = typer.Typer(
     name="agentflow",
     cls=RootGroup,

@@ -15,8 +15,6 @@ from agentflow import __version__
 from agentflow.cli.exit_status import exits_with_status
 from agentflow.user_files.text import read_text
 
-__all__ = ["deploy", "monitoring"]
-
 
 class Target(StrEnum):
     """The container platform."""

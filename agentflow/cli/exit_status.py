@@ -19,8 +19,6 @@ from agentflow.cli import INTERRUPTED, exit_at_once
 from agentflow.cli.output import TextConsole
 from agentflow.errors import AgentflowError, TaskFailed
 
-__all__ = ["exits_with_status", "report_error"]
-
 P = ParamSpec("P")
 
 REFUSED = 2

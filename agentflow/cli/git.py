@@ -13,8 +13,6 @@ from agentflow.git.settings import read_settings
 from agentflow.git.submitting import ClusterAddress
 from agentflow.monitoring.logs import LineHandler
 
-__all__ = ["run_service"]
-
 
 def run_service(
     *,

@@ -19,8 +19,6 @@ from typing import Final, NoReturn
 
 import msgspec
 
-__all__ = ["GuardedCommand"]
-
 assert sys.platform != "win32"
 
 NOT_FOUND: Final = 127

@@ -6,8 +6,6 @@ from typing import Any
 
 from typer.core import TyperGroup
 
-__all__ = ["RootGroup"]
-
 
 class RootGroup(TyperGroup):
     """The top-level command. It lists flags without a type: Typer would print `--json <bool>`, as if they took a value."""

@@ -17,7 +17,6 @@ from agentflow.cli.output import TextConsole, table_of
 if TYPE_CHECKING:
     from agentflow.locks import LockInfo
 
-__all__ = ["lock"]
 
 BUSY: Final = 75
 """EX_TEMPFAIL of sysexits.h: try again later."""

@@ -20,8 +20,6 @@ from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.observe.tables.rows import final_output
 from agentflow.task_output.captured_output import unseen
 
-__all__ = ["run_logs"]
-
 FOLLOW_SECS: Final = 0.25
 """The interval at which `--follow` asks for new output."""
 

@@ -15,8 +15,6 @@ from agentflow._util import validate
 from agentflow.cli.exit_status import exits_with_status
 from agentflow.errors import InvalidConfig
 
-__all__ = ["maelstrom"]
-
 CRASHED = 255
 """The status with which Jepsen exits if a test raises an exception."""
 

@@ -22,8 +22,6 @@ from agentflow.core.control.runs import StateCode
 from agentflow.observe.status import ClusterStatus, cluster_status
 from agentflow.remote.homes.home import Home
 
-__all__ = ["run_metrics", "run_runs", "run_status", "run_watch"]
-
 NOT_RUNNING: Final = 1
 NAME_CHARS: Final = 40
 

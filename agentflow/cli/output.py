@@ -11,8 +11,6 @@ from rich.text import Text
 
 from agentflow._util.text import visible, visible_lines
 
-__all__ = ["TextConsole", "table_of"]
-
 
 class TextConsole(Console):
     """A rich console that escapes control characters and raises on a broken pipe."""

@@ -27,8 +27,6 @@ from agentflow.remote.homes.home_clients import open_clients
 from agentflow.runtime.wait import wait_until
 from agentflow.storage.sqlite import SqliteDisk
 
-__all__ = ["run_prune"]
-
 CATCH_UP_SECS: Final = 5.0
 
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}

@@ -11,8 +11,6 @@ from typing import Any
 from agentflow.cli import INTERRUPTED
 from agentflow.runtime.wait import SLICE_SECS, SignalSafeEvent
 
-__all__ = ["StopSignal"]
-
 
 class StopSignal:
     """Installs the handlers. Create it before printing the server's address, so that no signal is missed."""

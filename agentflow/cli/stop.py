@@ -16,8 +16,6 @@ from agentflow.ids import NodeId
 from agentflow.remote.homes.home import Home
 from agentflow.remote.homes.node_lock import Signal
 
-__all__ = ["not_running_message", "open_home", "run_stop", "running_nodes"]
-
 END_SECS: Final = 10.0
 """How long the processes of a home get to exit before they are killed."""
 

@@ -9,8 +9,6 @@ from typing import Final
 from agentflow.errors import InvalidConfig
 from agentflow.remote.values import ADDRESS, OBJECTS
 
-__all__ = ["read_attributes", "read_resources"]
-
 _PAIR: Final = re.compile(r'([^=]+)=(".*"|[^=]+)')
 """A second `=` needs quotes, so that `a=1,b=2` is not taken for one value."""
 

@@ -70,7 +70,6 @@ if TYPE_CHECKING:
     from agentflow.locks import BlockingLock, LockInfo
     from agentflow.transport.tcp import Tally
 
-__all__ = ["ClusterAPI", "backend_of"]
 
 _T = TypeVar("_T")
 

@@ -14,7 +14,7 @@ from agentflow._util.text import short_repr
 from agentflow.cluster.submitting.jobs import job_of_apply, job_of_map, job_of_starmap, job_of_submit
 from agentflow.cluster.submitting.submit import flow_of
 from agentflow.core.scheduling import Workflow
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.folder import folder_at
 from agentflow.execution.cache.keys import KeyMaker
@@ -26,7 +26,6 @@ from agentflow.objects.memory_limit import bytes_in
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["Cache", "cache_of", "flow_meant", "key_maker_of", "outdated_frame"]
 
 _COLUMNS: Final = ("task", "function", "workflow", "bytes", "run_s", "created_at", "used_at", "key")
 

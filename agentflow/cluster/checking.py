@@ -38,8 +38,6 @@ from agentflow.ids import Index, NodeId
 from agentflow.observe.status.spacetime import BEGINNING
 from agentflow.runtime.trace import Trace
 
-__all__ = ["STEPS", "ViolationView", "check_cluster", "located", "with_violations"]
-
 STEPS: Final = 300_000
 """The default step limit of the search for a linearization."""
 

@@ -63,7 +63,6 @@ if TYPE_CHECKING:
     from agentflow.remote.backend import RemoteBackend
     from agentflow.remote.homes.home import Home
 
-__all__ = ["Cluster", "LeftRunning", "close_all", "connect", "observe_home", "open_clusters", "reach"]
 
 # These modules are in higher layers. They are imported by name on first use, so a cluster that is never served or
 # measured loads neither Tornado nor the Prometheus client.

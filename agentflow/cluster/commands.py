@@ -14,8 +14,6 @@ from agentflow.errors import Refused, TimedOut, Unknown
 from agentflow.ids import NodeId
 from agentflow.runtime.wait import OneTimeGate
 
-__all__ = ["Commands", "Pipeline"]
-
 MAX_IN_FLIGHT: Final = 1000
 """Commands that a pipeline keeps in flight: enough to keep the masters busy, few enough to avoid timeouts."""
 

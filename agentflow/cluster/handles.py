@@ -13,16 +13,6 @@ from agentflow.errors import NoSuchNode, Refused
 from agentflow.ids import NodeId
 from agentflow.runtime.wait import OneTimeGate, Waitable
 
-__all__ = [
-    "MasterHandle",
-    "Nodes",
-    "Request",
-    "WorkerHandle",
-    "await_reply",
-    "backend_of_node",
-    "send_request",
-]
-
 _H = TypeVar("_H")
 
 

@@ -64,7 +64,6 @@ if TYPE_CHECKING:
     from agentflow.agents.bus import Bus
     from agentflow.agents.live import LiveBus
 
-__all__ = ["LocalBackend"]
 
 ELECTION_SECS = 30.0
 """The timeout of the first election, which takes half a second on an idle machine."""

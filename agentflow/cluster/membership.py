@@ -24,8 +24,6 @@ from agentflow.errors import AgentflowError, InvalidConfig, NoSuchNode, Refused,
 from agentflow.ids import CLIENT, NodeId, TaskId
 from agentflow.introspection.late_annotations import signature_of
 
-__all__ = ["Adaptive", "Membership"]
-
 MAX_REASON_CHARS: Final = 1000
 
 REGISTER_SECS: Final = 30.0

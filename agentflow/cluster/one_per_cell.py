@@ -27,8 +27,6 @@ from agentflow.errors.tracebacks import without_ours
 from agentflow.introspection.cells import current_cell
 from agentflow.introspection.late_annotations import signature_of
 
-__all__ = ["OnePerCell"]
-
 Identity: TypeAlias = tuple[str, ...]
 
 REMOTE_DEFAULTS: Final = {"executor": None, "lock_ttl_secs": None, "keep_bytes": KEPT_BYTES_ON_DISK}

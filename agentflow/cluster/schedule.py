@@ -32,7 +32,7 @@ from agentflow.core.control.commands import Tick
 from agentflow.core.control.ticks import key_of, open_run_of
 from agentflow.core.scheduling import MapHandle, Option, TaskHandle, Workflow
 from agentflow.core.scheduling.cron import Cron
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import Closed, InvalidConfig, NoQuorum, NotLeader, Refused, Unknown
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_user_source
@@ -40,8 +40,6 @@ from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.executors.own_modules import module_attribute
 from agentflow.introspection.cells import current_cell
 from agentflow.introspection.code_reading import reading_of
-
-__all__ = ["Schedule", "next_time", "replace_schedules"]
 
 Work: TypeAlias = Workflow | Callable[[], Any]
 

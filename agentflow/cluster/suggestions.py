@@ -10,17 +10,6 @@ from typing import Final
 
 from agentflow._util.suggestions import suggestion_table
 
-__all__ = [
-    "ARGUMENTS_OF_AS_COMPLETED",
-    "ARGUMENTS_OF_CLUSTER",
-    "ARGUMENTS_OF_SHUTDOWN",
-    "ARGUMENTS_OF_SIMULATION",
-    "OF_AS_COMPLETED",
-    "OF_CLUSTER",
-    "OF_RUN",
-    "OF_SIMULATION",
-]
-
 _OF_BOTH: Final = suggestion_table(
     {
         "add_worker()": "scale scale_up",

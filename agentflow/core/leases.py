@@ -9,8 +9,6 @@ from typing import Any, Literal, TypeAlias
 
 import msgspec
 
-__all__ = ["Holder", "LeaseChange", "LeaseEvent"]
-
 LeaseChange: TypeAlias = Literal["wait", "waited", "seen", "grant", "renew", "release", "stale", "force"]
 """`wait` and `waited` enclose a wait. `seen` reports someone else's lease, which may be another program's. With `stale`, a
 holder learns that its lease is gone. An expiry has no event, because nobody acts at that moment."""

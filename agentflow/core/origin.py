@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["Origin"]
-
 
 class Origin(msgspec.Struct, frozen=True, array_like=True):
     """A file at a commit.

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["AGEING_PER_SECOND", "BASE_SCORE", "MEMORY_WEIGHT", "RETRY_PENALTY", "TASKS_WEIGHT", "entry_score"]
-
 BASE_SCORE: Final = (0, 250, 500, 750, 1000)
 """The scores of LOW, MEDIUM, HIGH and URGENT tasks when they enter the queue; position 0 is unused."""
 

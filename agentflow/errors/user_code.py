@@ -9,17 +9,6 @@ import sys
 from types import FrameType
 from typing import Final
 
-__all__ = [
-    "is_installed",
-    "is_library",
-    "is_library_module",
-    "is_ours",
-    "is_user_source",
-    "is_users",
-    "module_of",
-    "our_path",
-]
-
 _OURS: Final = os.path.join(os.path.dirname(os.path.dirname(__file__)), "")
 
 

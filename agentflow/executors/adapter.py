@@ -9,22 +9,6 @@ import importlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
-__all__ = [
-    "MAX_DEPTH",
-    "Adapter",
-    "Capacity",
-    "Channel",
-    "Ended",
-    "InputLost",
-    "Job",
-    "JobLost",
-    "Returned",
-    "WorkersDied",
-    "has_resources",
-    "install_hint",
-    "version_guard",
-]
-
 MAX_DEPTH: Final = 4
 """The largest `Capacity.depth` of any engine. Slots beyond it hold a backlog."""
 

@@ -16,8 +16,6 @@ from typing import Final
 
 from agentflow._util.system.forks import free_in_children
 
-__all__ = ["CHILD_TIME"]
-
 FRESH_SECS: Final = 0.001
 """For how long a reading is used. A program takes longer to run, and briefer calls are spared the system call."""
 

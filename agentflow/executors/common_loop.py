@@ -24,8 +24,6 @@ from agentflow.executors.shared_loop import MAX_THREADS, Steps
 from agentflow.task_output import captured_output
 from agentflow.task_output.log_records import keep_relay_in_context
 
-__all__ = ["on_common_loop"]
-
 _log = logging.getLogger("agentflow.executors")
 
 BLOCKED_SECS: Final = 5.0

@@ -21,8 +21,6 @@ from agentflow.executors.base import CallOutcome
 from agentflow.executors.remote import SentOutcome
 from agentflow.executors.threads import ThreadRunner
 
-__all__ = ["MAX_LOSSES", "Dispatcher", "EngineCall", "Flight"]
-
 log = logging.getLogger("agentflow.executors")
 
 MAX_LOSSES: Final = 3

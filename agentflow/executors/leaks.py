@@ -16,8 +16,6 @@ from typing import Final
 from agentflow._util.system import cgroups
 from agentflow._util.system.garbage import private_bytes
 
-__all__ = ["LeakDetector", "detector", "next_allowance"]
-
 LEAK_BYTES: Final = 300_000_000
 CHECK_SECS: Final = 0.05
 

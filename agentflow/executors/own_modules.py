@@ -12,8 +12,6 @@ from typing import Any, Final
 
 from agentflow.errors.user_code import is_user_source
 
-__all__ = ["OwnModules", "Reloads", "module_attribute"]
-
 _NO_MODULES: Final = ("__main__", "__mp_main__")
 
 

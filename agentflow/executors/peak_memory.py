@@ -16,8 +16,6 @@ from typing import Final
 from agentflow._util.patching import BORROWED
 from agentflow._util.system.forks import in_children
 
-__all__ = ["BRIEF_SECS", "PeakMeter", "peak_meter"]
-
 BRIEF_SECS: Final = 0.002
 """Shorter attempts are not measured, because reading the mark would slow them down noticeably.
 

@@ -36,8 +36,6 @@ from agentflow.serialization.packing import pack
 from agentflow.serialization.pickling import unpack_call
 from agentflow.task_output import captured_output
 
-__all__ = ["MAX_THREADS", "ProcessLoop", "SharedLoop", "Steps"]
-
 MAX_THREADS: Final = 256
 """The threads that `asyncio.to_thread` may start. The default pool, sized by cores, would limit the concurrency."""
 

@@ -13,16 +13,6 @@ from typing import Any, Final, cast
 
 from agentflow._util.system import cgroups
 
-__all__ = [
-    "core_count",
-    "has_gil",
-    "import_loky",
-    "loky_process",
-    "sigint_blocked",
-    "thread_limits",
-    "unblock_sigint",
-]
-
 THREAD_VARIABLES: Final = (
     "OMP_NUM_THREADS",
     "OPENBLAS_NUM_THREADS",

@@ -20,8 +20,6 @@ from typing import Any, Final
 from agentflow._util.system.forks import free_in_children
 from agentflow.executors.spawning import THREAD_VARIABLES, core_count
 
-__all__ = ["sharing_cores"]
-
 _cores: Final = functools.cache(core_count)
 
 

@@ -13,8 +13,6 @@ from queue import SimpleQueue
 from agentflow._util.system.forks import free_in_children
 from agentflow.task_output import captured_output
 
-__all__ = ["TaskThread", "ThreadStack"]
-
 
 class TaskThread(threading.Thread):
     """A daemon thread that runs the jobs which are put into its inbox, until it gets None.

@@ -21,8 +21,6 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-__all__ = ["Alarms", "CallTimedOut", "Mark", "MarkFile", "Stopwatch"]
-
 log = logging.getLogger("agentflow.executors")
 
 Mark: TypeAlias = Callable[[int], None]

@@ -11,8 +11,6 @@ import os
 from collections.abc import Mapping
 from typing import TypeAlias
 
-__all__ = ["Changes", "apply_changes", "changes_between", "variables_here", "working_folder"]
-
 Changes: TypeAlias = dict[str, str | None]
 """The new value of each variable, or None if it was deleted."""
 

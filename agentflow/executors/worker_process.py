@@ -35,15 +35,6 @@ from agentflow.executors.variables import Changes, apply_changes, changes_betwee
 from agentflow.serialization.pickling import dumps, unpack_call
 from agentflow.task_output.log_records import deliver, settings
 
-__all__ = [
-    "ProcessDied",
-    "WorkerProcess",
-    "on_idle",
-    "on_question",
-    "receive_from_program",
-    "send_to_program",
-]
-
 READY, RECORD, MESSAGE, LEAK, OUTCOME = range(5)
 """The kinds of frames that a process sends. Each frame begins with one of these bytes."""
 

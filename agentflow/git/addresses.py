@@ -15,8 +15,6 @@ from urllib.parse import unquote, urlsplit
 from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
 
-__all__ = ["Repository", "checked_path", "checked_ref", "read_url"]
-
 PROTOCOLS = ("https", "http", "ssh", "git", "file")
 
 _UNREADABLE = re.compile(r"[\x00-\x1f\x7f]|^ *$|^[^/]*://([^/]* |.* $)")

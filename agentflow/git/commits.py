@@ -24,8 +24,6 @@ from agentflow._util.system.janitor import kill_detached, start_detached
 from agentflow.errors import InvalidConfig, MissingExtra, Refused, TimedOut
 from agentflow.git.addresses import PROTOCOLS, Repository
 
-__all__ = ["Commit", "Git", "GitFailed", "read_commit", "read_heads"]
-
 SMALL_FILE: Final = 256 << 10
 """Files up to this size are always read. Larger ones are read only if they are Python files."""
 

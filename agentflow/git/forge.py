@@ -23,8 +23,6 @@ import msgspec
 from agentflow.errors import Refused
 from agentflow.git.ledger import Report
 
-__all__ = ["Push", "is_push", "is_signed", "read_push", "write_status"]
-
 SIGNATURES: Final = ("X-Forgejo-Signature", "X-Gitea-Signature")
 """The headers that can hold the signature, a hexadecimal HMAC-SHA256 of the body."""
 

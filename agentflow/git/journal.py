@@ -17,8 +17,6 @@ import msgspec
 from agentflow.errors import InvalidConfig, StorageFailed
 from agentflow.git.ledger import Head, Job, Ledger, Record, Report
 
-__all__ = ["Journal"]
-
 VERSION: Final = 1
 APPLICATION: Final = 0x61664769
 """The SQLite application id in the file's header: `afGi` in ASCII."""

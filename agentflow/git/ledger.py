@@ -16,20 +16,6 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-__all__ = [
-    "Head",
-    "Job",
-    "Ledger",
-    "Poll",
-    "Record",
-    "Release",
-    "Report",
-    "SendReport",
-    "Start",
-    "State",
-    "Watch",
-]
-
 State: TypeAlias = Literal["pending", "success", "failure", "error"]
 """The status of a commit on the forge."""
 

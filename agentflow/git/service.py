@@ -30,8 +30,6 @@ from agentflow.git.submitting import ClusterAddress, Submission, Submitter, open
 from agentflow.git.workflows import MAX_BYTES, TIMEOUT_SECS, pack
 from agentflow.transport.http import WebServer
 
-__all__ = ["HOOKS", "GitService"]
-
 HOOKS: Final = "/hooks"
 
 THREADS: Final = 4

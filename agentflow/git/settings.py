@@ -24,8 +24,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.git.addresses import Repository, basic, checked_path, read_url
 from agentflow.user_files.text import read_text, syntax_advice, trimmed
 
-__all__ = ["FlowSettings", "GitSettings", "read_settings"]
-
 
 class FlowSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The configuration of one workflow: its file, and the branches whose commits trigger it.

@@ -27,8 +27,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.serialization.pickling import add_reducer
 from agentflow.user_files.text import wide_encoding
 
-__all__ = ["SourceTree", "tree_of"]
-
 DOT: Final = "\u2024"
 """Replaces a dot in a folder's name, which would otherwise separate modules."""
 

@@ -23,8 +23,6 @@ from agentflow._util.system.janitor import kill_detached, start_detached
 from agentflow.core.origin import Origin
 from agentflow.errors import AgentflowError, InvalidConfig, NoQuorum, NoResponders, StorageFailed, Unknown
 
-__all__ = ["ClusterAddress", "Submission", "SubmissionResult", "Submitter", "open_cluster"]
-
 LIMIT_SECS: Final = 300.0
 """The timeout for loading the workflow and submitting it."""
 

@@ -19,8 +19,6 @@ from agentflow.git.addresses import checked_path, checked_ref, read_url
 from agentflow.git.commits import Commit, read_commit
 from agentflow.git.source_tree import tree_of
 
-__all__ = ["MAX_BYTES", "NAME", "TIMEOUT_SECS", "from_git", "load", "pack"]
-
 NAME: Final = "flow"
 
 TIMEOUT_SECS: Final = 60.0

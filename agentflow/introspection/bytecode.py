@@ -15,19 +15,6 @@ from collections.abc import Iterator
 from types import CodeType
 from typing import Any, Final, NamedTuple, TypeAlias
 
-__all__ = [
-    "Instruction",
-    "Span",
-    "all_instructions",
-    "code_digest",
-    "instructions",
-    "is_well_formed",
-    "nested_code",
-    "span_of",
-    "string_literals",
-    "unknown_opcodes",
-]
-
 _SYNONYMS: Final = {
     "LOAD_NAME": "LOAD_GLOBAL",
     "LOAD_FROM_DICT_OR_GLOBALS": "LOAD_GLOBAL",

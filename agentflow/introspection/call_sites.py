@@ -10,8 +10,6 @@ from typing import Any
 
 from agentflow.introspection.bytecode import Span, span_of
 
-__all__ = ["loads_of_call", "pause_offsets", "variable_uses"]
-
 
 @functools.lru_cache(1024)
 def variable_uses(code: types.CodeType) -> frozenset[tuple[str, bool]]:

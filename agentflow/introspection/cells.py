@@ -9,23 +9,6 @@ import sys
 from types import FunctionType
 from typing import Any, Final
 
-__all__ = [
-    "cell_lines",
-    "cell_of",
-    "cell_sources",
-    "current_cell",
-    "current_kernel",
-    "current_shell",
-    "is_ipythons_open",
-    "is_marimo",
-    "is_notebook",
-    "place_in_code",
-    "program_path",
-    "register_cell",
-    "variable_of",
-    "with_cell_names",
-]
-
 _CELL_FILE: Final = re.compile(r"[/\\]ipykernel_\d+[/\\]\d+\.py$|^<ipython-input-")
 _FILE: Final = re.compile(r'File "([^"\n]+)"(?=, line \d)')
 

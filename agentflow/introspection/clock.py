@@ -21,8 +21,6 @@ from agentflow.introspection.code_reading import Use, reading_of
 from agentflow.introspection.expressions import Expressions
 from agentflow.introspection.reach import ABSENT, cells_of, value_of
 
-__all__ = ["ClockUse", "clock_in", "parses_dates", "word_for_now"]
-
 _TIMERS: Final = frozenset({"time", "time_ns"})
 _NOW: Final = frozenset({"now", "today", "utcnow"})
 _DEFAULT_TO_NOW: Final = {"asctime": 0, "ctime": 0, "gmtime": 0, "localtime": 0, "strftime": 1}

@@ -20,8 +20,6 @@ from agentflow.introspection.bytecode import (
     string_literals,
 )
 
-__all__ = ["FRAME_READERS", "CodeAnalysis", "Use", "read_only_parameters", "reading_of"]
-
 _SIMPLE_LOADS: Final = frozenset({"LOAD_CONST", "LOAD_FAST"})
 _ITEM_INCREMENT: Final = ("COPY", "COPY", "BINARY", "SIMPLE", "BINARY", "SWAP", "SWAP", "STORE_SUBSCR")
 """The instructions after the key in `counts[key] += 1`."""

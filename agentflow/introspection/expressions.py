@@ -12,8 +12,6 @@ from types import CodeType
 
 from agentflow.introspection.bytecode import Instruction, instructions
 
-__all__ = ["Expressions"]
-
 _FILLERS = ("JUMP_FORWARD", "KW_NAMES", "NOP", "NOT_TAKEN", "PRECALL", "PUSH_NULL")
 _SAVE = "LOAD_FAST_AND_CLEAR"
 _CALLS = ("CALL", "CALL_KW", "CALL_FUNCTION_EX")

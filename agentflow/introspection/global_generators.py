@@ -11,8 +11,6 @@ import os
 import sys
 from typing import Any, Final
 
-__all__ = ["global_generator", "jitter", "module_of_generator", "reseed"]
-
 _MODULES: Final = {"Random": "random", "RandomState": "numpy.random"}
 """The module that owns a global generator, by the generator's class name."""
 

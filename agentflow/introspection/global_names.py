@@ -10,8 +10,6 @@ from typing import Final
 
 from agentflow.introspection.bytecode import all_instructions, instructions, nested_code, string_literals
 
-__all__ = ["assigned_globals", "assigned_outside", "formula_names", "global_names", "loaded_globals"]
-
 _EVALUATING_BUILTINS: Final = frozenset({"eval", "exec", "globals"})
 _QUERY_METHODS: Final = frozenset({"query", "eval"})
 _IDENTIFIER: Final = re.compile(r"(?<![\w.])([^\W\d]\w*)")

@@ -14,8 +14,6 @@ import sys
 from types import FunctionType
 from typing import Any
 
-__all__ = ["cloud_pickler", "signature_of"]
-
 
 def signature_of(fn: Any, *, follow_wrapped: bool = True) -> inspect.Signature:
     """Return `inspect.signature(fn)`, with deferred annotations as strings instead of evaluating them.

@@ -3,8 +3,6 @@
 import sys
 from typing import Any
 
-__all__ = ["find_named", "is_a"]
-
 
 def find_named(module: str, qualname: str) -> Any:
     """Return the object with a qualified name in an imported module, or None."""

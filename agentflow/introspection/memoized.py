@@ -3,6 +3,4 @@
 import functools
 from typing import Any, Final
 
-__all__ = ["MEMOIZED"]
-
 MEMOIZED: Final[type[Any]] = type(functools.cache(abs))

@@ -9,8 +9,6 @@ from typing import Final, NamedTuple
 
 from agentflow.introspection.bytecode import instructions
 
-__all__ = ["Outline", "outline_of"]
-
 _DECIDED: Final = ("CONST", "COMPARE_OP", "IS_OP", "CONTAINS_OP", "UNARY_NOT", "BUILD_TUPLE", "CALL")
 """Parts of the names of instructions that produce the result of an early exit, such as `return True`."""
 

@@ -11,8 +11,6 @@ from typing import Final, NamedTuple
 from agentflow.introspection.bytecode import Instruction, instructions
 from agentflow.introspection.code_reading import FRAME_READERS
 
-__all__ = ["FRAME_WRITES", "Write", "written_only"]
-
 _ASSIGNMENT: Final = "[]="
 _IN_PLACE_OPERATOR: Final = "+="
 _IN_PLACE_METHOD: Final = "inplace=True"

@@ -17,15 +17,6 @@ from agentflow.introspection.bytecode import (
     nested_code,
 )
 
-__all__ = [
-    "awaits",
-    "builds_a_set",
-    "loops_or_unpacks",
-    "may_be_acquiring",
-    "mentioned_and_stored",
-    "referenced_values",
-]
-
 _LASTING_STORES: Final = frozenset({"STORE_GLOBAL", "STORE_ATTR", "STORE_SUBSCR"})
 _instructions: Final = functools.lru_cache(maxsize=1024)(instructions)
 

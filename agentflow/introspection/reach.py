@@ -19,29 +19,6 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypeVar
 from agentflow.introspection.code_reading import Use, reading_of
 from agentflow.introspection.global_names import global_names
 
-__all__ = [
-    "ABSENT",
-    "CALLED",
-    "CONTAINERS",
-    "SCALARS",
-    "VARIABLES",
-    "Link",
-    "Links",
-    "Part",
-    "cells_of",
-    "closure_of",
-    "content_of",
-    "defaults_of",
-    "imported_name",
-    "items_of",
-    "members_along",
-    "parts_of",
-    "reach",
-    "value_of",
-    "walk",
-    "wrapped_by",
-]
-
 Link: TypeAlias = Literal[
     "closure",
     "default",

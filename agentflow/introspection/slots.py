@@ -6,8 +6,6 @@ from collections.abc import Iterator
 from types import MemberDescriptorType
 from typing import Any
 
-__all__ = ["slot_values", "slots_of"]
-
 
 def slots_of(cls: type) -> Iterator[MemberDescriptorType]:
     """Yield the slot descriptors of a class and its bases.

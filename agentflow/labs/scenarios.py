@@ -17,17 +17,6 @@ from agentflow.ids import NodeId
 from agentflow.simulation.simulation import Simulation
 from agentflow.simulation.story import StepSpec, match_steps
 
-__all__ = [
-    "SCENARIOS",
-    "avoided_split_vote",
-    "disruptive_server",
-    "figure_8",
-    "log_catch_up",
-    "partitioned_leader",
-    "scenario",
-    "split_vote",
-]
-
 WAIT_LIMIT = 10.0
 """The virtual seconds that a scenario waits for each of its conditions."""
 

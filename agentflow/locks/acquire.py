@@ -25,8 +25,6 @@ from agentflow.locks.tally import LockTally
 from agentflow.locks.thread_events import AwaitableEvent
 from agentflow.locks.witness import NO_WITNESS, Witness, event_of
 
-__all__ = ["LockWaiter", "local_waiters"]
-
 FIRST_POLL_S: Final = 0.01
 LAST_TRY_S: Final = 0.25
 """The minimum timeout of an attempt, so that the last one before the waiter's own timeout can complete."""

@@ -28,8 +28,6 @@ from agentflow.locks.renewal import Renewal
 from agentflow.locks.request import Grant
 from agentflow.locks.thread_events import AwaitableEvent, call_soon, finished
 
-__all__ = ["AutoRenewLock", "BlockingLock", "hold_all"]
-
 log = logging.getLogger("agentflow")
 _guard = free_in_children(threading.Lock())
 

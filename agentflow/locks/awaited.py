@@ -17,8 +17,6 @@ from typing import Any, ParamSpec, TypeVar
 
 from agentflow.errors.user_code import module_of
 
-__all__ = ["may_enter", "must_await"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 H = TypeVar("H", bound="AbstractAsyncContextManager[Any, Any]")

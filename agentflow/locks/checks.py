@@ -14,21 +14,6 @@ from typing import Any, Final
 from agentflow._util import numeric
 from agentflow.errors import InvalidConfig
 
-__all__ = [
-    "KEY_BYTES",
-    "NAME_CHARACTERS",
-    "OWNER_BYTES",
-    "checked_holders",
-    "checked_key",
-    "checked_metadata",
-    "checked_name",
-    "checked_owner",
-    "holder_name",
-    "owner_of",
-    "permit_key",
-    "seconds",
-]
-
 MAX_HOLDERS: Final = 10_000
 KEY_BYTES: Final = 255
 OWNER_BYTES: Final = 190

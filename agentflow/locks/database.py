@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import URL
     from sqlalchemy.sql.elements import TextClause
 
-__all__ = ["Database", "DatabaseCall", "Work", "open_engine"]
 
 T = TypeVar("T")
 Work: TypeAlias = Callable[[Dialect, Connection, bool], T]

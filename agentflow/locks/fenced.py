@@ -28,7 +28,6 @@ from agentflow.locks.checks import NAME_CHARACTERS, checked_name
 if TYPE_CHECKING:
     from sqlalchemy import Connection
 
-__all__ = ["FencedFile", "FencedResource", "FencedTable"]
 
 T = TypeVar("T")
 

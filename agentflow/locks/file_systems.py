@@ -14,8 +14,6 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-__all__ = ["file_system", "is_shared", "private_folder"]
-
 LOCAL: Final = frozenset(
     {"tmpfs", "ramfs", "rootfs", "devtmpfs", "overlay", "aufs", "fuse.fuse-overlayfs", "zfs", "ecryptfs"}
 )

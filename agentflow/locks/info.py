@@ -10,8 +10,6 @@ import msgspec
 from agentflow.errors import LockLost
 from agentflow.locks.checks import owner_of
 
-__all__ = ["LockInfo", "forced", "instant", "loss_of"]
-
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 

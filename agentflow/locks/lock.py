@@ -45,17 +45,6 @@ from agentflow.locks.tally import LockTally
 from agentflow.locks.thread_events import finished, in_thread
 from agentflow.locks.witness import NO_WITNESS, Witness, event_of
 
-__all__ = [
-    "DistributedLock",
-    "LockTable",
-    "acquiring",
-    "own_leases",
-    "read_leases",
-    "revoke",
-    "start_renewal",
-    "witness_with",
-]
-
 CALL_THREADS: Final = 4
 # Each thread has a connection. More threads only add contention: on a busy machine, 300 locks in MariaDB were
 # lost with 64 threads and none with 8.

@@ -26,8 +26,6 @@ from agentflow.locks.request import Grant, margin, releasing, renewing
 from agentflow.locks.thread_events import AwaitableEvent
 from agentflow.locks.witness import Witness
 
-__all__ = ["Renewal", "TrustWindow"]
-
 log = logging.getLogger("agentflow")
 
 RETRY_S: Final = (0.02, 0.5)

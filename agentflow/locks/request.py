@@ -21,16 +21,6 @@ from agentflow.locks.database import Work
 from agentflow.locks.dialects.base import Connection, Dialect
 from agentflow.locks.info import LockInfo
 
-__all__ = [
-    "Busy",
-    "Grant",
-    "LockRequest",
-    "lease_clock",
-    "margin",
-    "releasing",
-    "renewing",
-]
-
 QUEUE_TTL_S: Final = 3.0
 """How long a waiter keeps its position in the queue of a fair lock without polling."""
 

@@ -8,8 +8,6 @@ from typing import Final
 from agentflow._util.durations import Durations
 from agentflow._util.system.forks import free_in_children
 
-__all__ = ["WAITS", "LockTally"]
-
 WAITS: Final = (0.01, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """The bucket bounds of the histogram, in seconds."""
 

@@ -15,8 +15,6 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, TypeVar
 
-__all__ = ["AwaitableEvent", "call_soon", "finished", "in_thread"]
-
 T = TypeVar("T")
 
 

@@ -8,8 +8,6 @@ from typing import Final, NamedTuple
 from agentflow.core.leases import Holder, LeaseChange, LeaseEvent
 from agentflow.locks.info import LockInfo
 
-__all__ = ["NO_WITNESS", "Witness", "event_of"]
-
 
 class Witness(NamedTuple):
     """A holder, and two functions of its cluster that any thread may call. `is_paused` takes the holder's owner."""

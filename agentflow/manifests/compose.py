@@ -11,8 +11,6 @@ from agentflow.manifests.plan import DATA, METRICS_PORT, NOTEBOOK, TLS, Plan, ma
 from agentflow.manifests.templates import fill
 from agentflow.transport.tcp.addresses import PORT
 
-__all__ = ["compose_files", "compose_steps"]
-
 READY: Final = (
     "CMD",
     "python",

@@ -10,8 +10,6 @@ from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
 from agentflow.user_files.text import read_text
 
-__all__ = ["write_files"]
-
 
 def write_files(
     folder: Path,

@@ -10,8 +10,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.manifests.plan import Plan
 from agentflow.manifests.templates import fill
 
-__all__ = ["DEFAULT_WHEEL", "OWN_PACKAGES", "PACKAGES", "image_files"]
-
 PACKAGES: Final = "packages"
 """The folder whose contents are installed."""
 

@@ -16,8 +16,6 @@ from agentflow.manifests.templates import fill
 from agentflow.transport.certificate_folder import CertificateFolder
 from agentflow.transport.certificates import AUTHORITY, CERTIFICATE, KEY, Role, read_pem
 
-__all__ = ["kubernetes_files", "kubernetes_steps", "secrets_of"]
-
 POD: Final = "$(POD_NAME)"
 """Kubernetes expands this to the pod's name."""
 

@@ -14,8 +14,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.manifests.templates import literal
 from agentflow.transport.tcp.addresses import PORT
 
-__all__ = ["NOTEBOOK", "Plan", "founders_in", "master_command", "worker_command"]
-
 NOTEBOOK: Final = "notebook"
 """The name of the client certificate in the notebook's container."""
 

@@ -12,8 +12,6 @@ from collections.abc import Sequence
 from importlib import resources
 from typing import Final
 
-__all__ = ["fill", "literal", "scalar"]
-
 _PLACEHOLDER: Final = re.compile(r"@\{(\w+)\}")
 
 _ITEMS: Final = re.compile(r"^( *)(.*): @\{(\w+)\}$", re.MULTILINE)

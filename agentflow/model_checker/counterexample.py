@@ -29,18 +29,6 @@ from agentflow.model_checker.space import Event, Space
 from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.transport.network import Network
 
-__all__ = [
-    "SHRINK_LIMIT",
-    "Diverged",
-    "Step",
-    "in_step_numbers",
-    "new_simulation",
-    "shortened",
-    "simulated",
-    "steps_of",
-    "tidied",
-]
-
 SHRINK_LIMIT: Final = 200
 """Maximum number of shorter counterexamples to try, where each may take a simulation."""
 

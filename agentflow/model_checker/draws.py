@@ -21,8 +21,6 @@ from agentflow._util.data_repr import data_repr
 from agentflow.core.custom_nodes.fixed_draws import ChosenDraws
 from agentflow.model_checker.problem import Observer, user_location
 
-__all__ = ["BranchingRandom", "SampleKey", "SymbolicDraw"]
-
 MAX_ENUMERATED: Final = 20
 """A draw with at most this many results is tried with all of them."""
 

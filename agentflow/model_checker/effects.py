@@ -11,8 +11,6 @@ from agentflow.check.node_fields import changed_fields, fields_of
 from agentflow.model_checker.local_states import LocalStates, Move
 from agentflow.model_checker.problem import Observer, Refine
 
-__all__ = ["effects_of"]
-
 LINE_WIDTH: Final = 200
 
 

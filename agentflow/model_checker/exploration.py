@@ -34,8 +34,6 @@ from agentflow.simulation.replaying.script import source_of
 from agentflow.simulation.replaying.written_test import written_test
 from agentflow.simulation.simulation import Simulation
 
-__all__ = ["Exploration", "ExploreCall"]
-
 OBSTACLES_SHOWN = 3
 
 IN_PRUNED_STATE = "prune= is true in this state, but a pruned state is still checked. If it cannot occur, let the property hold in it."

@@ -27,8 +27,6 @@ from agentflow.model_checker.problem import Model, Problem
 from agentflow.model_checker.searches.symmetry import MAX_SYMMETRIC
 from agentflow.model_checker.space import Space
 
-__all__ = ["explore"]
-
 _Request = tuple[NodeId, Any]
 
 

@@ -46,8 +46,6 @@ from agentflow.runtime.search_clock import SearchClock
 from agentflow.runtime.slow_call import memory_bytes
 from agentflow.simulation.in_processes import in_processes
 
-__all__ = ["Explorer", "Options"]
-
 ROUNDS: Final = ((300, 20, 0.1, 20_000, 0.3), (6_000, 300, 0.5, sys.maxsize, 0.9))
 """For each round: the number of random walks and of liveness walks, and the fraction of the time by which
 they must end; then the state limit of the exhaustive search, and the fraction by which it must end.

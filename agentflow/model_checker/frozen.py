@@ -19,8 +19,6 @@ from typing import Any, Final, TypeAlias
 from agentflow.core.custom_nodes.stable import Remembered
 from agentflow.introspection.slots import slots_of
 
-__all__ = ["Freezer", "Frozen", "Original", "Tag", "ThawedSet"]
-
 Frozen: TypeAlias = Any
 """An integer, string, bytes or None; or a tuple that begins with a builtin type or a `Tag`."""
 

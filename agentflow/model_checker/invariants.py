@@ -17,8 +17,6 @@ from agentflow.model_checker.local_states import LocalStates
 from agentflow.model_checker.problem import Observer, Problem
 from agentflow.model_checker.requests import RequestHistories
 
-__all__ = ["DEADLOCK", "GOAL", "PRUNED", "Invariants", "first_violation"]
-
 DEADLOCK: Final = "deadlock: no message is in flight and no timer is set"
 
 GOAL: Final = "goal"

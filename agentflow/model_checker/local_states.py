@@ -20,8 +20,6 @@ from agentflow.model_checker.frozen import Frozen, Tag
 from agentflow.model_checker.node_runner import NodeRunner, NodeState, Outcome, RunsElsewhere
 from agentflow.model_checker.problem import Problem
 
-__all__ = ["CRASH", "RESTART", "START", "STOP", "Action", "Findings", "LocalStates", "Move", "unwrapped"]
-
 Action: TypeAlias = tuple[str, Any]
 """An input other than a message: `("timer", name)`, `("tell", number)`, or one of the following."""
 

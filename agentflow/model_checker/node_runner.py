@@ -27,8 +27,6 @@ from agentflow.model_checker.draws import BranchingRandom, SampleKey, SymbolicDr
 from agentflow.model_checker.frozen import Freezer, Frozen, Tag
 from agentflow.model_checker.problem import Observer, Problem
 
-__all__ = ["NodeRunner", "NodeState", "Outcome", "RunsElsewhere", "wrapped"]
-
 
 class Timer(NamedTuple):
     """A timer: the bounds of its duration, and the timers that must fire first.

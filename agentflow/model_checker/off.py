@@ -13,8 +13,6 @@ import msgspec
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["Off", "checked_off"]
-
 _EXAMPLE: Final = "{'nodes': ['a'], 'links': [('a', 'b')], 'timers': ['b', ('c', 'ping')]}"
 
 

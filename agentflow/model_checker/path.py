@@ -22,8 +22,6 @@ from agentflow.model_checker.space import (
     with_one_less,
 )
 
-__all__ = ["Path", "follow", "portable", "senders"]
-
 MAX_TIMERS_PER_WAIT: Final = 100
 """A wait ends early after this many timers have fired."""
 

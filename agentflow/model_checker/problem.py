@@ -24,8 +24,6 @@ from agentflow.errors.user_code import module_of
 from agentflow.ids import NodeId
 from agentflow.model_checker.off import Off
 
-__all__ = ["Model", "Observer", "Problem", "Refine", "profiled", "user_location"]
-
 _T = TypeVar("_T")
 
 

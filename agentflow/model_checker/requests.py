@@ -13,8 +13,6 @@ from agentflow.check.state import Asked
 from agentflow.ids import NodeId
 from agentflow.model_checker.frozen import Freezer, Frozen
 
-__all__ = ["REQUESTED", "RequestHistories"]
-
 REQUESTED: Final = ("told",)
 """Marks the entry of a history that is the request itself, as opposed to a reply."""
 

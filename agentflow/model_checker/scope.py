@@ -11,8 +11,6 @@ from agentflow.check.properties import Property
 from agentflow.model_checker.problem import Problem
 from agentflow.model_checker.space import Space
 
-__all__ = ["scope_lines"]
-
 
 def scope_lines(
     space: Space,

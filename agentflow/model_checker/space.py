@@ -24,17 +24,6 @@ from agentflow.model_checker.problem import Model, Observer, Problem
 from agentflow.model_checker.requests import REQUESTED, RequestHistories
 from agentflow.runtime.callback_guard import CallbackGuard
 
-__all__ = [
-    "COPIES_LEFT",
-    "CRASHES_LEFT",
-    "TIMEOUTS_LEFT",
-    "Event",
-    "GlobalState",
-    "Space",
-    "cuttable",
-    "with_one_less",
-]
-
 GlobalState: TypeAlias = tuple[int, ...]
 
 TIMEOUTS_LEFT, CRASHES_LEFT, COPIES_LEFT = -3, -2, -1

@@ -21,8 +21,6 @@ from agentflow.monitoring.metrics_samples import Reading, Sample, unpack_reading
 from agentflow.transport.http import WebServer
 from agentflow.transport.tcp import Tally
 
-__all__ = ["MetricsServer", "metrics_of", "serve"]
-
 REST: Final = "other"
 """The `node` label of clients, agents, custom nodes and the locks of this process."""
 

@@ -19,8 +19,6 @@ from agentflow.monitoring.log_lines import JsonFormatter, TextFormatter
 from agentflow.monitoring.master_log import MasterLog
 from agentflow.runtime.host import Host
 
-__all__ = ["LineHandler", "TaskRecords", "configure_logging", "write_with"]
-
 OURS: Final = "agentflow"
 
 _stamping: Final = Patches()

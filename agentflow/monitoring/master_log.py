@@ -30,8 +30,6 @@ from agentflow.core.nodes.master import Master
 from agentflow.core.raft.events import Role, RoleChanged
 from agentflow.ids import NodeId, RunId, Term
 
-__all__ = ["MasterLog"]
-
 _log = logging.getLogger("agentflow")
 
 LEADERLESS_SECS: Final = 10.0

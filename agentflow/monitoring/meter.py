@@ -30,8 +30,6 @@ from agentflow.runtime.host import Host
 from agentflow.transport.tcp import Reason as Refused
 from agentflow.transport.tcp import Tally
 
-__all__ = ["Meter"]
-
 _M = TypeVar("_M")
 
 _log = logging.getLogger("agentflow")

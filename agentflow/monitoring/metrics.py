@@ -18,8 +18,6 @@ from agentflow import __version__
 from agentflow.monitoring.metrics_catalogue import METRICS, PREFIX, Metric
 from agentflow.monitoring.metrics_samples import Reading, Sample
 
-__all__ = ["MetricsPage", "text_of"]
-
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 

@@ -12,8 +12,6 @@ import msgspec
 
 from agentflow.locks.tally import WAITS
 
-__all__ = ["METRICS", "PREFIX", "Kind", "Metric"]
-
 Kind: TypeAlias = Literal["counter", "gauge", "histogram"]
 
 PREFIX: Final = "agentflow_"

@@ -21,8 +21,6 @@ from agentflow.monitoring.metrics_samples import Sample, sample_of
 from agentflow.observe.status.message_labels import family_of
 from agentflow.observe.tables.elections import candidacies
 
-__all__ = ["TraceCounts"]
-
 _DROPS: Final = frozenset({"down", "no such node", "partition", "cut", "loss", "not a neighbour"})
 """The known reasons for dropping a message. A custom network's other reasons are counted as `other`."""
 

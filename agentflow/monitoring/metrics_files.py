@@ -9,8 +9,6 @@ from typing import Any, Final
 
 from agentflow.transport.tcp.addresses import format_address, read_address
 
-__all__ = ["PORT", "monitoring_files"]
-
 PORT: Final = 9464
 """The default port of the metrics endpoint."""
 

@@ -7,8 +7,6 @@ import msgspec
 from agentflow._util.durations import Durations
 from agentflow.ids import Term
 
-__all__ = ["Reading", "Sample", "pack_reading", "sample_of", "unpack_reading"]
-
 
 class Sample(msgspec.Struct, frozen=True, array_like=True):
     """One value of a metric. For a histogram, `value` is the sum and `counts` has the count of each bucket."""

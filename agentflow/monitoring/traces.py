@@ -16,8 +16,6 @@ from typing import Any, Final
 from agentflow.errors import MissingExtra
 from agentflow.ids import NodeId
 
-__all__ = ["begin_traces", "end_traces"]
-
 _log = logging.getLogger("agentflow")
 
 EXPORTERS: Final = "OTEL_TRACES_EXPORTER"

@@ -11,8 +11,6 @@ import functools
 import sys
 from typing import Any, Final
 
-__all__ = ["trim", "trim_always"]
-
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 

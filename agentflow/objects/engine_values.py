@@ -17,8 +17,6 @@ from agentflow.objects.lending import StoredValue, combine
 from agentflow.objects.parcels import Parcel
 from agentflow.objects.sizes import size_bytes
 
-__all__ = ["ON_ENGINE", "EngineParts", "EngineValue", "detach_some", "fetching_until", "joined", "leaves"]
-
 DETACHED_FINAL_BYTES: Final = 1 << 28
 DETACHED_OTHER_BYTES: Final = 1 << 21
 """How much of the final and of the other results a store fetches when it closes, since the engine may close next."""
@@ -43,8 +41,11 @@ class Holder(Protocol):
     name: str
     engine: object
 
-    def fetch(self, reference: Any, timeout_secs: float | None) -> Parcel | None: ...
-    def is_lost(self, reference: Any) -> bool: ...
+    def fetch(self, reference: Any, timeout_secs: float | None) -> Parcel | None:
+        """Fetch a value from the engine."""
+
+    def is_lost(self, reference: Any) -> bool:
+        """Return whether the engine has lost a value."""
 
 
 class EngineValue:

@@ -22,8 +22,6 @@ from agentflow._util.system.portable_files import open_descriptor, retry_in_use,
 from agentflow.errors import StorageFailed
 from agentflow.objects.base import StoreUnavailable
 
-__all__ = ["NEW", "NO_ROOM", "check_folder", "chunks_of", "create_small_file", "write_failed", "write_file"]
-
 NEW: Final = ".new-"
 """The prefix of an incomplete file's name. The writer's process id follows it."""
 

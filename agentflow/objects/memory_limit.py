@@ -24,8 +24,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.objects.allocators import trim_always
 from agentflow.objects.temporary_values import TemporaryValue
 
-__all__ = ["Headroom", "MemoryLimit", "allowed_bytes"]
-
 SPILL_AT: Final = 0.5
 """The fraction of the limit above which results are spilled. The rest is reserved for running tasks."""
 

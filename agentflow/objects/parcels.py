@@ -19,8 +19,6 @@ from agentflow.objects.copying import LARGE_ARRAY_BYTES
 from agentflow.objects.shared_memory import ALIGNED, MANY_READERS, Pages
 from agentflow.objects.value_files import Dumps, pickle_value, unpickle
 
-__all__ = ["Parcel"]
-
 _MAX_REREADS: Final = 16
 """A list is read an item at a time only if that unpickles at most this many times its size."""
 

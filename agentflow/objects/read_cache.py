@@ -10,8 +10,6 @@ from typing import Final, Generic, TypeVar
 from agentflow._util.system.forks import free_in_children
 from agentflow.serialization.sent_classes import Classes, classes_in_use
 
-__all__ = ["CACHE_BYTES", "ReadCache"]
-
 CACHE_BYTES: Final = 1 << 28
 """The default size of a process's cache."""
 

@@ -23,8 +23,6 @@ from agentflow._util.system import janitor
 from agentflow._util.system.forks import ForkGuard, free_in_children
 from agentflow._util.system.git_ignore import ignore_in_git
 
-__all__ = ["Scratch", "temporary_root"]
-
 PREFIX: Final = "agentflow-values-"
 
 STALE_SECS: Final = 60.0

@@ -38,8 +38,6 @@ from agentflow._util.system.portable_files import (
     write_at,
 )
 
-__all__ = ["SMALL_BYTES", "SmallValues"]
-
 _MAX_PICKLE_BYTES: Final = 4096
 
 SMALL_BYTES: Final = 0 if sys.platform == "win32" else _MAX_PICKLE_BYTES

@@ -32,8 +32,6 @@ from agentflow.objects.value_files import (
     unpack_value,
 )
 
-__all__ = ["TemporaryValue", "plain_value", "spill", "write_value"]
-
 _BY_REFERENCE: Final = (type, types.FunctionType, types.ModuleType, types.CodeType)
 
 _PICKLED_EXACTLY: Final = sys.stdlib_module_names | {

@@ -7,8 +7,6 @@ from collections.abc import Callable
 
 from agentflow._util.system.forks import free_in_children
 
-__all__ = ["Upkeep"]
-
 
 class Upkeep:
     """Calls a function on a thread that exists only while a call is due. `_lock` guards its state.

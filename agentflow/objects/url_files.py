@@ -27,8 +27,6 @@ from agentflow.introspection.global_generators import jitter
 from agentflow.objects.base import StoreUnavailable
 from agentflow.objects.folder_writes import write_failed, write_file
 
-__all__ = ["SHARED_MODE", "UrlFiles", "missing_folder", "open_url"]
-
 _log = logging.getLogger("agentflow")
 
 _T = TypeVar("_T")

@@ -23,22 +23,6 @@ from agentflow.errors import Unpicklable
 from agentflow.objects.lending import LARGE_BUFFER_BYTES
 from agentflow.objects.shared_memory import ALIGNED, Pages, map_file
 
-__all__ = [
-    "HEAD_BYTES",
-    "Damaged",
-    "Dumps",
-    "contents_of",
-    "is_whole",
-    "pack_value",
-    "pickle_value",
-    "plain_dumps",
-    "read_value",
-    "seek_pickle",
-    "split_value",
-    "unpack_value",
-    "unpickle",
-]
-
 _MAGIC: Final = b"agentfl1"
 _MAGIC_WITH_BUFFERS: Final = b"agentfl2"
 """Format 2 differs from format 1 only in the checksums of buffers, so only files with buffers have it."""

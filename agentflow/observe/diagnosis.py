@@ -24,8 +24,6 @@ from agentflow.observe.explaining import (
 from agentflow.observe.explaining.findings import Finding
 from agentflow.observe.explaining.tasks import with_stack
 
-__all__ = ["diagnose_cluster", "diagnose_message", "diagnose_run", "diagnose_task", "snapshot_of"]
-
 
 def snapshot_of(backend: BackendView) -> ClusterSnapshot:
     """Return the cluster's current state. Call it inside `BackendView.read`."""

@@ -10,8 +10,6 @@ from agentflow.observe.explaining import Explanation, Finding
 from agentflow.observe.status import RunStatus, run_status
 from agentflow.observe.status.run_facts import RunFacts
 
-__all__ = ["explain_run"]
-
 
 def explain_run(run: RunFacts, ends: tuple[TaskId, ...]) -> Explanation:
     """Explain a run's time, and then its state. `ends` are its final tasks and maps."""

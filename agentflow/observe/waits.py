@@ -14,8 +14,6 @@ from agentflow.core.record import Record
 from agentflow.ids import RunId
 from agentflow.observe.tables.elections import reigns_of
 
-__all__ = ["account_of", "stretches_of", "waits_now"]
-
 _LEADER_KINDS: Final = frozenset({"role", "crash", "pause", "resume"})
 
 

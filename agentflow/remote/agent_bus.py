@@ -32,8 +32,6 @@ from agentflow.runtime.networked import NetworkedDriver
 from agentflow.runtime.trace import Trace
 from agentflow.transport.tcp import Address, Peer, Role
 
-__all__ = ["ProcessBus"]
-
 _T = TypeVar("_T")
 
 MAILBOXES: Final = b"mailboxes"

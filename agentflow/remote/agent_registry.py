@@ -29,8 +29,6 @@ from agentflow.ids import NodeId
 from agentflow.remote.homes.home import CLIENT_FILE, Home
 from agentflow.transport.tcp import Address
 
-__all__ = ["AgentRegistry", "NoRegistry"]
-
 ENDING_SECS: Final = 0.2
 """How long a killed process may still hold its file after its connections have closed."""
 

@@ -46,8 +46,6 @@ from agentflow.task_output.log_levels import LogLevels
 from agentflow.transport.network import Network
 from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Role, Roster, Tally
 
-__all__ = ["RemoteBackend", "Site", "check_executor"]
-
 _T = TypeVar("_T")
 
 RETRY_SECS: Final = (0.02, 0.25)

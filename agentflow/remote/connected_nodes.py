@@ -27,8 +27,6 @@ from agentflow.runtime.ports import Disk
 from agentflow.transport.tcp import Address, Links, Roster
 from agentflow.transport.tcp.addresses import read_address
 
-__all__ = ["ConnectedDeployment", "ConnectedNodes", "until"]
-
 REACH_SECS: Final = 2.0
 """How long to wait for the connection to a newly discovered node."""
 

@@ -29,8 +29,6 @@ from agentflow.transport.certificate_folder import began_at
 from agentflow.transport.tcp import Address, Credentials, Links, Role, Roster
 from agentflow.transport.tcp.first_contact import credentials_for, find_masters, wait_for_peer
 
-__all__ = ["ConnectedSite", "Contact", "open_connection"]
-
 CONTACT_SECS: Final = 15.0
 """The default timeout for the masters' first reply."""
 

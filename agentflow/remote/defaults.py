@@ -7,8 +7,6 @@ from typing import Any, Final
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
 
-__all__ = ["HEALTH", "raft_config"]
-
 HEALTH: Final = HealthCheckConfig(
     heartbeat_interval_secs=0.5, suspect_after_secs=1.5, offline_after_secs=10.0
 )

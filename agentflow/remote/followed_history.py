@@ -14,8 +14,6 @@ from agentflow.core.nodes.standing import Objection, Standing, Standings, differ
 from agentflow.ids import NodeId
 from agentflow.transport.tcp import Peer, Reason, Role, Tally
 
-__all__ = ["FollowedHistory"]
-
 RECENT_SECS: Final = 600.0
 """How long a refused worker that has not reconnected stays in the diagnosis."""
 

@@ -11,8 +11,6 @@ from collections.abc import Iterable
 from agentflow.ids import NodeId
 from agentflow.transport.tcp import Roster
 
-__all__ = ["Members"]
-
 
 class Members:
     """The members according to the newest roster; empty until the first arrives.

@@ -24,8 +24,6 @@ from agentflow.remote.record_codec import count_records, unpack_records
 from agentflow.runtime.trace import MIN_PAGE_RECORDS, Trace
 from agentflow.runtime.trace_sizes import payload_bytes
 
-__all__ = ["MergedTrace"]
-
 MAX_CAUSES: Final = 100_000
 """How many recent events and messages can still be resolved as the cause of a later event."""
 

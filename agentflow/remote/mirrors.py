@@ -40,8 +40,6 @@ from agentflow.remote.operations import (
 )
 from agentflow.task_output.live_output import KEPT_CHARS, RecentOutputs
 
-__all__ = ["MasterMirror", "Mirrors", "PlaneReplica"]
-
 REPORT_SECS: Final = 0.5
 """How long a reader waits for a node's report. A node that is late is not waited for again until it replies."""
 
@@ -62,7 +60,8 @@ MIN_OUTPUT_CHARS: Final = 1 << 20
 class Requester(Protocol):
     """Sends a request to a node's process. See `Links.request`."""
 
-    async def request(self, peer: NodeId, body: bytes, timeout_s: float) -> bytes: ...
+    async def request(self, peer: NodeId, body: bytes, timeout_s: float) -> bytes:
+        """Send `body` to `peer`, and return the reply."""
 
 
 class MasterMirror(Master):

@@ -34,8 +34,6 @@ from agentflow.runtime.ports import Disk, Factory
 from agentflow.runtime.trace import Trace
 from agentflow.transport.tcp import Links
 
-__all__ = ["ProcessDeployment", "ProcessHost", "RemoteNodes"]
-
 OPERATION_SECS: Final = 2.0
 """The timeout of a request to a node."""
 

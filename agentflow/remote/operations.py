@@ -22,27 +22,6 @@ from agentflow.ids import AttemptId, Index, NodeId, RunId, Term
 from agentflow.task_output.live_output import LiveOutput
 from agentflow.transport.tcp import Tally
 
-__all__ = [
-    "FIRST_FAULTS_VERSION",
-    "Ack",
-    "ChangeMembership",
-    "ClusterInfo",
-    "ClusterInfoRequest",
-    "FaultsVersion",
-    "MasterReport",
-    "MetricsReport",
-    "MetricsRequest",
-    "NodeReport",
-    "Operation",
-    "SetFaults",
-    "SetMasters",
-    "Shutdown",
-    "StackReport",
-    "StackRequest",
-    "StatusRequest",
-    "WorkerReport",
-]
-
 
 class StatusRequest(msgspec.Struct, frozen=True, tag="look", array_like=True):
     """Request a node's state and its new events. The reply is a `NodeReport`.

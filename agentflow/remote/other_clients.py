@@ -22,8 +22,6 @@ from agentflow.remote.record_codec import pack_records, unpack_records
 from agentflow.runtime.host import Host
 from agentflow.transport.tcp import Address, Peer
 
-__all__ = ["ClientLinks", "OtherClients", "TraceExchange"]
-
 ANSWER_SECS: Final = 1.0
 """The timeout of a request."""
 

@@ -21,8 +21,6 @@ from agentflow.core.nodes.proposals import ENCODE_ERRORS
 from agentflow.core.raft import EntriesApplied, Message, Write
 from agentflow.core.record import Record
 
-__all__ = ["count_records", "join_records", "pack_records", "unpack_records"]
-
 _TRUSTED_PACKAGES: Final = ("agentflow.core.", "agentflow.check.")
 
 LONG_ENTRY_BYTES: Final = 4096

@@ -28,8 +28,6 @@ from agentflow.remote.other_clients import ClientLinks
 from agentflow.runtime.networked import NetworkedDriver
 from agentflow.transport.tcp import Address, Links, Peer, Role
 
-__all__ = ["RelayedBus"]
-
 CLAIM: Final = b"claim "
 """The prefix of a request that asks whether a process has an agent of a given name."""
 

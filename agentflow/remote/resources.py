@@ -10,8 +10,6 @@ from typing import Final
 
 from agentflow.transport.tcp.listener import NO_FILES
 
-__all__ = ["free_bytes", "is_out_of_files", "write_error"]
-
 PROBE_BYTES: Final = 8192
 """Large enough that a file system cannot store the data in the inode."""
 

@@ -14,8 +14,6 @@ from agentflow.remote.nodes import RemoteNodes
 from agentflow.remote.operations import FIRST_FAULTS_VERSION, FaultsVersion, SetFaults
 from agentflow.transport.network import Network, network_from
 
-__all__ = ["SharedFaults"]
-
 
 class SharedFaults:
     """Keeps a client's `Network` in sync with those of the nodes, from the first call of `adopt` or `publish`.

@@ -23,8 +23,6 @@ from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import NodeId
 from agentflow.serialization.versions import PYTHON, differences
 
-__all__ = ["MAKE_ROOM", "TABLES_BYTES", "WorkerVersions", "check_sizes"]
-
 COMMAND_BYTES: Final = 60_000_000
 """The maximum size of a command. It leaves room for the envelope in a client's frame."""
 

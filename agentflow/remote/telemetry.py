@@ -17,8 +17,6 @@ from agentflow.remote.mirrors import Mirrors
 from agentflow.remote.operations import StackReport, StackRequest
 from agentflow.task_output.live_output import LiveOutput, OutputBoard
 
-__all__ = ["RemoteTelemetry"]
-
 
 class RemoteTelemetry(Telemetry):
     """Reads the mirrors, which every `Backend.read` refreshes.

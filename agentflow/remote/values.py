@@ -31,19 +31,6 @@ from agentflow.objects.shared_memory import version_of
 from agentflow.objects.url_files import missing_folder
 from agentflow.remote.homes.home import SETTINGS, VALUE_FILES, Home, HomeSettings
 
-__all__ = [
-    "ADDRESS",
-    "MARKER",
-    "OBJECTS",
-    "AnnouncedValues",
-    "checked_url",
-    "home_locks",
-    "home_values",
-    "ignore_values_in_git",
-    "mark_place",
-    "open_place",
-]
-
 OBJECTS: Final = "objects"
 """The worker attribute that holds the URL of the values. Workers at a home do not set it."""
 

@@ -15,8 +15,6 @@ from typing import Final
 
 from agentflow._util.system import cgroups
 
-__all__ = ["BusyPolling", "is_requested"]
-
 GAP_SECS: Final = 0.0015
 """The longest gap between two messages of one burst."""
 

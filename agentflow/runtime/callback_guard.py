@@ -32,8 +32,6 @@ from agentflow.runtime.class_warnings import ClassWarning, never_called, wait_wa
 from agentflow.runtime.slow_call import LIMIT_BYTES, LIMIT_S, Loop, SlowCall
 from agentflow.runtime.watchdog import WATCHDOG, Interruption, stack_of, variables_in
 
-__all__ = ["CallbackGuard", "simulation_guard"]
-
 _INTERVAL_S: Final = 0.05
 _SHORT_INTERVAL_S: Final = 0.005
 """The polling interval after a callback was stopped, because replays will run into it again."""

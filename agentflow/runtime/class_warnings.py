@@ -18,8 +18,6 @@ from agentflow.errors.user_code import is_ours, is_users
 from agentflow.introspection.bytecode import nested_code
 from agentflow.runtime.node_code import Reachable, methods_of, variables_of, waits_in
 
-__all__ = ["NO_INPUT", "ClassWarning", "never_called", "no_waiting", "wait_warning", "waits_of"]
-
 _ALIASES: Final = suggestion_table(
     {
         "on_start": "start init initialize initialise begin boot setup startup started create",

@@ -26,8 +26,6 @@ from agentflow.runtime.runaway import Endless
 from agentflow.runtime.trace import Trace
 from agentflow.transport.base import Codec, Wires
 
-__all__ = ["Host"]
-
 _WOKEN = Woken()
 
 STALL_REMEMBERED_SECS = 10.0

@@ -20,8 +20,6 @@ from agentflow.errors import Closed, NoSuchNode, PeerDown
 from agentflow.ids import NodeId
 from agentflow.runtime.ports import Disk, Factory
 
-__all__ = ["HostedNode", "PendingRequests", "TimerHeap", "down", "no_such_node"]
-
 INSTANT_SECS = 1e-6
 """Wake-ups that are at most this far apart count as the same instant."""
 

@@ -21,8 +21,6 @@ from agentflow.runtime.virtual import VirtualDriver
 from agentflow.storage.faulty import DiskFault, FaultyDisk
 from agentflow.transport.network import Network
 
-__all__ = ["Injector"]
-
 _DISK = (DiskFault.FAIL, DiskFault.FULL, DiskFault.TORN)
 _DOWN = ("crash", "worker_crash", "fail_disk")
 _NETWORK = ("partition", "one_way", "loss", "delay", "duplicate", "reorder")

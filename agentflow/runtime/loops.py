@@ -24,8 +24,6 @@ from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.errors import Refused
 from agentflow.runtime.wait import interrupt_safe_future
 
-__all__ = ["LoopThread", "LoopWaker", "allow_nested_loops", "run_sync", "schedule_call"]
-
 T = TypeVar("T")
 
 _log = logging.getLogger("agentflow")

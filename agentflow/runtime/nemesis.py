@@ -20,7 +20,6 @@ from agentflow.ids import NodeId
 if TYPE_CHECKING:
     from agentflow.core.record import Record
 
-__all__ = ["KINDS", "LEADER", "Fault", "Nemesis", "landed", "with_final_crashes"]
 
 LEADER: Final = "@leader"
 """A placeholder in `Fault.nodes` for the node that is leader when the fault starts."""

@@ -24,8 +24,6 @@ from agentflow.runtime.host import Host
 from agentflow.runtime.ports import Disk
 from agentflow.runtime.realtime import RealtimeDriver
 
-__all__ = ["Gateway", "NetworkedDriver"]
-
 SLOW_SECS: Final = 0.005
 """A write that takes longer than this delays the loop's other work too much."""
 

@@ -17,8 +17,6 @@ from agentflow.introspection.bytecode import nested_code, string_literals
 from agentflow.introspection.queries import referenced_values
 from agentflow.introspection.reach import closure_of, defaults_of
 
-__all__ = ["Reachable", "methods_of", "variables_of", "waits_in"]
-
 _WAITS: Final = {
     ("time", "sleep"): "time.sleep",
     ("asyncio.tasks", "sleep"): "asyncio.sleep",

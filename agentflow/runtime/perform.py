@@ -43,8 +43,6 @@ from agentflow.transport.base import Wires
 from agentflow.transport.codec import TYPES
 from agentflow.transport.network import Traffic
 
-__all__ = ["Performer", "name_of"]
-
 _log = logging.getLogger("agentflow")
 
 
@@ -62,7 +60,8 @@ class PerformerHost(Protocol):
     on_stop: Callable[[HostedNode], None] | None
     observer: ClassVar[NoteObserver | None]
 
-    def finished(self, node_id: NodeId, incarnation: int, ends: Sequence[tuple[AttemptId, Any]]) -> None: ...
+    def finished(self, node_id: NodeId, incarnation: int, ends: Sequence[tuple[AttemptId, Any]]) -> None:
+        """Tell a node that some of its attempts have ended."""
 
 
 class Performer:

@@ -15,18 +15,6 @@ from agentflow.core.record import Record
 from agentflow.errors import Refused
 from agentflow.ids import AttemptId, NodeId
 
-__all__ = [
-    "Disk",
-    "Driver",
-    "Factory",
-    "Launcher",
-    "NoDriver",
-    "NoteObserver",
-    "ReportEnds",
-    "load",
-    "save",
-]
-
 Factory: TypeAlias = Callable[[NodeId, Any, int, float], Machine]
 """Creates a node's machine from (node id, contents of its disk or None, incarnation from 1, now)."""
 

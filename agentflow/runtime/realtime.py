@@ -31,8 +31,6 @@ from agentflow.runtime.host import Host
 from agentflow.runtime.loops import LoopThread, LoopWaker, schedule_call
 from agentflow.runtime.ports import Disk, load
 
-__all__ = ["RealtimeDriver"]
-
 T = TypeVar("T")
 
 _log = logging.getLogger("agentflow")

@@ -16,8 +16,6 @@ from agentflow.ids import NodeId
 from agentflow.runtime.trace import Trace
 from agentflow.transport.codec import TYPES
 
-__all__ = ["ChainDetector", "Endless", "FloodDetector"]
-
 MAX_CHAIN = 10_000
 """The length at which a chain of messages without time passing counts as endless."""
 

@@ -12,8 +12,6 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Final
 
-__all__ = ["SearchClock", "cpu_time", "running_clock"]
-
 cpu_time: Final[Callable[[], float]] = getattr(time, "thread_time", time.monotonic)
 
 REMOTE_MARGIN: Final = 1.5

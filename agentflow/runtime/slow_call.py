@@ -24,8 +24,6 @@ from agentflow.errors.user_code import is_library, is_ours, module_of
 from agentflow.runtime.node_code import waits_in
 from agentflow.runtime.watchdog import variables_in
 
-__all__ = ["LIMIT_BYTES", "LIMIT_S", "Loop", "SlowCall", "memory_bytes"]
-
 LIMIT_S: Final = 3.0
 """How long one loop in a callback may compute or sleep, unless the class has `callback_seconds`."""
 

@@ -11,8 +11,6 @@ from typing import Any
 
 from agentflow.core.custom_nodes.stable import written
 
-__all__ = ["StableMemory"]
-
 
 class StableMemory:
     """An in-memory disk, which survives simulated crashes.

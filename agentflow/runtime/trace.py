@@ -26,8 +26,6 @@ from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.runtime.trace_sizes import payload_bytes
 
-__all__ = ["Trace", "canonical", "vector_clocks"]
-
 MIN_BYTES: Final = 32_000_000
 BYTES_PER_RECORD: Final = 128
 """The payloads may take this much for each record of the limit, and at least `MIN_BYTES` in all."""

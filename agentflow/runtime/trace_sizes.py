@@ -22,8 +22,6 @@ from agentflow.core.raft import Message
 from agentflow.core.record import Record
 from agentflow.objects.sizes import size_bytes
 
-__all__ = ["payload_bytes"]
-
 ITEM_BYTES: Final = 32
 """The size that is assumed for a number or a name in a container. A longer string is measured."""
 

@@ -23,8 +23,6 @@ from agentflow.runtime.host import Host
 from agentflow.runtime.ports import Disk, ReportEnds, load
 from agentflow.runtime.runaway import ChainDetector, FloodDetector
 
-__all__ = ["BatchOutcome", "Pattern", "VirtualDriver"]
-
 Pattern: TypeAlias = tuple[NodeId, NodeId, str]
 """The source, destination and type of messages to match. An empty string matches anything."""
 

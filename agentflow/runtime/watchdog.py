@@ -24,8 +24,6 @@ from agentflow._util.system.forks import in_children
 from agentflow._util.system.garbage import gc_paused
 from agentflow.core.custom_nodes.callback_guard import Interrupt
 
-__all__ = ["WATCHDOG", "Interruption", "Watched", "innermost_frame", "stack_of", "variables_in"]
-
 _RESUMABLE: Final = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 

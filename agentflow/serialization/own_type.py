@@ -14,8 +14,6 @@ from typing import Any, Final
 from agentflow.errors import AgentflowError, CommandFailed, TaskFailed, UpstreamFailed
 from agentflow.serialization.exceptions import allocate_exception, pack_exception, unpack_exception
 
-__all__ = ["with_own_type"]
-
 _MISTAKEN: Final = (StopIteration, StopAsyncIteration, CancelledError, AgentflowError)
 """A caller would take these for the end of its loop, or for an error of its own wait."""
 

@@ -23,19 +23,6 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from agentflow._util.context_variables import setting
 from agentflow._util.system.forks import free_in_children
 
-__all__ = [
-    "Classes",
-    "add_classes",
-    "classes_in_use",
-    "definition_of",
-    "is_copy",
-    "keep_attributes",
-    "reading_calls",
-    "reading_inputs",
-    "reduce_class",
-    "regard_as_copy",
-]
-
 Classes: TypeAlias = Mapping[str, type]
 """Classes by the id of their definition."""
 

@@ -13,8 +13,6 @@ import ctypes
 import sys
 from typing import Any, Final, TypeAlias
 
-__all__ = ["bytes_of", "is_dense", "parameter_over", "reduce_weights", "set_attributes", "storage_over"]
-
 _ALIGNMENT: Final = 64
 """That of PyTorch's own memory. With another, its kernels may round differently."""
 

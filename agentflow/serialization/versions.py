@@ -14,8 +14,6 @@ from typing import Final
 from agentflow.errors import Unpicklable
 from agentflow.introspection.bytecode import is_well_formed
 
-__all__ = ["PYTHON", "check_bytecode", "differences", "python_here", "versions_here"]
-
 PYTHON: Final = "Python"
 
 LIBRARIES: Final = (

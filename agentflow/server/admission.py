@@ -22,8 +22,6 @@ from agentflow.remote.values import OBJECTS
 from agentflow.storage.base import Disk
 from agentflow.transport.tcp import Peer
 
-__all__ = ["Admission"]
-
 _log = logging.getLogger("agentflow")
 
 PEERS_SECS: Final = 3.0

@@ -16,8 +16,6 @@ from agentflow.core.record import Record
 from agentflow.ids import NodeId
 from agentflow.transport.tcp import Links
 
-__all__ = ["AgentRelay"]
-
 
 class AgentRelay:
     """Forwards messages between clients over a master's connections.

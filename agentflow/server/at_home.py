@@ -28,8 +28,6 @@ from agentflow.server.worker import WorkerProcess
 from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.tcp import Address, Credentials
 
-__all__ = ["run_node"]
-
 LOOPBACK: Address = ("127.0.0.1", 0)
 
 DISK_SECS = 10.0

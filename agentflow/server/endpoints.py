@@ -21,8 +21,6 @@ from agentflow.monitoring.metrics import MetricsPage, text_of
 from agentflow.server.node import NodeProcess
 from agentflow.transport.http import WebServer
 
-__all__ = ["MAX_UNAPPLIED", "serve_endpoints", "why_unready"]
-
 _T = TypeVar("_T")
 
 LOOP_TIMEOUT_SECS: Final = 5.0

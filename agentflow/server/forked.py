@@ -17,8 +17,6 @@ from agentflow.remote.homes.home import Home
 from agentflow.server.at_home import run_node
 from agentflow.server.restarts import Backoff, await_restart, cause_of, claim
 
-__all__ = ["start_nodes"]
-
 assert sys.platform != "win32"
 
 

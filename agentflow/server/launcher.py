@@ -37,8 +37,6 @@ from agentflow.server.projects import Projects
 from agentflow.task_output.live_output import OutputBoard
 from agentflow.task_output.log_levels import LevelFollower
 
-__all__ = ["worker_launcher"]
-
 _log = logging.getLogger("agentflow")
 
 

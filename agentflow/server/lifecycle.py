@@ -20,8 +20,6 @@ from agentflow.server.node import NodeProcess
 from agentflow.task_output.captured_output import mark_worker_process
 from agentflow.transport.tcp import Role
 
-__all__ = ["log_to_stderr", "run_until_ended"]
-
 TRANSFER_SECS: Final = 2.0
 """How long an exiting leader waits for another master to take over."""
 

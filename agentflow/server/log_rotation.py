@@ -15,8 +15,6 @@ from agentflow._util.system.portable_files import open_descriptor
 from agentflow.ids import NodeId
 from agentflow.remote.homes.home import Home
 
-__all__ = ["rotate_log"]
-
 LOG_BYTES: Final = 10_000_000
 
 KEPT_LOGS: Final = 3

@@ -39,8 +39,6 @@ from agentflow.server.node import NodeProcess, NodeSettings
 from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.tcp import Address, Limits, Links, Peer, Roster
 
-__all__ = ["MasterProcess"]
-
 _log = logging.getLogger("agentflow")
 
 REMIND_SECS: Final = 60.0

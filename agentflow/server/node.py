@@ -57,8 +57,6 @@ from agentflow.transport.network import Network, network_from
 from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Reason, Role, Roster
 from agentflow.transport.tcp.peer import process_of
 
-__all__ = ["NodeProcess", "NodeSettings"]
-
 _T = TypeVar("_T")
 
 _log = logging.getLogger("agentflow")

@@ -13,8 +13,6 @@ from typing import Final, NamedTuple
 from agentflow.remote.record_codec import join_records, pack_records
 from agentflow.runtime.trace import Trace
 
-__all__ = ["PackedTrace", "RecordBatch"]
-
 PAGE_RECORDS: Final = 1_000
 
 REPLY_RECORDS: Final = 20_000

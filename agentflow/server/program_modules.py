@@ -24,8 +24,6 @@ from agentflow.execution.processes.run_code import RunCode
 from agentflow.executors.own_modules import OwnModules, module_attribute
 from agentflow.serialization.versions import python_here
 
-__all__ = ["Decision", "ProgramModules"]
-
 
 class Decision(enum.Enum):
     """The outcome of `ProgramModules.admit`."""

@@ -37,8 +37,6 @@ from agentflow.server.guest_process import GuestProcess
 from agentflow.server.program_modules import Decision, ProgramModules
 from agentflow.server.surroundings import Occupancy, Surroundings, move_into
 
-__all__ = ["Projects"]
-
 REMEMBERED_RUNS: Final = 1024
 """The number of runs whose route is cached."""
 

@@ -14,8 +14,6 @@ from agentflow.ids import NodeId
 from agentflow.remote.homes import node_lock
 from agentflow.remote.homes.home import Home
 
-__all__ = ["Backoff", "await_restart", "cause_of", "claim", "is_wanted"]
-
 PAUSE_SECS: Final = 0.25
 """The delay before the first restart. It doubles with each further failure to start."""
 

@@ -21,8 +21,6 @@ from agentflow.ids import NodeId
 from agentflow.remote.homes.home import Home
 from agentflow.server.restarts import Backoff, await_restart, cause_of, claim
 
-__all__ = ["start_nodes"]
-
 START_SECS: Final = 60.0
 """How long the launcher waits for its nodes."""
 

@@ -44,8 +44,6 @@ from agentflow.transport.tcp.first_contact import (
     wait_for_peer,
 )
 
-__all__ = ["run_master", "run_worker"]
-
 _log = logging.getLogger("agentflow")
 
 TRACE_LIMIT: Final = 100_000

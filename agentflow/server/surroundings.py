@@ -20,8 +20,6 @@ from agentflow._util.system.packages import Packages, installed_packages, packag
 from agentflow.executors.variables import apply_changes, changes_between
 from agentflow.remote.homes.run_variables import lasting_digest, own_variables
 
-__all__ = ["Occupancy", "Surroundings", "move_into"]
-
 
 @dataclasses.dataclass(frozen=True)
 class Surroundings:

@@ -10,8 +10,6 @@ from collections.abc import Iterator
 from agentflow._util.system import janitor
 from agentflow._util.system.forks import in_children
 
-__all__ = ["ending_programs", "ending_programs_at_home"]
-
 
 @contextlib.contextmanager
 def ending_programs(mark: int | None = None) -> Iterator[None]:

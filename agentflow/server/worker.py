@@ -30,8 +30,6 @@ from agentflow.server.launcher import worker_launcher
 from agentflow.server.node import NodeProcess, NodeSettings
 from agentflow.transport.tcp import Limits, Peer, Role
 
-__all__ = ["WorkerProcess"]
-
 CLOSE_SECS = 1.0
 """How long to wait for running tasks when the worker closes."""
 

@@ -18,8 +18,6 @@ from typing import Any, Final
 from agentflow.errors import Refused
 from agentflow.runtime.virtual import VirtualDriver
 
-__all__ = ["VirtualLoop"]
-
 _log = logging.getLogger("agentflow")
 
 

@@ -21,8 +21,6 @@ from agentflow.observe.status.details import MailStatus
 from agentflow.simulation.agent_loop import VirtualLoop
 from agentflow.simulation.ports import WorldPort, running
 
-__all__ = ["VirtualBus"]
-
 _T = TypeVar("_T")
 
 

@@ -39,8 +39,6 @@ from agentflow.simulation.replaying.script import call_of
 from agentflow.simulation.spec import VIRTUAL_EPOCH
 from agentflow.simulation.world import World
 
-__all__ = ["MAX_WAIT_SECS", "RecordedCommands", "VirtualBackend", "VirtualRunManager"]
-
 _T = TypeVar("_T")
 
 MAX_WAIT_SECS: Final = 3600.0

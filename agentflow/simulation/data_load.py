@@ -27,8 +27,6 @@ from agentflow.execution.submission.compile import compile_flow
 from agentflow.ids import CLIENT, AttemptId
 from agentflow.simulation.world import World
 
-__all__ = ["DataLoad"]
-
 GROUP: Final = "data"
 BRIEF_SECS: Final = 0.02
 SLOW_SECS: Final = 0.7

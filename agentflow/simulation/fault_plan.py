@@ -18,8 +18,6 @@ from agentflow.simulation.backend import VirtualBackend
 from agentflow.simulation.replaying.script import source_of
 from agentflow.storage.faulty import DiskFault
 
-__all__ = ["FaultPlan", "write_nemesis"]
-
 _DISK_FAILURES: Final = tuple(str(fault) for fault in DiskFault if fault is not DiskFault.STALL)
 
 

@@ -20,8 +20,6 @@ from agentflow.core.custom_nodes.remote_nodes import BoundToProcess
 from agentflow.executors.spawning import sigint_blocked
 from agentflow.serialization.pickling import dumps, unpack
 
-__all__ = ["in_processes"]
-
 Given = TypeVar("Given")
 Made = TypeVar("Made")
 

@@ -12,8 +12,6 @@ from agentflow.execution.submission.compile import compile_flow
 from agentflow.ids import CLIENT
 from agentflow.simulation.world import World
 
-__all__ = ["LockLoad"]
-
 KEYS: Final = ("a", "b", "c")
 
 

@@ -33,7 +33,6 @@ from agentflow.transport.codec import TYPES
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["ManualControl", "key_command", "message_number"]
 
 PENDING: Final = Schema(
     "pending",

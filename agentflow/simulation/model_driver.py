@@ -17,8 +17,6 @@ from agentflow.runtime.host import Host
 from agentflow.runtime.hosted_node import HostedNode
 from agentflow.simulation.simulated_host import SimulatedDriver
 
-__all__ = ["ARRIVAL", "ModelDriver"]
-
 ARRIVAL: Final = 0.9
 """The time within a round at which its messages arrive."""
 

@@ -21,8 +21,6 @@ from agentflow.runtime.trace import Trace
 from agentflow.simulation.replaying.determinism import compare
 from agentflow.simulation.simulation import Simulation
 
-__all__ = ["RECORDS", "Held", "NodesGone", "Recorded", "changes", "held_by"]
-
 Held: TypeAlias = dict[NodeId, dict[str, str]]
 """For each node, its attributes formatted as strings."""
 

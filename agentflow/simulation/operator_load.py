@@ -15,8 +15,6 @@ from agentflow.core.control.commands import (
 from agentflow.core.control.plane import Plane
 from agentflow.simulation.world import World
 
-__all__ = ["OperatorLoad"]
-
 TIMEOUT_SECS: Final = 2.0
 
 

@@ -62,7 +62,6 @@ from agentflow.transport.network import Network
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["Simulation", "recorder_of", "world_of"]
 
 P = ParamSpec("P")
 R = TypeVar("R")

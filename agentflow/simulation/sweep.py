@@ -38,7 +38,6 @@ if TYPE_CHECKING:
 
     from agentflow.simulation.simulation import Simulation
 
-__all__ = ["Trial", "sweep", "trials", "try_seed"]
 
 CHUNK = 8
 """The number of seeds sent to a process at once."""

@@ -19,10 +19,7 @@ from agentflow.core.scheduling import Workflow
 from agentflow.errors import InvalidConfig
 from agentflow.execution.submission.compile import compile_flow
 from agentflow.ids import CLIENT, NodeId
-from agentflow.simulation.world import Workload, World
-
-__all__ = ["KeyValueLoad", "LastWords", "MembershipLoad", "WorkflowLoad", "Workload"]
-
+from agentflow.simulation.world import World
 
 _FUNCTIONS = ("set", "get", "cas")
 

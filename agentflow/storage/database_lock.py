@@ -23,8 +23,6 @@ from typing import Final
 from agentflow._util.system.forks import in_children
 from agentflow._util.system.portable_files import POLL_SECS, open_descriptor, try_lock, unlock
 
-__all__ = ["ExclusiveConnection", "connect_exclusively"]
-
 _F_OFD_SETLK: Final = 37
 """Linux's command for locks of an open file description; `fcntl` lacks the name if Python was built for an old glibc."""
 

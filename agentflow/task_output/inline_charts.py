@@ -8,8 +8,6 @@ from typing import Any
 
 from agentflow._util.patching import FOR_TASKS
 
-__all__ = ["follow_inline_backend"]
-
 
 def follow_inline_backend() -> None:
     """Hook the backend that a worker process inherits from a notebook."""

@@ -33,8 +33,6 @@ from agentflow.task_output.output_buffer import (
     writer_of,
 )
 
-__all__ = ["KEPT_CHARS", "LiveOutput", "OutputBoard", "RecentOutputs"]
-
 KEPT_CHARS: Final = 1 << 25
 """How much output a process keeps of attempts that it has seen running. The least recently changed goes first."""
 

@@ -10,8 +10,6 @@ import threading
 from collections.abc import Mapping
 from typing import NamedTuple
 
-__all__ = ["LevelFollower", "LogLevels"]
-
 
 class LogLevels(NamedTuple):
     """The levels that are set, by the logger's name, and that of `logging.disable`. The defaults are Python's."""

@@ -15,8 +15,6 @@ from typing import Any, Final
 from agentflow._util.system.forks import free_in_children
 from agentflow.core.values.references import other_references
 
-__all__ = ["proxy_for"]
-
 
 class _Proxies:
     """A stream and its proxies by class. Each is in a list of its own, for `other_references`."""

@@ -17,20 +17,6 @@ from agentflow.core.control.commands import MAX_WARNINGS, TaskWarning
 from agentflow.core.nodes.messages import sendable
 from agentflow.errors.suspect_results import SuspectResults, warn_at
 
-__all__ = [
-    "MIXED",
-    "NOT_CACHED",
-    "UNSEEDED",
-    "NotCached",
-    "ShownWarnings",
-    "UnseededWarning",
-    "forget_shown",
-    "module_of",
-    "printed_warning",
-    "show_filtered",
-    "without_warnings",
-]
-
 _log = logging.getLogger("agentflow.executors")
 
 MAX_CHARS: Final = 2000

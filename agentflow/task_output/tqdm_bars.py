@@ -22,8 +22,6 @@ from agentflow._util.patching import BORROWED, FOR_TASKS
 from agentflow._util.system.forks import free_in_children
 from agentflow.task_output.output_buffer import OutputBuffer
 
-__all__ = ["TQDM_MODULES", "add_pandas_methods", "has_pandas_methods", "patch_tqdm"]
-
 FindBuffer = Callable[[], OutputBuffer | None]
 
 _BUFFER: Final = "_agentflow_buffer"

@@ -5,8 +5,6 @@ from __future__ import annotations
 import random
 from typing import Any, Protocol, TypeAlias
 
-__all__ = ["Codec", "Plan", "Wires"]
-
 Plan: TypeAlias = tuple[tuple[float, ...], str]
 """The delay in seconds of each copy of a message (none if it is lost), and the reason for a loss."""
 

@@ -40,7 +40,6 @@ from agentflow.transport.certificates import (
 if TYPE_CHECKING:
     from cryptography import x509
 
-__all__ = ["CertificateFolder", "authority_of", "began_at", "holder_of", "new_cluster", "oldest_certificate"]
 
 OWN: Final = "authority"
 NEXT: Final = "authority-next"

@@ -27,21 +27,6 @@ if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 
-__all__ = [
-    "AUTHORITY",
-    "AUTHORITY_KEY",
-    "CERTIFICATE",
-    "CLOCK_SKEW",
-    "KEY",
-    "Identity",
-    "Role",
-    "issue",
-    "make_authority",
-    "read_cluster",
-    "read_identity",
-    "read_pem",
-    "replace_file",
-]
 
 AUTHORITY: Final = "ca.pem"
 """The certificates of the trusted authorities. In the authority's folder, this is its own certificate."""

@@ -23,8 +23,6 @@ from agentflow.transport.tcp.addresses import format_address, read_address, sock
 from agentflow.transport.tcp.listener import Acceptor, ShortageLog
 from agentflow.transport.tcp.peer import Address
 
-__all__ = ["WebServer", "read_listen"]
-
 LOOPBACK: Final = "127.0.0.1"
 
 MAX_BODY_BYTES: Final = 1 << 20

@@ -20,8 +20,6 @@ from agentflow._util.suggestions import suggestion_table, suggests_arguments
 from agentflow.errors import InvalidConfig
 from agentflow.transport.base import Plan
 
-__all__ = ["Network", "Traffic", "network_from"]
-
 _K = TypeVar("_K")
 
 Span: TypeAlias = float | tuple[float, float]

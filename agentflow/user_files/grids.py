@@ -11,8 +11,6 @@ from typing import Any
 
 import msgspec
 
-__all__ = ["Grid", "grid_of", "grid_of_records"]
-
 
 class Grid(msgspec.Struct, frozen=True):
     """The cells of a table.

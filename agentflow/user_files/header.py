@@ -19,8 +19,6 @@ from agentflow.user_files.grids import Grid
 from agentflow.user_files.numbers import MISSING
 from agentflow.user_files.text import folded, trimmed
 
-__all__ = ["Layout", "find_header", "find_separator", "heading_of", "is_decoration", "unquoted"]
-
 TITLE_ROWS_MAX: Final = 100
 SEPARATORS: Final = ",;\t|"
 

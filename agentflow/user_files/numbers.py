@@ -10,8 +10,6 @@ import unicodedata
 from collections.abc import Iterable
 from typing import Any, Final
 
-__all__ = ["MISSING", "decimal_marks", "inferred", "readings"]
-
 MISSING: Final = frozenset({"", "NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL", "null", "None"})
 """The usual strings that `pandas.read_csv` reads as an empty cell."""
 

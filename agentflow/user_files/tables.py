@@ -20,8 +20,6 @@ from agentflow.user_files.header import Layout, find_header, heading_of, is_deco
 from agentflow.user_files.numbers import decimal_marks, inferred, readings
 from agentflow.user_files.text import folded, trimmed
 
-__all__ = ["Fit", "Table", "read_table"]
-
 
 class Table(msgspec.Struct, frozen=True):
     """A clean table.

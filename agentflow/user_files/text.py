@@ -15,8 +15,6 @@ from typing import Final
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["decode", "folded", "read_text", "syntax_advice", "trimmed", "wide_encoding"]
-
 _MARKS: Final = (
     # The mark of UTF-32-LE begins with that of UTF-16-LE.
     (codecs.BOM_UTF32_LE, "utf-32-le"),

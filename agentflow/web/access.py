@@ -19,8 +19,6 @@ from urllib.parse import urlsplit
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["Access", "local_names"]
-
 MIN_TOKEN_CHARS: Final = 16
 """The minimum length of a user-supplied token, which is the only credential."""
 

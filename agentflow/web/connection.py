@@ -24,8 +24,6 @@ from agentflow.web.access import Access
 from agentflow.web.files import GuardedHandler
 from agentflow.web.shared_view import SharedView, ViewRegistry
 
-__all__ = ["Connection", "frame"]
-
 MAX_VIEWS: Final = 16
 """How many views a browser may have open at once."""
 

@@ -15,8 +15,6 @@ from agentflow.notebook.live.frontend import style, text_of
 from agentflow.notebook.pictures.theme import themed
 from agentflow.web.access import Access
 
-__all__ = ["GuardedHandler", "PageHandler", "StaticHandler"]
-
 HEADERS: Final = {
     # Views use style attributes for bar widths and colours; these cannot execute code.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; style-src-attr 'unsafe-inline'; "

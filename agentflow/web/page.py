@@ -27,8 +27,6 @@ from agentflow.web.connection import Connection
 from agentflow.web.files import PageHandler, StaticHandler
 from agentflow.web.shared_view import ViewRegistry
 
-__all__ = ["Page", "serve"]
-
 PORT: Final = 6768
 """The default port. If it is in use, a free port is chosen."""
 

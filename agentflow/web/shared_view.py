@@ -18,8 +18,6 @@ from agentflow.notebook.live.kinds import KINDS
 from agentflow.notebook.live.runs.run import RunScene
 from agentflow.notebook.live.scene import Scene, short
 
-__all__ = ["Browser", "SharedView", "ViewRegistry"]
-
 PARTS: Final = frozenset({"cluster", "runs", "queue", "workers", "locks", "agents", "messages", "refused"})
 """The cluster views that a browser can open."""
 

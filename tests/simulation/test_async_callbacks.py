@@ -12,7 +12,8 @@ import agentflow as af
 from agentflow.core.custom_nodes import callback_tasks
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.core.machine import Local, Persist, Persisted, Received, Send
-from agentflow.labs.exercises.isolation.grader_side import Limits, StudentProcess
+from agentflow.labs.exercises.isolation.connection import Limits
+from agentflow.labs.exercises.isolation.grader_side import StudentProcess
 from agentflow.runtime.runaway import Endless
 from agentflow.simulation.simulation import world_of
 

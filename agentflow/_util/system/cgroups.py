@@ -10,8 +10,6 @@ from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-__all__ = ["core_limits", "memory_limits", "used_bytes"]
-
 ROOT: Final = Path("/")
 
 _MEMORY_LIMITS: Final = ("memory.max", "memory.high", "memory.limit_in_bytes", "memory.soft_limit_in_bytes")

@@ -18,8 +18,6 @@ from typing import Any, Final, TypeVar
 
 from agentflow.errors import Refused
 
-__all__ = ["ForkGuard", "free_in_children", "in_children"]
-
 _L = TypeVar("_L")
 
 

@@ -12,8 +12,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-__all__ = ["CollectionWatcher", "CyclicGarbage", "gc_paused", "private_bytes"]
-
 GARBAGE_BYTES: Final = 64 << 20
 """This much garbage is worth a full collection."""
 

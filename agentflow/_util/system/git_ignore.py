@@ -14,8 +14,6 @@ from typing import Final
 
 from agentflow._util.system.portable_files import open_descriptor
 
-__all__ = ["GITIGNORE", "HEX_DIGIT", "ignore_in_git"]
-
 GITIGNORE: Final = ".gitignore"
 
 HEX_DIGIT: Final = "[0-9a-f]"

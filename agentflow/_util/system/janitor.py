@@ -27,18 +27,6 @@ import time
 from collections.abc import Collection, Sequence
 from typing import Any, Final, TypeAlias
 
-__all__ = [
-    "MARK_VARIABLE",
-    "carry_mark",
-    "kill_detached",
-    "kill_marked",
-    "kill_tree",
-    "new_mark",
-    "register",
-    "start_detached",
-    "unregister",
-]
-
 Item: TypeAlias = int | str
 """A process mark or the path of a folder."""
 

@@ -11,8 +11,6 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 
-__all__ = ["has_access_list", "is_own_group"]
-
 
 @functools.cache
 def is_own_group(gid: int) -> bool:

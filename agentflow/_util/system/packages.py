@@ -18,8 +18,6 @@ from typing import Final, NamedTuple, TypeAlias
 from agentflow._util.system.forks import free_in_children
 from agentflow.errors.user_code import is_library
 
-__all__ = ["Packages", "Release", "installed_packages", "modules_of", "packages_in_use", "version_in_use"]
-
 _METADATA: Final = re.compile(r"([^-]+)(?:-([^-]+).*)?\.(?:dist|egg)-info")
 _MODULE_FILE: Final = re.compile(r"^([\w/]+?)(?:/__init__)?(?:\.[\w-]+)?\.(?:py|so|pyd),", re.MULTILINE)
 

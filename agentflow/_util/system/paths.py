@@ -9,8 +9,6 @@ from urllib.parse import quote
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["path_of", "sqlite_url", "url_of"]
-
 
 def sqlite_url(path: Path) -> str:
     """Return the SQLAlchemy URL of a SQLite file, escaping `?` and `%` in its path.

@@ -19,21 +19,6 @@ from typing import Final, ParamSpec, TypeVar
 
 from agentflow.errors import Refused
 
-__all__ = [
-    "AFTER_LOCK",
-    "lock",
-    "locked",
-    "make_folder",
-    "open_descriptor",
-    "read_at",
-    "retry_in_use",
-    "sync_file",
-    "sync_folder",
-    "try_lock",
-    "unlock",
-    "write_at",
-]
-
 Given = ParamSpec("Given")
 Returned = TypeVar("Returned")
 

@@ -21,8 +21,6 @@ from agentflow.core.agents.messages import AgentMessage, plain
 from agentflow.errors import Refused
 from agentflow.execution.cache.observing.patches import note_handle_use
 
-__all__ = ["AgentProxy", "agent_at"]
-
 _WITH_CONTENT: Final = frozenset({"publish", "request", "request_all", "stream"})
 """The methods whose second parameter is `content`."""
 

@@ -23,8 +23,6 @@ from typing import Any, Final, NamedTuple
 from agentflow._util.system.forks import in_children
 from agentflow.objects.scratch import Scratch
 
-__all__ = ["Address", "Channel", "Listener", "connect"]
-
 SILENCE_SECS: Final = 60.0
 """A peer that is silent for this long counts as gone. A busy one may hold the GIL for many seconds."""
 

@@ -22,8 +22,6 @@ from agentflow.execution.telemetry.tracing import spans_here
 from agentflow.runtime.loops import LoopThread
 from agentflow.serialization.pickling import dumps
 
-__all__ = ["Arguments", "Connection", "connection_to"]
-
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 
 _lock: Final = free_in_children(threading.Lock())

@@ -12,8 +12,6 @@ from agentflow.agents.proxies.channel import Address
 from agentflow.serialization.exceptions import pack_exception, unpack_exception
 from agentflow.serialization.pickling import dumps, unpack
 
-__all__ = ["CLOSED", "Cancel", "Outcome", "Reference", "Reply", "Request"]
-
 
 class Reference(NamedTuple):
     """Identifies an object in its owner."""

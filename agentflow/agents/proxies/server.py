@@ -25,8 +25,6 @@ from agentflow.errors import Closed
 from agentflow.execution.telemetry.tracing import spans_here
 from agentflow.serialization.pickling import unpack
 
-__all__ = ["ProxyServer", "owned_here", "start_thread"]
-
 HEARTBEAT_SECS: Final = SILENCE_SECS / 6
 CLOSE_SECS: Final = 1.0
 """How long `close` waits for the threads."""

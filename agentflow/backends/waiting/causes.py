@@ -16,8 +16,6 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState
 from agentflow.ids import NodeId, RunId
 
-__all__ = ["Cause", "Moment", "Occupant", "Reason", "Wait", "largest_first"]
-
 
 class Reason(StrEnum):
     """What a task can wait for.

@@ -21,8 +21,6 @@ from agentflow.core.nodes.leadership import QUEUE_SAMPLE_SECS, QueueSample
 from agentflow.core.record import Record
 from agentflow.core.scheduling import TaskPriority
 
-__all__ = ["Depth", "depths"]
-
 
 class Depth(NamedTuple):
     """The queue at one instant: its tasks from LOW to URGENT, the longest wait, and a running count of the entries."""

@@ -18,8 +18,6 @@ from agentflow.core.control.runs import AttemptRow, RunState, StateCode
 from agentflow.core.control.task_life import backoff_secs
 from agentflow.ids import AttemptId, NodeId, RunId
 
-__all__ = ["Passage", "passages_of"]
-
 _FAILURES: Final = (AttemptState.FAILED, AttemptState.TIMED_OUT)
 _PAUSES: Final = (*_FAILURES, AttemptState.POSTPONED)
 

@@ -13,8 +13,6 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.ids import AttemptId, RunId
 
-__all__ = ["Account"]
-
 
 class Account:
     """The waiting tasks at the present instant. Create and use it on the loop.

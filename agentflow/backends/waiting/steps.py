@@ -11,8 +11,6 @@ from typing import Literal
 
 from agentflow.backends.waiting.passages import Passage
 
-__all__ = ["Step"]
-
 
 class Step:
     """The `times` at which tasks took one step, in order. Tasks that are alike share one entry. It is immutable."""

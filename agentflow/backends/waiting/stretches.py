@@ -19,8 +19,6 @@ from agentflow.core.control.placement import Demand, demand_of
 from agentflow.core.control.runs import RunState
 from agentflow.ids import AttemptId
 
-__all__ = ["Stretch", "stretches"]
-
 MAX_STRETCHES: Final = 600
 MIN_STRETCHES: Final = 12
 MAX_CAUSES: Final = 20_000

@@ -16,17 +16,6 @@ from agentflow._util import numeric
 from agentflow.check.histories.history_fields import words_of
 from agentflow.errors import Refused, Unknown
 
-__all__ = [
-    "ERROR_FIELDS",
-    "FLAG_FIELDS",
-    "STATUS_FIELDS",
-    "Failure",
-    "error_class",
-    "failure_of",
-    "is_success",
-    "unwrapped",
-]
-
 
 class Failure(Enum):
     """What an error implies about its operation."""

@@ -18,17 +18,6 @@ from agentflow._util.text import short_repr
 from agentflow.core.record import word_of
 from agentflow.errors import InvalidConfig
 
-__all__ = [
-    "CAS_FIELDS",
-    "Caveats",
-    "cas_pair",
-    "could_be_key",
-    "fields_of",
-    "is_annotation",
-    "one_of",
-    "words_of",
-]
-
 _EXPECTED: Final = (
     "expected",
     "expect",

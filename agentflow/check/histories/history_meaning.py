@@ -26,8 +26,6 @@ from agentflow.check.jepsen.calls import frozen, is_list
 from agentflow.check.jepsen.pairs import READ_FORM, are_pairs, value_read
 from agentflow.errors import InvalidConfig, Refused
 
-__all__ = ["Interpretation"]
-
 _DEFINITE: Final = (Failure.DEFINITE, Failure.MISMATCH, Failure.ABSENT)
 _NULLS: Final = frozenset({"none", "nil", "null"})
 

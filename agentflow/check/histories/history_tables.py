@@ -41,8 +41,6 @@ from agentflow.user_files.header import SEPARATORS, TITLE_ROWS_MAX, Layout
 from agentflow.user_files.tables import Fit, Table, read_table
 from agentflow.user_files.text import folded
 
-__all__ = ["blank", "instant", "rows_of"]
-
 _NOTHING: Final = frozenset({"", "nan", "nat", "none", "null", "na", "<na>"})
 """Common spellings of an empty cell."""
 

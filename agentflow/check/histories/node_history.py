@@ -29,8 +29,6 @@ from agentflow.core.record import Record, word_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["history_of_asked", "history_of_trace"]
-
 Translation = Callable[[Any], Any] | None
 
 

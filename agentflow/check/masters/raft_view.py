@@ -25,8 +25,6 @@ from agentflow.core.raft.messages import ConfState, Entry, HardState, Message, R
 from agentflow.core.record import Record
 from agentflow.ids import Index, NodeId, Term
 
-__all__ = ["CONCLUDED", "PROMISES", "Commitment", "NodeView", "RaftView"]
-
 PROMISES = frozenset({RaftMessageType.APP_RESP.value, RaftMessageType.VOTE_RESP.value})
 """The types of the messages that must be backed by the sender's disk: votes and acknowledgements."""
 

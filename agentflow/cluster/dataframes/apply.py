@@ -40,7 +40,6 @@ from agentflow.observe.tables.tidy import exact_column
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["WithColumns", "apply_flow", "grid"]
 
 SHOWN_COLUMNS: Final = 12
 

@@ -15,8 +15,6 @@ from agentflow.observe.tables.tidy import EXACT_FLOAT_MAX, exact_column
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["copy_as_frame", "from_polars", "read_groups", "read_rows"]
-
 
 def from_polars(rows: Any) -> Any:
     """Convert a DataFrame or Series of Polars. Its `to_pandas` needs PyArrow, and turns [10, None] into [10.0, nan]."""

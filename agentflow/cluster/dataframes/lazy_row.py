@@ -15,8 +15,6 @@ import pandas as pd
 
 from agentflow.cluster.dataframes.apply_calls import LikePandas
 
-__all__ = ["WithRow"]
-
 _BUILT_IN: Final[dict[type, type]] = {np.float64: float, np.int64: int, np.bool_: bool}
 
 _get: Final = object.__getattribute__

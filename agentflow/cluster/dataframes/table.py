@@ -29,7 +29,6 @@ from agentflow.observe.tables.tidy import exact_column, tidy_table
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["table_of"]
 
 _Outcomes: TypeAlias = tuple[list[Any], list[str | None]]
 """The result of each row, and the text of each row's error."""

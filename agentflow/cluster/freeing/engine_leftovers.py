@@ -18,8 +18,6 @@ from agentflow.ids import AttemptId, RunId
 from agentflow.objects.base import Key
 from agentflow.objects.engine_values import EngineValue, detach_some, leaves
 
-__all__ = ["EngineLeftovers", "Leftover"]
-
 LINGER_SECS: Final = 5.0
 """How long an unreferenced run stays on its engine. In a loop, later runs displace it by then or reuse its arguments."""
 

@@ -43,18 +43,6 @@ from agentflow.ids import CLIENT, AttemptId, RunId
 from agentflow.objects.files import DividedStore
 from agentflow.objects.lending import Result
 
-__all__ = [
-    "FIRST_RESTORED",
-    "FreedResult",
-    "call_here",
-    "freed_error",
-    "lent_id",
-    "restore",
-    "restored_id",
-    "stored_attempts",
-    "with_restored",
-]
-
 FIRST_RESTORED: Final = FIRST_CACHED // 2
 """The ids of restored values lie between this and `FIRST_CACHED`, far above those of the plane's attempts."""
 

@@ -11,8 +11,6 @@ from agentflow.core.control.runs import SETTLED
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.lending import Result
 
-__all__ = ["restore_sources"]
-
 
 def restore_sources(sources: Mapping[TaskId, tuple[RunProgress, int]]) -> dict[TaskId, AttemptId]:
     """Restore the freed results that a new run takes, given as runs and tasks by placeholder, and return their ids.

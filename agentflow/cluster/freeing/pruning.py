@@ -19,8 +19,6 @@ from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.backend import RemoteBackend
 from agentflow.remote.homes.home_clients import AttachedRuns, open_clients
 
-__all__ = ["Pruner"]
-
 
 class Pruner:
     """Finds and deletes the finished runs of a shared cluster."""

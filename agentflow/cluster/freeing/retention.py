@@ -47,18 +47,6 @@ from agentflow.objects.sizes import size_bytes
 if TYPE_CHECKING:
     from agentflow.remote.homes.home_clients import AttachedRuns
 
-__all__ = [
-    "KEPT_BYTES",
-    "KEPT_BYTES_ON_DISK",
-    "KEPT_RUNS",
-    "Retention",
-    "RunRegistry",
-    "checked_limit",
-    "delete_stored",
-    "exclusive_attempts",
-    "records_size",
-    "side_keys",
-]
 
 KEPT_BYTES: Final = 64 << 20
 KEPT_BYTES_ON_DISK: Final = Default(8 << 30)

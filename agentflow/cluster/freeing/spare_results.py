@@ -12,8 +12,6 @@ from agentflow.core.nodes.messages import Progress
 from agentflow.ids import RunId
 from agentflow.objects.memory import MemoryStore
 
-__all__ = ["SpareResults"]
-
 
 class SpareResults:
     """Follows the large intermediate results of unfinished runs until their readers have settled. The loop owns it."""

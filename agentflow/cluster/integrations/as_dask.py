@@ -36,7 +36,6 @@ except ImportError as error:
         ) from error
     raise MissingExtra.of("dask", "dask", "as_dask(), of the extra 'dask',") from error
 
-__all__ = ["DaskScheduler"]
 
 _SHUFFLE: Final = "dataframe.shuffle.method"
 _RECHUNK: Final = "array.rechunk.method"

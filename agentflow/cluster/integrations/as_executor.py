@@ -32,7 +32,7 @@ from agentflow.cluster.submitting.slot_shortage import count_slots
 from agentflow.cluster.submitting.submit import Spread
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_limits import calls_at_once
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import AgentflowError, NoQuorum, Unknown
 from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.engines.dask_tasks import DaskData, batch_execute_tasks
@@ -43,8 +43,6 @@ from agentflow.execution.telemetry.tracing import spans_here
 from agentflow.execution.worker.slot_lending import level_here
 from agentflow.executors.processes import close_at_exit
 from agentflow.runtime.wait import interrupt_safe_future
-
-__all__ = ["ClusterExecutor", "count_unfinished"]
 
 T = TypeVar("T")
 

@@ -24,7 +24,6 @@ try:
 except ImportError as error:
     raise MissingExtra.of("joblib", "joblib", "as_joblib()") from error
 
-__all__ = ["ClusterBackend", "joblib_config"]
 
 _OF_BATCHES: Final = frozenset({"cache", "executor", "group", "priority", "requires", "resources"})
 """The settings that mean the same for a batch as for each of its calls."""

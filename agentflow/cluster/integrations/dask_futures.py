@@ -10,8 +10,6 @@ from agentflow.execution.engines.adapters import adapter_for
 from agentflow.execution.engines.on_dask import DaskAdapter
 from agentflow.objects.engine_values import EngineValue
 
-__all__ = ["ClientStandIn", "DaskClients"]
-
 
 class DaskClients:
     """The Dask clients among the executors of a cluster's workers.

@@ -20,7 +20,7 @@ from agentflow._util.graph_search import reachable
 from agentflow._util.text import a_kind, shorten
 from agentflow.cluster.integrations.dask_futures import DaskClients
 from agentflow.core.scheduling import TaskHandle, Workflow
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.values.value_copies import library_of
 from agentflow.errors import Refused
 from agentflow.execution.engines.dask_tasks import DaskCall, DaskData, DaskNode
@@ -31,7 +31,6 @@ try:
 except ImportError:  # in early versions, the public module lacks `Alias`
     from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef
 
-__all__ = ["translate"]
 
 NAME_CHARS: Final = 60
 

@@ -22,7 +22,7 @@ from agentflow.cluster.streams.call_window import WindowEntry
 from agentflow.cluster.streams.feeder import Batch, Feeder
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.call_limits import function_name
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.submission.joblib_calls import (
     CallBatch,
@@ -36,8 +36,6 @@ from agentflow.execution.submission.joblib_calls import (
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.objects.sizes import size_bytes
 from agentflow.observe.waiting import JobCounts
-
-__all__ = ["Outcome", "ParallelCall", "Plan", "Source"]
 
 RUN_TASKS: Final = 500
 RUN_BYTES: Final = 256 << 20

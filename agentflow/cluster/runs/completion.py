@@ -31,8 +31,6 @@ from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.waiting import JobCounts, Watcher
 from agentflow.runtime.wait import InterruptSafeCondition
 
-__all__ = ["as_completed"]
-
 T = TypeVar("T")
 
 

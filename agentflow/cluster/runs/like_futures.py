@@ -9,8 +9,6 @@ from agentflow.cluster.runs.results import ResultReader, raised_by
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.errors import Refused, TaskFailed, UpstreamFailed
 
-__all__ = ["WENT_TO_FUNCTION", "Waiters", "exception_behind", "read_outcome", "went_to_function"]
-
 WENT_TO_FUNCTION: Final = (
     "return_exceptions=True was passed to the function, whose signature accepts that keyword; "
     "to get exceptions as values, write return_exceptions=af.Option(True)"

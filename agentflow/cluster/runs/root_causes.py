@@ -15,8 +15,6 @@ from agentflow.core.scheduling.handles import item_ids
 from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.ids import RunId, TaskId
 
-__all__ = ["RootCauses", "recorded_root"]
-
 
 def recorded_root(run: RunProgress, at: int) -> int:
     """Return the root cause that the masters recorded for a task, or else the task itself."""

@@ -15,15 +15,6 @@ from agentflow.core.scheduling.handles import item_ids
 from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.execution.submission.compile import ITEMS_SUFFIX
 
-__all__ = [
-    "final_map",
-    "final_tasks",
-    "is_in_chunks",
-    "items_of_run",
-    "only_map",
-    "settled_since",
-]
-
 
 def items_of_run(run: RunProgress) -> Sequence[int]:
     """Return the positions of the items that the run has so far."""

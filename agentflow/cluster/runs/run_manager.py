@@ -94,8 +94,6 @@ from agentflow.objects.memory_limit import allowed_bytes
 from agentflow.observe.status.stale_results import stale_advice, stale_ids
 from agentflow.observe.tables.rows import Source
 
-__all__ = ["RunManager"]
-
 REGISTER_SECS: Final = 5.0
 """How long `attach` waits for the reply that registers a run that the masters already have."""
 

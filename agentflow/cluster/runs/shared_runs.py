@@ -37,8 +37,6 @@ from agentflow.remote.backend import RemoteBackend
 from agentflow.remote.homes.home_clients import AttachedRuns
 from agentflow.runtime.wait import wait_until
 
-__all__ = ["SharedRunManager", "read_run"]
-
 _log = logging.getLogger("agentflow")
 
 FIRST_UPDATE_SECS: Final = 2.0

@@ -23,8 +23,6 @@ from agentflow.introspection.cells import variable_of, with_cell_names
 from agentflow.observe.status.descriptions import Descriptions
 from agentflow.serialization.own_type import with_own_type
 
-__all__ = ["ErrorSource", "TaskErrors", "reason_of"]
-
 _UNKNOWN_FAILURE: Final = TaskFailure(-1, "", ErrorReport("TaskFailed", "no reason was given"))
 
 _TASK_OF_MAP: Final = re.compile(r"(.*)\[(\d+)\]")

@@ -30,8 +30,6 @@ from agentflow.task_output.captured_output import SharedCapture, capturing, rend
 from agentflow.task_output.log_records import without_handled_records
 from agentflow.task_output.task_warnings import without_warnings
 
-__all__ = ["POLL_SECS", "OutputLimit", "TaskOutput", "show_running", "showing_on_loop", "wait_showing"]
-
 _log = logging.getLogger("agentflow")
 
 MAX_LINES: Final = 200

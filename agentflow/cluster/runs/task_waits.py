@@ -17,8 +17,6 @@ from agentflow.core.control.limits.handover import may_resume
 from agentflow.execution.worker.slot_lending import capped_attempt_here, lending
 from agentflow.ids import RunId
 
-__all__ = ["awaiting_part", "waiting_for_part"]
-
 POLL_SECS: Final = 0.005
 
 _requests: Final = itertools.count(1)

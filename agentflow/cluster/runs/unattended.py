@@ -28,17 +28,6 @@ from agentflow.core.scheduling.handles import item_ids
 from agentflow.ids import CLIENT, RunId
 from agentflow.introspection.cells import variable_of
 
-__all__ = [
-    "SHOWN_RUNS",
-    "Runs",
-    "note_other_calls",
-    "on_interrupt",
-    "report_dropped",
-    "report_dropped_futures",
-    "report_unread",
-    "still_running_note",
-]
-
 CANCEL_SECS: Final = 3600.0
 """How long the cancellation of an interrupted run waits for a leader. Nobody is there to repeat it."""
 

@@ -11,8 +11,6 @@ from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-__all__ = ["CallWindow", "WindowEntry"]
-
 AHEAD_SECS: Final = 0.25
 ROUND_TRIPS: Final = 48
 """A slot gets work for `AHEAD_SECS`, or for this many round trips to the masters if that is longer.

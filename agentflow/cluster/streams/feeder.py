@@ -40,14 +40,6 @@ from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.waiting import JobCounts, Watcher
 from agentflow.runtime.wait import InterruptSafeCondition
 
-__all__ = [
-    "Batch",
-    "Feeder",
-    "cancelled_if_interrupted",
-    "common_settings",
-    "retried_after_a_crash",
-]
-
 T = TypeVar("T")
 
 _log = logging.getLogger("agentflow")

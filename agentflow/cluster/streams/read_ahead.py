@@ -12,8 +12,6 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-__all__ = ["ReadAhead"]
-
 POLL_SECS: Final = 0.25
 """How often a thread with a full buffer checks whether it is still needed."""
 

@@ -35,13 +35,12 @@ from agentflow.cluster.submitting.slot_shortage import count_slots
 from agentflow.cluster.submitting.submit import check_iterables, map_flow, warn_of_zipped_constant
 from agentflow.core.scheduling.call_limits import calls_at_once
 from agentflow.core.scheduling.map_items import length_of
-from agentflow.core.scheduling.task_options import GivenOptions, name_of
+from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.task_options import GivenOptions
 from agentflow.errors import AgentflowError, Refused, TaskFailed, UpstreamFailed
 from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.submission.batches import as_yielded
 from agentflow.observe.waiting import JobCounts
-
-__all__ = ["Stream", "start_stream"]
 
 _log = logging.getLogger("agentflow")
 

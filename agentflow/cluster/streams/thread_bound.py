@@ -16,8 +16,6 @@ from typing import Any, Final
 
 from agentflow.introspection.reach import CALLED, CONTAINERS, VARIABLES, Links, items_of, reach
 
-__all__ = ["is_bound_to_thread"]
-
 NEAR_OBJECTS: Final = 1000
 """After searching this many objects it pays to check whether the process has any such connection."""
 

@@ -13,8 +13,6 @@ from agentflow.execution.engines.future_arguments import FutureArgument, future_
 from agentflow.execution.submission.compile import CallTable
 from agentflow.serialization.pickling import find_pickled
 
-__all__ = ["check_handles", "handle_in"]
-
 
 def check_handles(backend: Backend, command: SubmitRun, table: CallTable) -> None:
     """Raise `Unpicklable` if a task refers to a handle and may run where its proxy cannot reach this program."""

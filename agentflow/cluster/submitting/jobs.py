@@ -22,8 +22,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.execution.submission.compile import Keep
 from agentflow.introspection.lookup import is_a
 
-__all__ = ["Job", "job_of_apply", "job_of_map", "job_of_starmap", "job_of_submit", "pop_return_exceptions"]
-
 
 class Job(NamedTuple):
     """A workflow with the options of its submission."""

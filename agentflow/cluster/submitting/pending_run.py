@@ -13,8 +13,6 @@ from typing import Any
 from agentflow.cluster.runs.run import Run
 from agentflow.locks.thread_events import finished, in_thread
 
-__all__ = ["PendingRun"]
-
 _log = logging.getLogger("agentflow")
 
 

@@ -32,8 +32,6 @@ from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.ids import AttemptId, TaskId
 
-__all__ = ["Reusable", "reusable", "some_of", "tables_of"]
-
 _log = logging.getLogger("agentflow")
 
 ITEMS_BYTES: Final = 64 << 20

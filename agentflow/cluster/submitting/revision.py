@@ -45,8 +45,6 @@ from agentflow.objects.lending import StoredValue
 from agentflow.observe.status.run_facts import Edit, Revision
 from agentflow.observe.status.stale_results import stale_ids
 
-__all__ = ["revise", "with_failed_dependents"]
-
 _log = logging.getLogger("agentflow")
 
 

@@ -11,8 +11,6 @@ from agentflow.backends.extra_slots import MAX_THREADS
 from agentflow.core.control.commands import Cap, SubmitRun
 from agentflow.executors.adapter import MAX_DEPTH
 
-__all__ = ["SlotShortage", "count_slots"]
-
 _log = logging.getLogger("agentflow")
 
 

@@ -26,10 +26,10 @@ from agentflow._util.text import seconds
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.workflow import call_in
 from agentflow.errors import InvalidConfig
+from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.execution.cache.folder import Entry
 from agentflow.execution.cache.keys import SEED, digest_of
 from agentflow.execution.cache.outdated import changes_since
 from agentflow.execution.cache.plan import Plan
@@ -42,7 +42,6 @@ from agentflow.objects.value_files import Damaged
 if TYPE_CHECKING:
     from agentflow.cluster.dataframes.lazy_row import WithRow
 
-__all__ = ["report_start_over"]
 
 TRAIL_ITEMS: Final = 8
 """The length of a trail, and the size of the smallest map that leaves one."""

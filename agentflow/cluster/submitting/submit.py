@@ -10,24 +10,13 @@ from agentflow._util.text import a_kind
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.handles import HasOutput
 from agentflow.core.scheduling.map_items import length_of, refuse_text
-from agentflow.core.scheduling.task_options import keywords_of, name_of
+from agentflow.core.scheduling.signatures import keywords_of, name_of
 from agentflow.core.scheduling.workflow import keep_index
 from agentflow.errors import InvalidConfig
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.batches import map_in_batches
 from agentflow.introspection.late_annotations import signature_of
-
-__all__ = [
-    "Spread",
-    "check_iterables",
-    "check_unambiguous",
-    "flow_of",
-    "map_flow",
-    "positional_names",
-    "warn_of_zipped_constant",
-    "yield_to_function",
-]
 
 
 def flow_of(work: Workflow | Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Workflow:

@@ -14,8 +14,6 @@ from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
 
-__all__ = ["STAGES", "AuditRow", "AuditTrail"]
-
 STAGES = ("sent", "delivered", "lost", "handled", "failed", "dead")
 """The stages of a message. `lost` means on the network or in an agent that crashed; `dead` is a dead letter."""
 

@@ -12,8 +12,6 @@ import msgspec
 
 from agentflow.core.agents.messages import AgentMessage
 
-__all__ = ["DeadLetter", "DeadLetters", "Reason"]
-
 
 class Reason(StrEnum):
     """Why a message became a dead letter."""

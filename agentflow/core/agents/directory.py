@@ -14,8 +14,6 @@ from agentflow.core.agents.messages import MessageType
 from agentflow.core.agents.subjects import EMPTY, Branch
 from agentflow.ids import NodeId
 
-__all__ = ["Directory"]
-
 
 class Directory:
     """The agents of a bus and their subscriptions.

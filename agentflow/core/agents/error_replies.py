@@ -12,8 +12,6 @@ from agentflow import errors
 from agentflow.core.agents.messages import AgentMessage, MessageType
 from agentflow.ids import NodeId
 
-__all__ = ["busy_timeout", "content_summary", "failure", "refusal", "reply_or_error"]
-
 
 def failure(kind: str, agent: NodeId, detail: Any = None) -> dict[str, Any]:
     """Return the content of an error reply.

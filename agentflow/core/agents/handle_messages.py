@@ -14,23 +14,6 @@ from agentflow.core.agents.dead_letters import Reason
 from agentflow.core.agents.messages import AgentMessage, MessageType
 from agentflow.ids import NodeId
 
-__all__ = [
-    "Ask",
-    "Attend",
-    "Cancel",
-    "Done",
-    "Inject",
-    "Mail",
-    "OneWay",
-    "Outbox",
-    "Outcome",
-    "Part",
-    "Post",
-    "ReadOn",
-    "Refuse",
-    "Wish",
-]
-
 
 class Post(msgspec.Struct, frozen=True, gc=False, tag=True):
     """Send a message to each of `targets`.

@@ -57,8 +57,6 @@ from agentflow.core.machine import (
 )
 from agentflow.ids import NodeId
 
-__all__ = ["STREAM_WINDOW", "AgentConfig", "AgentMachine", "AgentStats"]
-
 STREAM_WINDOW: Final = 64
 """Maximum number of unread parts of a streamed reply."""
 

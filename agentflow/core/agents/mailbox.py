@@ -19,8 +19,6 @@ from agentflow.core.agents.dead_letters import Reason
 from agentflow.core.agents.messages import AgentMessage, MessageType
 from agentflow.ids import NodeId
 
-__all__ = ["POLICY", "Item", "Mailbox", "Policy"]
-
 
 class Policy(Enum):
     """How a full mailbox treats a new message."""

@@ -14,20 +14,6 @@ import msgspec
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = [
-    "MORE",
-    "REPLY_TYPE",
-    "SCALAR",
-    "STOP",
-    "AgentMessage",
-    "MessageType",
-    "Presence",
-    "Reset",
-    "as_type",
-    "copied",
-    "plain",
-]
-
 
 class MessageType(StrEnum):
     """The type of a message. It also determines how a full mailbox treats the message.

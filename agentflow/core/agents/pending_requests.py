@@ -14,8 +14,6 @@ import msgspec
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.ids import NodeId
 
-__all__ = ["Pending", "PendingRequests"]
-
 
 class Pending(msgspec.Struct, gc=False):
     """A pending request.

@@ -10,8 +10,6 @@ import msgspec
 
 from agentflow.ids import NodeId
 
-__all__ = ["Answered", "Attending", "Neighbour", "Question"]
-
 
 class Attending(msgspec.Struct, frozen=True, array_like=True):
     """From a client to a master: this process has agents, or is looking for some."""

@@ -18,8 +18,6 @@ import msgspec
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["EMPTY", "Branch", "as_pattern", "as_subject", "matches"]
-
 _BLANK: Final = frozenset(" \t\r\n\f\v\0")
 
 

@@ -14,8 +14,6 @@ from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.runs import RunState
 from agentflow.ids import AttemptId
 
-__all__ = ["Live", "LiveAttempts"]
-
 
 class Live(msgspec.Struct, frozen=True, gc=False):
     """A running attempt.

@@ -17,8 +17,6 @@ import msgspec
 
 from agentflow.ids import AttemptId, Index, NodeId
 
-__all__ = ["BeginEra", "ClusterIdentity", "DiskMark", "DiskSeen", "Incarnation", "draw_era", "values_url"]
-
 ERAS_KEPT: Final = 64
 """How many of the newest eras are remembered."""
 

@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-__all__ = ["BRIEF_SECS", "MAX_PACE", "PREFETCH_PACE", "pace_after"]
-
 BRIEF_SECS: Final = 0.002
 """A task shorter than this raises its worker's pace."""
 

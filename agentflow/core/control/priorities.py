@@ -16,8 +16,6 @@ from agentflow.core.control.added_tasks import grafted_tasks
 from agentflow.core.control.runs import SETTLED, PriorityChange, RunState, owned
 from agentflow.core.control.tables import Tables
 
-__all__ = ["reprioritize"]
-
 
 def reprioritize(tables: Tables, run: RunState, priority: int, tasks: Iterable[int] | None) -> int:
     """Give some tasks a priority, or with None the whole run. Return the number of tasks whose priority changed."""

@@ -12,8 +12,6 @@ from agentflow.core.control.commands import Denied, Tick
 from agentflow.core.control.runs import RunState
 from agentflow.core.control.tables import Tables
 
-__all__ = ["decide_tick", "key_of", "open_run_of"]
-
 REMEMBERED: Final = 1000
 """The number of due times remembered per schedule."""
 

@@ -16,8 +16,6 @@ from agentflow._util.suggestions import suggestion_table
 from agentflow.core.custom_nodes.context import Context
 from agentflow.errors.user_code import is_library, is_ours, our_path
 
-__all__ = ["ErrorReport", "attach_report", "report_error"]
-
 ErrorReport: TypeAlias = dict[str, str]
 """The payload of an `error` record.
 

@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-__all__ = ["CallbackStopped", "Guard", "Interrupt"]
-
 
 class CallbackStopped(Exception):
     """A callback was stopped because it did not return."""

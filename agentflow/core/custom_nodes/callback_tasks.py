@@ -24,8 +24,6 @@ from agentflow.core.custom_nodes.context import Context, Request, state_of
 from agentflow.core.machine import Send
 from agentflow.ids import NodeId
 
-__all__ = ["Invocation", "Tasks"]
-
 MAX_STEPS: Final = 100_000
 """How often coroutines may be resumed in one event. Only a `gather` that never waits can reach this."""
 

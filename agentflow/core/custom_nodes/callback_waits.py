@@ -10,8 +10,6 @@ from typing import Any, ClassVar, NoReturn
 
 from agentflow.ids import NodeId
 
-__all__ = ["Call", "Gather", "Sleep", "Wait"]
-
 
 class Wait:
     """An awaitable that suspends a callback. Using it in place of its result reports the missing `await`."""

@@ -63,17 +63,6 @@ from agentflow.core.record import word_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = [
-    "ARGUMENTS",
-    "SIGNATURES",
-    "Build",
-    "CallbackMachine",
-    "Context",
-    "callbacks",
-    "creation_advice",
-    "signature",
-]
-
 ARGUMENTS = {
     "on_start": ("ctx",),
     "on_recover": ("ctx",),

@@ -23,8 +23,6 @@ from agentflow.core.values.value_copies import CopyMemo
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = ["ATOMS", "Context", "ContextState", "Request", "plain_copy", "state_of"]
-
 ATOMS: Final[frozenset[type]] = frozenset({str, int, float, bool, bytes, type(None)})
 """Immutable types, which need no copy."""
 

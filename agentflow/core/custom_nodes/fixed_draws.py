@@ -10,8 +10,6 @@ import random
 from collections import deque
 from typing import Any
 
-__all__ = ["ChosenDraws", "FixedDraws"]
-
 
 class ChosenDraws(random.Random):
     """A generator that derives every result from `random` and `_randbelow`, and keeps no state between draws."""

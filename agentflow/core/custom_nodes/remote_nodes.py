@@ -12,8 +12,6 @@ from typing import Any, Protocol
 
 from agentflow.core.custom_nodes.context import Context
 
-__all__ = ["BoundToProcess", "RemoteNode", "remote_of"]
-
 
 class RemoteNode(Protocol):
     """The connection from a mirror to its node."""

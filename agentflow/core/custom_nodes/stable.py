@@ -21,18 +21,6 @@ from agentflow._util.text import short_repr
 from agentflow.core.values.value_copies import CopyMemo, alike
 from agentflow.errors import InvalidConfig
 
-__all__ = [
-    "Deleted",
-    "Remembered",
-    "Spliced",
-    "Stable",
-    "Updated",
-    "Write",
-    "remembering",
-    "restored",
-    "written",
-]
-
 Write: TypeAlias = dict[Any, Any]
 """The changed values by key: each is a complete value, or a `Spliced`, `Updated` or `Deleted`."""
 

@@ -34,16 +34,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.introspection.late_annotations import signature_of
 
-__all__ = [
-    "ASYNCHRONOUS",
-    "CRASH_NOTICE",
-    "ModelMachine",
-    "RoundEnd",
-    "SystemModel",
-    "checked_system",
-    "listed_names",
-]
-
 TWIN: Final = "'"
 """The suffix in the name of a second twin."""
 

@@ -13,20 +13,6 @@ from typing import Any, Final, TypeAlias
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 
-__all__ = [
-    "SHAPES",
-    "Point",
-    "Positioned",
-    "Topology",
-    "checked_topology",
-    "grid_columns",
-    "named_nodes",
-    "naming_hint",
-    "neighbours",
-    "vertex_name",
-    "weights_of",
-]
-
 Topology: TypeAlias = str | Mapping[NodeId, Collection[NodeId]]
 """The name of a shape, or the nodes to which each node can send: a tuple, or a dict with the weights of the edges."""
 

@@ -13,8 +13,6 @@ from typing import Final
 from agentflow.core.raft import Entry
 from agentflow.core.raft.log import payload_size
 
-__all__ = ["COMPACT_AFTER", "Compaction"]
-
 COMPACT_AFTER: Final = 5_000
 """The default number of applied entries between snapshots."""
 

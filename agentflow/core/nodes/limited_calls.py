@@ -18,8 +18,6 @@ from typing import Final
 from agentflow.core.control.limits.rates import STALE_SECS
 from agentflow.ids import AttemptId
 
-__all__ = ["LimitedCalls"]
-
 REPORT_GAP_SECS: Final = 0.01
 """The minimum interval between extra heartbeats that report calls. Each lists all of the worker's attempts."""
 

@@ -22,8 +22,6 @@ from agentflow.core.nodes.messages import Ask, Gone, Redirect, Tell, Unsure
 from agentflow.core.raft import RaftMachine, Read, ReadState
 from agentflow.ids import Index, NodeId, RunId
 
-__all__ = ["KeyReads", "OpenCommands", "Taken"]
-
 
 class Taken(msgspec.Struct, frozen=True, gc=False):
     """A command that the leader accepted: its deadline, and the options of its `Ask`."""

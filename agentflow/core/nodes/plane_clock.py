@@ -22,8 +22,6 @@ from agentflow.core.control.commands import CompletedRange, Ended, Report
 from agentflow.core.control.plane import Plane
 from agentflow.ids import NodeId
 
-__all__ = ["DRIFT_SECS", "PlaneClock", "WallClock"]
-
 DRIFT_SECS: Final = 1.0
 """How far the plane's time may differ from the leader's wall clock before it is stepped."""
 

@@ -16,8 +16,6 @@ from agentflow.core.raft import Propose, RaftMachine
 from agentflow.errors import Refused
 from agentflow.ids import Index
 
-__all__ = ["ENCODE_ERRORS", "MAX_BATCHES", "Proposals"]
-
 ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError)
 """What the encoder raises for unsupported data, such as a lone surrogate or an integer beyond 64 bits."""
 

@@ -19,8 +19,6 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.ids import AttemptId, NodeId
 
-__all__ = ["Recalls"]
-
 
 class Recalls:
     """Finds the work to recall in one term of leadership. While all tasks have one priority, it searches nothing."""

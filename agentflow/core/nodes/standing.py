@@ -19,8 +19,6 @@ import msgspec
 from agentflow.core.control.identity import ClusterIdentity, DiskMark
 from agentflow.ids import Index, NodeId
 
-__all__ = ["Objection", "Standing", "Standings", "difference", "lost_disk", "next_starts"]
-
 STARTS_KEPT: Final = 32
 """The number of recent starts that a disk records."""
 

@@ -15,8 +15,6 @@ from agentflow.core.machine import Answer
 from agentflow.core.nodes.messages import Position, Progress, Updates
 from agentflow.ids import RunId, Term
 
-__all__ = ["Subscription"]
-
 
 class _Watched(msgspec.Struct, gc=False):
     token: int

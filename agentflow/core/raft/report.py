@@ -16,8 +16,6 @@ from agentflow.core.raft.messages import ConfState, Entry, HardState, Snapshot, 
 from agentflow.core.raft.progress import Inflights, Progress, ProgressState
 from agentflow.ids import Index, NodeId, Term
 
-__all__ = ["PeerReport", "RaftReport", "copy_of", "report_of"]
-
 
 class PeerReport(msgspec.Struct, frozen=True, array_like=True):
     """The leader's progress record for one member."""

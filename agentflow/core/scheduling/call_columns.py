@@ -10,8 +10,6 @@ from typing import Any
 from agentflow.core.scheduling.handles import Call
 from agentflow.ids import TaskId
 
-__all__ = ["CallColumns", "ItemPositions"]
-
 
 class CallColumns(Sequence[Call]):
     """Calls of one function, each of which is created when it is read.

@@ -13,16 +13,6 @@ from agentflow.core.scheduling.signatures import PassesKeywords, name_of
 from agentflow.errors import InvalidConfig
 from agentflow.introspection.queries import awaits
 
-__all__ = [
-    "calls_at_once",
-    "check_async",
-    "checked_count",
-    "function_name",
-    "is_async",
-    "is_waiting",
-    "parse_rate",
-]
-
 MAX_CALLS: Final = 1_000_000
 """The largest number of calls per period. The masters remember the time of each."""
 

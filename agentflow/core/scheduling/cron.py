@@ -12,8 +12,6 @@ from cronsim import CronSim, CronSimError
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["Cron"]
-
 _FIELDS: Final = (("minute", 0, 59), ("hour", 0, 23), ("day", 1, 31), ("month", 1, 12), ("weekday", 0, 7))
 _SHORT: Final = {
     "@hourly": "0 * * * *",

@@ -23,18 +23,6 @@ from agentflow.core.values.value_copies import ATOMS
 from agentflow.errors import InvalidConfig
 from agentflow.errors.suspect_results import warn_of_results
 
-__all__ = [
-    "MAX_BYTES",
-    "MAX_ITEMS",
-    "is_stored",
-    "items_of",
-    "length_of",
-    "read_all",
-    "refuse_text",
-    "warn_if_meant_to_zip",
-    "with_group_read",
-]
-
 MAX_ITEMS: Final = 10_000_000
 """The maximum number of tasks in a map, and of items read from an iterable without a length."""
 

@@ -20,8 +20,6 @@ from collections.abc import Sequence
 from heapq import heappop, heappush
 from typing import Final
 
-__all__ = ["memory_order"]
-
 FEW_READERS: Final = 4
 """A result with more readers is not freed by running all of them early: their own results would pile up."""
 

@@ -9,8 +9,6 @@ from typing import Final
 
 from agentflow._util.suggestions import suggestion_table
 
-__all__ = ["OF_HANDLE", "OF_OPTIONS", "OF_WORKFLOW"]
-
 OF_WORKFLOW: Final = suggestion_table(
     {
         "add(function, *arguments)": "add_node add_step call node step",

@@ -18,21 +18,11 @@ from typing import Any, Final, TypeVar, cast
 from agentflow.core.scheduling.argument_search import ArgumentSearch
 from agentflow.core.scheduling.check_settings import with_alias
 from agentflow.core.scheduling.handles import Handle, MapHandle, item_ids
-from agentflow.core.scheduling.signatures import keywords_of, name_of, takes_keyword
+from agentflow.core.scheduling.signatures import takes_keyword
 from agentflow.core.scheduling.tasks import YIELDING_OPTIONS, Option, TaskNode
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import TaskId
-
-__all__ = [
-    "OPTIONS",
-    "GivenOptions",
-    "Tasks",
-    "ids_of",
-    "implemented_by",
-    "keywords_of",
-    "name_of",
-]
 
 F = TypeVar("F", bound=Callable[..., Any])
 

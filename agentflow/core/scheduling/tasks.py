@@ -35,17 +35,6 @@ if TYPE_CHECKING:
     from datetime import timedelta
     from random import Random
 
-__all__ = [
-    "Attribute",
-    "Backoff",
-    "Option",
-    "PriorityLike",
-    "RetryOn",
-    "TaskNode",
-    "TaskPriority",
-    "TaskState",
-    "TriggerRule",
-]
 
 DEFAULT_DURATION_SECS: Final = 1.0
 """The default estimate. With it, the critical path is the chain with the most tasks."""

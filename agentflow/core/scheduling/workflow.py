@@ -52,16 +52,9 @@ from agentflow.core.scheduling.handles import (
     replace_outputs,
 )
 from agentflow.core.scheduling.map_items import items_of, warn_if_meant_to_zip
-from agentflow.core.scheduling.signatures import FunctionInfo, inspect_function
+from agentflow.core.scheduling.signatures import FunctionInfo, inspect_function, name_of
 from agentflow.core.scheduling.suggestions import OF_WORKFLOW
-from agentflow.core.scheduling.task_options import (
-    OPTIONS,
-    GivenOptions,
-    Tasks,
-    ids_of,
-    implemented_by,
-    name_of,
-)
+from agentflow.core.scheduling.task_options import OPTIONS, GivenOptions, Tasks, ids_of, implemented_by
 from agentflow.core.scheduling.tasks import (
     DEFAULT_DURATION_SECS,
     YIELDING_OPTIONS,

@@ -19,8 +19,6 @@ from typing import Any, Final
 
 from agentflow.core.values.references import SHORT
 
-__all__ = ["CONTAINERS", "PlainScan", "are_immutable", "is_private_tree", "is_same_tree"]
-
 _IMMUTABLE_CONTAINERS: Final[frozenset[type]] = frozenset({tuple, frozenset})
 CONTAINERS: Final[frozenset[type]] = _IMMUTABLE_CONTAINERS | {list, dict, set, defaultdict}
 

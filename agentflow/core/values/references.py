@@ -12,8 +12,6 @@ from typing import Any, Final
 
 from agentflow.core.values.value_copies import ATOMS, is_constant
 
-__all__ = ["SHORT", "is_private", "other_references"]
-
 SHORT: Final = 64
 """The length up to which a container is cheap enough to scan repeatedly."""
 

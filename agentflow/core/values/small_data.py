@@ -23,17 +23,6 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from agentflow.core.values.plain_data import MAX_LEVELS
 from agentflow.core.values.value_copies import ATOMS, is_constant, library_of
 
-__all__ = [
-    "SCALAR",
-    "TABLE",
-    "Shape",
-    "arrays_of",
-    "is_foreign",
-    "object_cells",
-    "shape_of",
-    "types_by_level",
-]
-
 MAX_MEAN_PARTS: Final = 256
 """Values are small if they have at most this many parts on average. A part that they share counts for each."""
 

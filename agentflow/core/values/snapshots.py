@@ -25,8 +25,6 @@ from typing import Any, Final, TypeAlias
 from agentflow.core.values.references import SHORT, other_references
 from agentflow.core.values.value_copies import ATOMS, is_constant, library_of
 
-__all__ = ["SmallSnapshot", "Snapshots", "has_same_items", "is_flat"]
-
 _DEPTH: Final = 3
 """The nesting depth down to which the parts of a value get separate snapshots."""
 

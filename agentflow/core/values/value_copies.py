@@ -23,8 +23,6 @@ import msgspec
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["ATOMS", "CopyMemo", "alike", "is_constant", "library_of"]
-
 ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes, type(...), range})
 _VALUES: Final = (
     *(datetime.date, datetime.time, datetime.timedelta, datetime.tzinfo),

@@ -24,8 +24,6 @@ from agentflow.execution.processes.importer import SourceLoader
 from agentflow.executors.own_modules import module_attribute
 from agentflow.task_output.log_records import process_id
 
-__all__ = ["ENVIRONMENT", "EVERYTHING", "Ambient", "ambient_of", "doubt_here", "is_untouched"]
-
 ENVIRONMENT: Final = ""
 """Takes the place of a module's name, for the environment."""
 

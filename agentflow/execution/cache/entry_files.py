@@ -20,8 +20,6 @@ from agentflow.execution.cache.private_files import open_private
 from agentflow.objects.shared_memory import ALIGNED
 from agentflow.objects.value_files import Damaged
 
-__all__ = ["Entry", "Found", "entry_file", "read_entry", "read_packed"]
-
 _CHECKED_BYTES: Final = 8192
 """In a file of up to this size, the head's checksum includes the value. A larger value is checked when it is loaded."""
 

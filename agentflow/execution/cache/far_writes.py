@@ -11,14 +11,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from agentflow.execution.cache.folder import Entry, folder_at
+from agentflow.execution.cache.entry_files import Entry
+from agentflow.execution.cache.folder import folder_at
 from agentflow.execution.cache.keys import Surveyor, combined
 from agentflow.execution.cache.values import Packed, new_token, pack
 from agentflow.ids import AttemptId
 from agentflow.serialization.pickling import unpack
 from agentflow.serialization.sent_classes import Classes, reading_inputs
-
-__all__ = ["FarFolder", "Written"]
 
 
 class Written(NamedTuple):

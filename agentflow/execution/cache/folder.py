@@ -41,8 +41,6 @@ from agentflow.execution.cache.private_files import (
 )
 from agentflow.objects.value_files import Damaged
 
-__all__ = ["FORMAT", "CacheFolder", "Entry", "Found", "folder_at", "record_of_written"]
-
 FORMAT: Final = 3
 """Formats 1 and 2 have no packs, and name each entry's file by its key. Format 1 lacks `Entry.facts`."""
 

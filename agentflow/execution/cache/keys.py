@@ -29,13 +29,14 @@ import msgspec
 from agentflow._util.text import seconds
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.ambient import Ambient
+from agentflow.execution.cache.entry_files import Entry, Found
 from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, code_digest
 from agentflow.execution.cache.fingerprints.code_origin import version_of
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.execution.cache.folder import CacheFolder, Entry, Found, folder_at
+from agentflow.execution.cache.folder import CacheFolder, folder_at
 from agentflow.execution.cache.observing.facts import broken
 from agentflow.execution.cache.observing.hints import Hints, names_in
 from agentflow.execution.cache.survey import Reach, Survey, Watch, file_digest
@@ -43,22 +44,6 @@ from agentflow.execution.cache.values import CachedValue, Receipt
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import AttemptId, TaskId
-
-__all__ = [
-    "SEED",
-    "CallDigests",
-    "CallKey",
-    "Checks",
-    "KeyMaker",
-    "Makeup",
-    "Repeats",
-    "RunKeys",
-    "Surveyor",
-    "anonymous",
-    "combined",
-    "digest_of",
-    "gathered",
-]
 
 _T = TypeVar("_T")
 

@@ -12,7 +12,7 @@ import msgspec
 
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.signatures import PassesKeywords
-from agentflow.execution.cache.folder import Entry
+from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.keys import CallKey, Makeup, RunKeys, combined, gathered
 from agentflow.execution.cache.plan import AFTER_FAILURE, in_order
 from agentflow.execution.cache.serving import NO_VALUE
@@ -20,8 +20,6 @@ from agentflow.execution.cache.survey import changed_parts
 from agentflow.execution.cache.values import Receipt
 from agentflow.ids import TaskId
 from agentflow.introspection.late_annotations import signature_of
-
-__all__ = ["Outdated", "changes_since", "outdated"]
 
 NAMED: Final = 5
 """A reason names at most this many changes."""

@@ -13,8 +13,6 @@ from typing import Any, Final, NamedTuple
 
 from agentflow.execution.cache.packs import prefix_of
 
-__all__ = ["PackIndex", "Summary"]
-
 GROWTH: Final = 8
 """Each sorted array is at least this many times as long as the next."""
 

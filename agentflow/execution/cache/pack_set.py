@@ -31,8 +31,6 @@ from agentflow.execution.cache.private_files import (
 )
 from agentflow.objects.value_files import Damaged
 
-__all__ = ["Copy", "PackSet"]
-
 _T = TypeVar("_T")
 
 MERGED_PACKS: Final = 8

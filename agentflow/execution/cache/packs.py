@@ -25,8 +25,6 @@ from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.private_files import open_private
 from agentflow.objects.value_files import Damaged
 
-__all__ = ["Pack", "Record", "Table", "pack_file", "prefix_of"]
-
 _HEAD: Final = struct.Struct("<8sII")
 """The magic bytes, the checksum of the table, and the number of records."""
 

@@ -22,8 +22,6 @@ from agentflow.execution.cache.values import Receipt, put_receipt
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import ObjectStore
 
-__all__ = ["PendingEntries", "Staged", "why_unwritten"]
-
 
 class Staged(msgspec.Struct, frozen=True, gc=False):
     """A record, and what is needed to take it back: the `Receipt` that promises it, its function and its watches."""

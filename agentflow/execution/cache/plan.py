@@ -12,8 +12,6 @@ from agentflow.execution.cache.values import CachedValue, Receipt
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.ids import TaskId
 
-__all__ = ["AFTER_FAILURE", "TASK_SECS", "Plan", "in_order", "plan_flow"]
-
 AFTER_FAILURE: Final = (TriggerRule.ALL_FAILED, TriggerRule.ONE_FAILED)
 """The trigger rules under which a task is skipped if all its dependencies complete."""
 

@@ -15,18 +15,6 @@ from agentflow._util.system.portable_files import open_descriptor, sync_file
 from agentflow.errors import InvalidConfig
 from agentflow.objects.value_files import Damaged
 
-__all__ = [
-    "TrustedPath",
-    "check_private",
-    "is_mine",
-    "names_in",
-    "open_private",
-    "stale_as_missing",
-    "unlink",
-    "write_atomically",
-    "write_file",
-]
-
 
 class TrustedPath(str):
     """A path in a folder whose permissions are not checked, because of `Cache(trusted=True)`.

@@ -16,8 +16,6 @@ from agentflow.execution.cache.keys import Repeats, combined, digest_of
 from agentflow.ids import AttemptId
 from agentflow.objects.base import ObjectStore
 
-__all__ = ["ReusedItems", "item_keys"]
-
 
 class ReusedItems:
     """The attempts that produced the earlier results, by the position of a map's call and by the key of the item.

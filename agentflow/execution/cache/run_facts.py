@@ -31,8 +31,6 @@ from agentflow.introspection.memoized import MEMOIZED
 from agentflow.objects.base import ObjectStore
 from agentflow.objects.lending import StoredValue
 
-__all__ = ["RunHints", "findings_of", "hints_of_flow", "keep_findings", "needs_observation"]
-
 FACT_BYTES: Final = 250
 """The typical size of a fact. Measuring one takes longer than reading a small file."""
 

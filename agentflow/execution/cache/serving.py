@@ -24,9 +24,10 @@ from agentflow.core.nodes.order_range import columns_of
 from agentflow.core.scheduling.handles import Call, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.execution.cache.ambient import doubt_here, is_untouched
+from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.far_writes import Written
 from agentflow.execution.cache.fingerprints.cache_key import ignored_by_task
-from agentflow.execution.cache.folder import Entry, record_of_written
+from agentflow.execution.cache.folder import record_of_written
 from agentflow.execution.cache.keys import (
     CallKey,
     Checks,
@@ -54,8 +55,6 @@ from agentflow.objects.base import ObjectStore
 from agentflow.objects.engine_values import ON_ENGINE, EngineValue
 from agentflow.objects.temporary_values import TemporaryValue, plain_value
 from agentflow.serialization.sent_classes import reading_inputs
-
-__all__ = ["NO_VALUE", "Checks", "Serving", "checks_of", "for_copies"]
 
 NO_VALUE: Final = digest_of("a task without a function")
 

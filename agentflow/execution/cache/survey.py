@@ -25,12 +25,13 @@ import msgspec
 from agentflow._util.system.forks import free_in_children
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of
+from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.fingerprints.code_hash import Bindings, CodeHash
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.fingerprints.files import File, path_now
 from agentflow.execution.cache.fingerprints.value_hash import Budget, NumberTemplate
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.execution.cache.folder import CacheFolder, Entry
+from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.observing.facts import secs_to_settle
 from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
@@ -40,8 +41,6 @@ from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.objects.copying import IMMUTABLE
-
-__all__ = ["Reach", "Survey", "Watch", "changed_parts", "file_digest", "memos_in"]
 
 REMEMBERED_BYTES: Final = 1 << 18
 """The digest of a file of this size is kept in the cache, so that the file is read again only after a change."""

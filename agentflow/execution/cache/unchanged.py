@@ -17,7 +17,7 @@ from typing import Final, NotRequired, TypedDict
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow
 from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in, has_uniform_arguments
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, Mark
@@ -26,17 +26,6 @@ from agentflow.execution.cache.plan import in_order
 from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import TaskId
 from agentflow.introspection.code_reading import reading_of
-
-__all__ = [
-    "CodeMarks",
-    "ComputedAgain",
-    "differing_part",
-    "has_other_code",
-    "marks_of",
-    "note_retry",
-    "unchanged",
-    "warn_of_doubts",
-]
 
 FORMAT: Final = 2
 """The version of stored marks.

@@ -9,14 +9,11 @@ from typing import Any, Final
 
 from agentflow.core.control.commands import TaskWarning
 from agentflow.core.nodes.messages import sendable
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_ours
 from agentflow.execution.cache.fingerprints.cache_key import function_in, how_to_ignore
 from agentflow.task_output.task_warnings import MIXED, NOT_CACHED, NotCached
-
-__all__ = ["is_intended", "warn_of_no_cache", "warnings_about"]
-
 
 _INTENDED: Final = (
     "it has cache=False",

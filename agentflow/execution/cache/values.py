@@ -29,20 +29,6 @@ from agentflow.objects.read_cache import CACHE_BYTES, ReadCache
 from agentflow.objects.value_files import Damaged, pack_value, pickle_value, unpack_value
 from agentflow.serialization.pickling import dumps_with
 
-__all__ = [
-    "CachedValue",
-    "Loader",
-    "Packed",
-    "Receipt",
-    "is_evicted",
-    "loaded",
-    "new_token",
-    "pack",
-    "put_hit",
-    "put_receipt",
-    "receipt_of",
-]
-
 _REFERENCE_BYTES: Final = 200
 _RECEIPT_BYTES: Final = 220
 _DIGEST_BYTES: Final = 72

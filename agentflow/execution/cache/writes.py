@@ -9,8 +9,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-__all__ = ["WrittenVariable"]
-
 
 class WrittenVariable:
     """A variable at the submission of a call.

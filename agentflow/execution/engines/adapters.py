@@ -11,8 +11,6 @@ from agentflow.execution.engines.on_ray import RayAdapter
 from agentflow.executors.adapter import Adapter
 from agentflow.executors.engines import RayExecutor
 
-__all__ = ["adapter_for"]
-
 
 def adapter_for(executor: Any, keywords: Mapping[str, Any] | None = None) -> Adapter | None:
     """Return a new adapter for an `executor=` argument, or None. `keywords` go to each `submit` of Dask."""

@@ -18,8 +18,6 @@ from agentflow.execution.task_context.current_task import current_task
 from agentflow.objects.copying import IMMUTABLE, register_shared
 from agentflow.objects.lending import StoredValue
 
-__all__ = ["DaskCall", "DaskData", "DaskNode", "batch_execute_tasks"]
-
 _SHUFFLE_BY_TASKS: Final = 'build it again after dask.config.set({"dataframe.shuffle.method": "tasks"})'
 
 _netcdf_turn: Final = free_in_children(threading.Lock())

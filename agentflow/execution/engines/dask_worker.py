@@ -16,8 +16,6 @@ from typing import Any, Final
 
 from agentflow.executors.adapter import Channel
 
-__all__ = ["run_job", "topic_of"]
-
 EVENT_BYTES: Final = 1 << 12
 """A shorter report is also sent as an event, which saves a round trip. Events pass through the scheduler."""
 

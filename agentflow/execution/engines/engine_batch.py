@@ -49,8 +49,6 @@ from agentflow.serialization.pickling import dumps
 from agentflow.task_output.live_output import LiveOutput, OutputBoard
 from agentflow.task_output.log_records import process_id, settings
 
-__all__ = ["EngineBatch"]
-
 QUIET_BYTES: Final = 1 << 29
 """So much of an engine's intermediate results may pass through this process before it warns."""
 

@@ -42,8 +42,6 @@ from agentflow.objects.engine_values import EngineParts, EngineValue, Part
 from agentflow.objects.lending import StoredValue
 from agentflow.objects.parcels import Parcel
 
-__all__ = ["Arguments", "Packer"]
-
 INLINE_CODE_BYTES: Final = 1 << 14
 """Up to this compressed size, the user's modules travel with each job. As an input they would affect its placement."""
 

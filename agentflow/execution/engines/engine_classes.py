@@ -20,8 +20,6 @@ from agentflow.execution.processes.importer import IMPORTER
 from agentflow.introspection.lookup import find_named
 from agentflow.serialization.sent_classes import Classes, definition_of, regard_as_copy
 
-__all__ = ["definitions_by_engine_id", "with_classes"]
-
 _PICKLERS: Final = ("cloudpickle.cloudpickle", "ray.cloudpickle.cloudpickle")
 """Those of Dask and Ray. Each gives a class an id of its own, which has no public accessor."""
 

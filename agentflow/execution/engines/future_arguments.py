@@ -34,17 +34,6 @@ from agentflow.execution.submission.compile import CallTable
 from agentflow.objects.copying import Copier, CopyContext, pinned, register_resolver, register_shared
 from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 
-__all__ = [
-    "FutureArgument",
-    "checked_futures",
-    "count_sharing",
-    "future_types",
-    "mark_futures",
-    "pickled_by_name",
-    "values_by_name",
-    "with_values",
-]
-
 _CLASSES: Final = {"distributed": "Future", "ray": "ObjectRef"}
 
 _by_name: Final[ContextVar[Collection[FutureArgument]]] = ContextVar("agentflow_futures_by_name", default=())

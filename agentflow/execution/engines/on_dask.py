@@ -33,8 +33,6 @@ from agentflow.executors.adapter import (
     version_guard,
 )
 
-__all__ = ["DaskAdapter"]
-
 _log = logging.getLogger("agentflow.executors")
 
 SCATTER_BYTES: Final = 1 << 20

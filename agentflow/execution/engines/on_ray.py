@@ -33,8 +33,6 @@ from agentflow.executors.adapter import (
 )
 from agentflow.executors.engines import RAY_DEATHS, names_of
 
-__all__ = ["RayAdapter"]
-
 CALLS_WITHOUT_RESOURCES: Final = 8
 """The capacity for tasks that ask Ray for nothing, and of which it would start any number."""
 

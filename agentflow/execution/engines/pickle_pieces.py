@@ -19,8 +19,6 @@ from agentflow.objects.parcels import Parcel
 from agentflow.serialization.packing import pack
 from agentflow.serialization.pickling import is_found_by_name
 
-__all__ = ["Piece", "Pieces", "Places", "parcel_of", "read_pieces"]
-
 Places: TypeAlias = list[tuple[int, int]]
 """For each object that a pickle borrows, the number of the piece that has it and its position there."""
 

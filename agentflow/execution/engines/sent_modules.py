@@ -28,8 +28,6 @@ from agentflow.execution.processes.importer import IMPORTER, Source, SourceLoade
 from agentflow.execution.processes.run_code import RunCode, unpack_code
 from agentflow.executors.own_modules import module_attribute
 
-__all__ = ["importing_from"]
-
 KEPT_TURNS: Final = 4
 """How many programs keep their imported modules while it is another's turn."""
 

@@ -13,8 +13,6 @@ from typing import Any, Final
 from agentflow._util.patching import FOR_TASKS
 from agentflow.execution.global_state.calls import RunningCall, TurnShare, call_here
 
-__all__ = ["follow_pyplot", "share_figures"]
-
 _plotting: Final[set[_Figures]] = set()
 """The shares of the running calls. `LOCK` guards it."""
 

@@ -16,8 +16,6 @@ from agentflow.execution.global_state.rc_params import follow_settings
 from agentflow.execution.global_state.threads import follow_threads
 from agentflow.execution.global_state.torch_generator import follow_torch
 
-__all__ = ["follow_global_state", "lend_turn_for"]
-
 _FOLLOWERS: Final[dict[str, Callable[[], None]]] = {
     "random": follow_python,
     NUMPY: functools.partial(follow_numpy, FOR_TASKS),

@@ -17,8 +17,6 @@ from typing import Any, ClassVar, Final
 from agentflow._util.patching import Patches
 from agentflow.execution.global_state.calls import LOCK, RunningCall, Share, call_here
 
-__all__ = ["NUMPY", "Router", "follow_numpy", "give_private_stream", "numpy_state"]
-
 NUMPY: Final = "numpy.random"
 
 _PATCHES: Final = Patches()

@@ -26,8 +26,6 @@ from agentflow.execution.global_state.calls import (
 )
 from agentflow.introspection.global_generators import global_generator
 
-__all__ = ["follow_python", "give_private_stream", "is_hooked", "is_native"]
-
 _NATIVE: Final[Any] = _random.Random
 _REAL: Final = global_generator("random")
 _COPY: Final = _NATIVE(0)

@@ -17,8 +17,6 @@ from agentflow.execution.global_state.calls import RunningCall, TurnShare, call_
 from agentflow.execution.global_state.figures import share_figures
 from agentflow.execution.task_context.chart_settings import changed_rc_params
 
-__all__ = ["doubt_about_rc_params", "follow_settings", "give_rc_params"]
-
 _sent: Final[weakref.WeakKeyDictionary[RunningCall, Mapping[str, bytes]]] = weakref.WeakKeyDictionary()
 """Each call adds its own entry before it begins."""
 

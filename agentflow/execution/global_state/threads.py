@@ -14,8 +14,6 @@ from typing import Any, Final
 
 from agentflow._util.patching import Patches
 
-__all__ = ["follow_threads", "inherited", "is_started_by_task"]
-
 _MARK: Final = "_agentflow_of_task"
 
 _PATCHES: Final = Patches()

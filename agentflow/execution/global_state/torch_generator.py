@@ -11,8 +11,6 @@ from agentflow.errors.user_code import is_library_module
 from agentflow.execution.cache.observing.patches import divert
 from agentflow.execution.global_state.calls import LOCK, TURN, TurnShare, call_here
 
-__all__ = ["follow_torch", "turns_of_others"]
-
 
 class _Seeded(TurnShare):
     use = "calls torch.manual_seed()"

@@ -12,8 +12,6 @@ from agentflow.objects.lending import LARGE_BUFFER_BYTES
 from agentflow.objects.temporary_values import TemporaryValue
 from agentflow.objects.value_files import contents_of
 
-__all__ = ["Blob", "Blobs", "read_blob"]
-
 Blob: TypeAlias = bytes | str
 """Some bytes, or the path of a file that has them."""
 

@@ -30,8 +30,6 @@ from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.sizes import UNKNOWN_BYTES, is_pandas, size_bytes
 from agentflow.serialization.pickling import is_found_by_name, pickler_with
 
-__all__ = ["Contents", "is_sent_by_value"]
-
 _CODE: Final = (FunctionType, MEMOIZED, OncePerProcess, type)
 
 _DATA_LIBRARIES: Final = frozenset(

@@ -12,8 +12,6 @@ from agentflow.execution.placement.places import Place
 from agentflow.execution.processes.process_batch import prepare_process
 from agentflow.executors.base import CallOutcome
 
-__all__ = ["loading_call", "why_not_loaded"]
-
 
 def loading_call(places: Sequence[Place]) -> Callable[[], str]:
     """Return the call for the process."""

@@ -33,8 +33,6 @@ from agentflow.objects.temporary_values import TemporaryValue
 from agentflow.serialization.packing import CREATE_IN_TASK, find_culprit
 from agentflow.serialization.pickling import forget_kept_caches, is_picklable
 
-__all__ = ["Placer", "fixed_executor"]
-
 
 class Placer:
     """Places the runs of a cluster whose workers are in this process. Any thread may submit.

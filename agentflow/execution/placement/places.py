@@ -17,8 +17,6 @@ from agentflow.core.nodes.order_range import calls_of
 from agentflow.execution.placement.choice import Choice, Job
 from agentflow.execution.placement.snapshot import Snapshot
 
-__all__ = ["Place", "Places"]
-
 _NAMED: Final = 3
 
 

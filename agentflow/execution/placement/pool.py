@@ -23,8 +23,6 @@ from agentflow.executors import ProcessRunner
 from agentflow.executors.base import CallOutcome, Clock
 from agentflow.ids import AttemptId, NodeId
 
-__all__ = ["Offer", "ProcessPool"]
-
 MAX_FUNCTIONS: Final = 1024
 
 

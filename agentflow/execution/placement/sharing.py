@@ -20,8 +20,6 @@ from agentflow.introspection.code_reading import Use, reading_of
 from agentflow.introspection.reach import ABSENT, CONTAINERS, cells_of, imported_name, members_along, value_of
 from agentflow.objects.sizes import is_pandas
 
-__all__ = ["SharedState"]
-
 _WRITERS: Final = frozenset({"add", "append", "appendleft", "extend", "insert", "update"})
 
 _PICKLERS: Final = ("joblib.dump", "pickle.dump", "pickle.dumps", "torch.save")

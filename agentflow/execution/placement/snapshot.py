@@ -28,8 +28,6 @@ from agentflow.objects.value_files import pickle_value
 from agentflow.serialization.pickling import BufferCallback, pickler_with, with_class_versions
 from agentflow.serialization.sent_classes import add_classes, reading_calls
 
-__all__ = ["Snapshot"]
-
 _objects: Final[ContextVar[Sequence[Any]]] = ContextVar("agentflow_snapshot")
 
 

@@ -9,8 +9,6 @@ from typing import Final
 from agentflow.executors.worker_process import on_idle
 from agentflow.objects.read_cache import ReadCache
 
-__all__ = ["CACHED_BYTES", "file_cache", "forget_deleted"]
-
 CACHED_BYTES: Final = 1 << 28
 
 

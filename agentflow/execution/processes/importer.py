@@ -20,8 +20,6 @@ from agentflow.errors import Refused
 from agentflow.errors.user_code import is_installed, is_user_source
 from agentflow.executors.own_modules import module_attribute
 
-__all__ = ["IMPORTER", "Source", "SourceLoader", "is_current", "is_engine"]
-
 _ENGINES: Final = ("dask", "distributed", "ray")
 
 _FOR_WORKERS: Final = frozenset(

@@ -27,8 +27,6 @@ from agentflow.objects.value_files import seek_pickle
 from agentflow.serialization.versions import python_here
 from agentflow.task_output.log_records import process_id
 
-__all__ = ["CodeRecorder", "Origin", "RunCode", "code_in", "unpack_code"]
-
 SOURCE_BYTES: Final = 1 << 18
 """The most source code that is stored with a run. The most recently edited modules take priority."""
 

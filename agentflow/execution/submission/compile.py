@@ -30,7 +30,8 @@ from agentflow.core.scheduling.call_limits import check_async, function_name, is
 from agentflow.core.scheduling.check_graph import link
 from agentflow.core.scheduling.handles import HasOutput, find_handles, item_ids
 from agentflow.core.scheduling.memory_order import memory_order
-from agentflow.core.scheduling.task_options import ids_of, name_of
+from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
 from agentflow.core.scheduling.workflow import calls_in, settings_in, waits_for_whole_source
 from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from agentflow.core.control.commands import SubmitRun
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors.suspect_results import SuspectResults, warn_of_results
 from agentflow.errors.user_code import is_library
 from agentflow.execution.submission.arguments import Wrapper
@@ -23,8 +23,6 @@ from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.compile import CallTable, two_of_each
 from agentflow.introspection.global_generators import module_of_generator
 from agentflow.introspection.reach import CALLED, VARIABLES, Links, reach
-
-__all__ = ["CopiedGenerator", "warn_of_copied_generators"]
 
 
 class CopiedGenerator(SuspectResults):

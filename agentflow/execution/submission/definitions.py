@@ -13,25 +13,11 @@ from types import CodeType, FunctionType, MethodType, SimpleNamespace
 from typing import Any, TypeAlias
 
 from agentflow.core.scheduling.argument_search import ATOMS
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.reach import CALLED, VARIABLES, Links, cells_of, reach, wrapped_by
-
-__all__ = [
-    "Definitions",
-    "definitions_in",
-    "edited_names",
-    "functions_called",
-    "functions_in",
-    "is_named",
-    "is_users_function",
-    "latest",
-    "layers_of",
-    "links_to_data",
-    "superseded",
-]
 
 Definitions: TypeAlias = set[tuple[str, bytes]]
 """The names of functions with the digests of their own code. An undefined global has an empty digest."""

@@ -18,22 +18,12 @@ from types import FunctionType
 from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
 from agentflow.core.scheduling.call_limits import function_name
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.executors.thread_pools import sharing_cores
 from agentflow.objects.copying import IMMUTABLE, CopyContext, register_copier, register_shared
 from agentflow.objects.sizes import size_bytes
 from agentflow.task_output.log_records import process_id
-
-__all__ = [
-    "CallBatch",
-    "Delayed",
-    "JoblibTask",
-    "SklearnSettings",
-    "is_estimator",
-    "unwrap",
-    "with_maps_by_name",
-]
 
 Delayed: TypeAlias = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 """A function and its arguments, as `joblib.delayed` returns them."""

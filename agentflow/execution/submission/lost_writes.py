@@ -25,9 +25,6 @@ from agentflow.introspection.parameter_writes import FRAME_WRITES, Write, writte
 from agentflow.objects.arrays import is_file
 from agentflow.objects.copying import CopyContext, is_scalar
 
-__all__ = ["LostWrites"]
-
-
 _CONTAINERS: Final = frozenset({Counter, OrderedDict, bytearray, defaultdict, deque, dict, list, set})
 """Types that hold their data themselves, unlike a proxy or a client."""
 

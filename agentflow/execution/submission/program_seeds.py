@@ -15,15 +15,13 @@ from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
 from agentflow.errors.user_code import is_users
-from agentflow.execution.cache.observing.randomness import NUMPY, PYTHON, only_pauses
-from agentflow.execution.global_state.numpy_generator import numpy_state
+from agentflow.execution.cache.observing.randomness import PYTHON, only_pauses
+from agentflow.execution.global_state.numpy_generator import NUMPY, numpy_state
 from agentflow.execution.submission.definitions import functions_in
 from agentflow.introspection.cells import cell_sources
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_generators import module_of_generator
 from agentflow.introspection.reach import cells_of, members_along, value_of
-
-__all__ = ["STATES", "seeded_generators_in", "seeded_objects_in"]
 
 STATES: Final[dict[str, Callable[[], object]]] = {PYTHON: random.getstate, NUMPY: numpy_state}
 """For each generator, the function that returns its state."""

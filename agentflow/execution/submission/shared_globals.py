@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling import Call
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors.suspect_results import SuspectResults
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
@@ -40,8 +40,6 @@ from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_names import assigned_globals
 from agentflow.introspection.reach import ABSENT, CONTAINERS, cells_of, value_of, walk
 from agentflow.task_output.task_warnings import show_filtered
-
-__all__ = ["GlobalsWatch", "SharedGlobals"]
 
 CHECKED_CALLS: Final = 64
 """Models and generators are compared after this many calls of a function, and then after one call in this many."""

@@ -23,8 +23,6 @@ from agentflow.serialization.pickling import (
     with_exception_reducer,
 )
 
-__all__ = ["remote_values", "shared_values"]
-
 _ADVICE: Final = f"{CREATE_IN_TASK}, or use a Cluster without home=, whose tasks run in your own process"
 
 

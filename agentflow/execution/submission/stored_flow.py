@@ -21,8 +21,6 @@ from agentflow.execution.cache.unchanged import CodeMarks
 from agentflow.ids import TaskId
 from agentflow.serialization.pickling import dumps, unpack
 
-__all__ = ["Columns", "SentHandles", "pack_flow", "unpack_flow"]
-
 
 def pack_flow(flow: Workflow, marks: CodeMarks | None) -> bytes:
     """Pickle a workflow without its calls."""

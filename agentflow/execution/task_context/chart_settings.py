@@ -9,8 +9,6 @@ from typing import Any, Final
 
 from agentflow.serialization.pickling import dumps, is_picklable
 
-__all__ = ["changed_rc_params"]
-
 _OF_THE_PROCESS: Final = ("backend", "backend_fallback", "interactive")
 
 _latest: tuple[list[Any], Mapping[str, bytes]] = ([], {})

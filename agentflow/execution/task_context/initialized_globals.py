@@ -23,8 +23,6 @@ from agentflow.introspection.global_names import assigned_globals
 from agentflow.serialization.pickling import dumps
 from agentflow.serialization.sent_classes import is_copy, keep_attributes
 
-__all__ = ["InitializedGlobals"]
-
 SEARCHED_OBJECTS: Final = 100
 """How many parts of an argument or a variable are searched for functions and classes. It may be large data."""
 

@@ -30,8 +30,6 @@ from agentflow.serialization.exceptions import message_of
 from agentflow.serialization.packing import pack
 from agentflow.serialization.pickling import unpack_call, with_class_versions
 
-__all__ = ["Initializer", "initializer_of"]
-
 KEPT_INITIALIZERS: Final = 8
 """A process at a home outlives its programs, so it keeps the state of only this many of their initializers."""
 

@@ -20,7 +20,7 @@ from typing import Any, Final, Generic, ParamSpec, TypeAlias, TypeVar
 
 from agentflow._util.context_variables import setting
 from agentflow._util.system.forks import free_in_children
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.fingerprints.calls import CODE_BYTES
 from agentflow.execution.cache.fingerprints.loader_inputs import LoaderInputs
@@ -30,8 +30,6 @@ from agentflow.executors.leaks import detector
 from agentflow.introspection.cells import program_path
 from agentflow.objects.copying import register_shared
 from agentflow.serialization.pickling import is_found_by_name
-
-__all__ = ["OncePerProcess", "count_loads", "once_per_process", "version_here"]
 
 P = ParamSpec("P")
 T = TypeVar("T")

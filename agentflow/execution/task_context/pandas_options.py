@@ -11,8 +11,6 @@ import operator
 from collections.abc import Mapping
 from typing import Any
 
-__all__ = ["PandasOptions", "pandas_options"]
-
 
 @functools.cache
 def pandas_options() -> PandasOptions:

@@ -20,8 +20,6 @@ from typing import IO, Final
 from agentflow.errors import CommandFailed, InvalidConfig
 from agentflow.execution.task_context.current_task import current_task
 
-__all__ = ["shell"]
-
 QUOTED_LINES: Final = 5
 """The number of final output lines that are quoted in the error."""
 

@@ -33,8 +33,6 @@ from agentflow.execution.submission.definitions import links_to_data
 from agentflow.ids import TaskId
 from agentflow.introspection.reach import Links, reach
 
-__all__ = ["TaskSeed", "TaskSeeds", "seeds_of"]
-
 
 class TaskSeed(NamedTuple):
     """The value of the option, and the place of a task's first call. A map over another task's result has no place."""

@@ -10,8 +10,6 @@ import msgspec
 from agentflow._util.system.forks import free_in_children
 from agentflow.ids import RunId
 
-__all__ = ["SLOW_COPY_SECS", "LossTable", "Losses"]
-
 SLOW_COPY_SECS: Final = 5e-4
 """An argument that is copied faster is not a large one."""
 

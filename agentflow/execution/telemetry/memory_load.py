@@ -15,8 +15,6 @@ from agentflow.core.nodes.worker import MemoryMeasured
 from agentflow.execution.telemetry.usage import sample_processes
 from agentflow.ids import NodeId
 
-__all__ = ["MemoryReporter"]
-
 POLL_SECS: Final = 2.0
 STEP: Final = 0.01
 

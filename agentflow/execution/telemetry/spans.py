@@ -25,18 +25,6 @@ from agentflow.core.nodes.messages import Order
 from agentflow.errors import NotYet, TaskSkipped
 from agentflow.ids import NodeId
 
-__all__ = [
-    "attach",
-    "end",
-    "enter_attempt",
-    "handling",
-    "record_attempt",
-    "reserve",
-    "stamped",
-    "submit",
-    "traceparent",
-]
-
 _Run = TypeVar("_Run")
 
 _carrier: Final = TraceContextTextMapPropagator()

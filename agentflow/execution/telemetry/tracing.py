@@ -9,8 +9,6 @@ import importlib
 import sys
 from typing import Any
 
-__all__ = ["spans_here"]
-
 
 def spans_here(*, imports: bool = False) -> Any:
     """Return the `spans` module, or None if this process has not imported OpenTelemetry (or, if it `imports`, cannot)."""

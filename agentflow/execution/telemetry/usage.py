@@ -16,16 +16,6 @@ from agentflow._util.system.forks import free_in_children
 from agentflow.executors import ProcessRunner, Runner, ThreadRunner
 from agentflow.ids import NodeId
 
-__all__ = [
-    "SAMPLE_SECS",
-    "Sample",
-    "Usage",
-    "UsageMeter",
-    "sample_processes",
-    "sample_runner",
-    "sample_threads",
-]
-
 SAMPLE_SECS: Final = 0.25
 """The shortest interval over which CPU use is averaged. The system counts it in steps of 10 ms."""
 

@@ -33,8 +33,6 @@ from agentflow.introspection.reach import (
     wrapped_by,
 )
 
-__all__ = ["explain_other_loop", "uses_async_objects"]
-
 MAX_OBJECTS: Final = 500
 MAX_ITEMS: Final = 10_000
 """The search runs for every call, since globals change. A call that reaches more objects, or a longer container, is taken to

@@ -23,8 +23,6 @@ from agentflow.executors.child_time import CHILD_TIME
 from agentflow.executors.peak_memory import PeakMeter
 from agentflow.task_output import captured_output
 
-__all__ = ["batch_calls"]
-
 BRIEF_SECS: Final = 3e-4
 """A shorter call is assumed to compute throughout, since reading the CPU clock would slow it down."""
 

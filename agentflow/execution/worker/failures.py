@@ -29,16 +29,6 @@ from agentflow.errors.tracebacks import (
 )
 from agentflow.serialization.exceptions import chain_of, message_of, pack_exception, unpack_exception
 
-__all__ = [
-    "LatestFailure",
-    "Raised",
-    "error_from_report",
-    "report_chars",
-    "report_of",
-    "shorten",
-    "without_frames",
-]
-
 MAX_ERROR_CHARS: Final = 20_000
 """The number of characters that are kept of an exception's message and of its traceback."""
 

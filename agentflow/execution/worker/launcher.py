@@ -41,8 +41,6 @@ HELD_UP = (
     'that timed out or were cancelled may still occupy that executor; executor="processes" kills such calls'
 )
 
-__all__ = ["Activity", "Guests", "RunnerLauncher"]
-
 
 class Activity(NamedTuple):
     """What a launcher's attempts are waiting for; see the properties of `RunnerLauncher` with the same names."""

@@ -22,8 +22,6 @@ from agentflow.introspection.code_reading import read_only_parameters, reading_o
 from agentflow.objects.bulk_copies import Layout
 from agentflow.objects.copying import IMMUTABLE, CopyContext
 
-__all__ = ["copy_call", "is_named_in_text"]
-
 LAZY_FROM_ITEMS: Final = 1000
 
 ROWS_PER_LOOKUP: Final = 32

@@ -14,8 +14,6 @@ from agentflow.locks import BlockingLock
 if TYPE_CHECKING:
     from agentflow.locks import AutoRenewLock, DistributedLock
 
-__all__ = ["LendingLock"]
-
 
 class _Backend(Protocol):
     """The backend of the lock's cluster. Its `calls` identify the tasks that run on that cluster."""

@@ -35,15 +35,6 @@ if TYPE_CHECKING:
     from agentflow.runtime.host import Host
     from agentflow.runtime.realtime import RealtimeDriver
 
-__all__ = [
-    "ClusterLocks",
-    "LockedWork",
-    "Locks",
-    "UnsharedLocks",
-    "checked_locks",
-    "facts_of",
-    "record_lease",
-]
 
 PATIENCE_S = 0.25
 """How long a worker waits for a lock before it returns the task to the leader. The task occupies a slot meanwhile."""

@@ -25,8 +25,6 @@ from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId, NodeId
 from agentflow.task_output import captured_output
 
-__all__ = ["SharedSlots"]
-
 _log = logging.getLogger("agentflow")
 
 CLEANUP_SECS: Final = 2.0

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from agentflow.model_checker.exploration import Exploration
     from agentflow.simulation.simulation import Simulation
 
-__all__ = ["Algorithm", "Lesson"]
-
 
 class Source(msgspec.Struct, frozen=True):
     """The publication of an algorithm.

@@ -3,6 +3,6 @@ from .course import get as get
 from .course import names as names
 from .exercise import Exercise as Exercise
 from .grading import grade as grade
-from .isolation.grader_side import Limits as Limits
+from .isolation.connection import Limits as Limits
 from .report import Report as Report
 from .runner import Test as Test

@@ -16,8 +16,6 @@ from typing import Any, Final
 from agentflow.core.record import Record
 from agentflow.labs.exercises.schedules import Counterexample, Schedule
 
-__all__ = ["CHOICES", "PROMISES", "QUORUMS", "play"]
-
 TRIES: Final = 6
 """How often a proposer may retry to get the highest ballot number."""
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
 from agentflow.check.verdict import violated
-from agentflow.labs.exercises.isolation.grader_side import Limits
+from agentflow.labs.exercises.isolation.connection import Limits
 from agentflow.labs.workloads.result import WorkloadResult
 from agentflow.labs.workloads.run import workload
 from agentflow.labs.workloads.services import SERVICES

@@ -19,7 +19,7 @@ from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
 from agentflow.introspection.late_annotations import signature_of
 from agentflow.labs.exercises.isolation.class_outline import has_callbacks
-from agentflow.labs.exercises.isolation.grader_side import SEEDS, Limits
+from agentflow.labs.exercises.isolation.connection import SEEDS, Limits
 from agentflow.labs.exercises.nbgrader import source_notebook
 from agentflow.labs.exercises.runner import Grader, Outcome, Test
 from agentflow.labs.exercises.schedules import Counterexample
@@ -28,8 +28,6 @@ from agentflow.user_files.text import read_text, trimmed
 
 if TYPE_CHECKING:
     from agentflow.labs.exercises.report import Report
-
-__all__ = ["GLOMERS", "LABS", "NAMES", "Exercise", "Part", "Test", "seeds_in"]
 
 
 LABS: Final = ("at_most_once", "primary_backup", "raft", "store", "shards")

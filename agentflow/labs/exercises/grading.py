@@ -23,7 +23,8 @@ from agentflow.errors.user_code import is_user_source
 from agentflow.labs.exercises import reference
 from agentflow.labs.exercises.course import get
 from agentflow.labs.exercises.exercise import Exercise, Part, seeds_in
-from agentflow.labs.exercises.isolation.grader_side import Stopped, StudentProcess
+from agentflow.labs.exercises.isolation.connection import Stopped
+from agentflow.labs.exercises.isolation.grader_side import StudentProcess
 from agentflow.labs.exercises.isolation.student_files import copy_files, files_in, unpack
 from agentflow.labs.exercises.isolation.student_side import bytecode_of
 from agentflow.labs.exercises.isolation.teacher_code import package_of
@@ -35,7 +36,6 @@ from agentflow.observe.tables.cell_text import is_formula
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["COPIED", "Grade", "grade", "grades", "unscored", "write_grades"]
 
 COPIED: Final = "(resembles the published solution; compare them)"
 COPIED_SHARE: Final = 0.6

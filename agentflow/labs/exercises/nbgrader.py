@@ -23,8 +23,6 @@ from typing import Any, Final
 from agentflow.introspection.cells import current_shell
 from agentflow.labs.exercises.runner import Outcome, Test
 
-__all__ = ["score_for", "source_notebook"]
-
 _IMPORT: Final = "from agentflow.labs import exercises"
 """Repeated in every test cell, because a student may have rebound the name."""
 

@@ -13,8 +13,6 @@ import msgspec
 
 from agentflow._util.text import short_repr
 
-__all__ = ["RaftMonitor", "Replica"]
-
 Entry: TypeAlias = tuple[int, Any]
 
 _ROLES: Final = ("follower", "candidate", "leader")

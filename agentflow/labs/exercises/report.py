@@ -15,8 +15,6 @@ from agentflow.labs.exercises.runner import Outcome
 from agentflow.simulation.node_states import Recorded, changes
 from agentflow.simulation.simulation import Simulation
 
-__all__ = ["Report"]
-
 ARROWS = 40
 """How many messages a diagram shows, counted from the end of the run."""
 

@@ -16,15 +16,14 @@ import msgspec
 from agentflow.check import judge_running
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.labs.exercises.isolation.class_outline import has_callbacks
-from agentflow.labs.exercises.isolation.grader_side import Limits, Stopped, StudentProcess, Ungradable
+from agentflow.labs.exercises.isolation.connection import Limits, Stopped, Ungradable
+from agentflow.labs.exercises.isolation.grader_side import StudentProcess
 from agentflow.labs.exercises.isolation.mirrors import is_mirror
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
 from agentflow.labs.exercises.schedules import Counterexample, Schedule
 from agentflow.labs.exercises.testbed import Testbed
 from agentflow.labs.workloads.result import WorkloadResult
 from agentflow.simulation.simulation import Simulation
-
-__all__ = ["Grader", "Outcome", "Test"]
 
 
 class Test(msgspec.Struct, frozen=True):

@@ -22,8 +22,6 @@ from agentflow.model_checker.explore import explore
 from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.simulation.states import waits_of
 
-__all__ = ["Counterexample", "Schedule", "every_order", "slow_links", "stage", "untimed"]
-
 TICK: Final = 0.0002
 """Seconds between two deliveries: enough to order them in a picture, and too few for a timer to fire."""
 

@@ -7,8 +7,6 @@ from typing import Final
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["graded_class", "imported_by"]
-
 _CLASS: Final = re.compile(r"^class (\w+)(.*(?:\n(?![A-Za-z@_]).*)*)", re.MULTILINE)
 _GAP: Final = re.compile(r"raise NotImplementedError|(?:^|:)\s*\.\.\.\s*(?:#.*)?$", re.MULTILINE)
 

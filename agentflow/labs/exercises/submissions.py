@@ -20,8 +20,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises.isolation.student_files import files_in, is_clutter
 from agentflow.user_files.text import decode, syntax_advice
 
-__all__ = ["Submission", "cells_of", "ignored_names", "needed_files", "submissions"]
-
 _ADVICE: Final = "ask for a notebook (.ipynb), a Python file (.py) or a .zip of them"
 
 _TEXT: Final = ("", ".txt", ".json", ".md")

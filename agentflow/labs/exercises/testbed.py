@@ -18,13 +18,11 @@ from agentflow._util.text import short_repr
 from agentflow.check import Operation, State, check_linearizable, linearizable
 from agentflow.check.histories.models import ANY
 from agentflow.core.record import Record
-from agentflow.labs.exercises.isolation.grader_side import Limits
+from agentflow.labs.exercises.isolation.connection import Limits
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
 from agentflow.labs.exercises.schedules import Counterexample
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network
-
-__all__ = ["LIMITS", "LINEARIZABLE", "STOPPED", "Testbed", "has_replies"]
 
 LIMITS: Final = Limits(seconds=600)
 """`MOST` ends a run long before this much real time has passed, so points do not depend on the machine."""

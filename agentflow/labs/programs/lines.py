@@ -12,8 +12,6 @@ import msgspec
 
 from agentflow._util.text import short_repr
 
-__all__ = ["LineSplitter", "Message", "ProtocolError", "RateLimit", "encode", "excerpt", "numbered", "parse"]
-
 MAX_LINE_BYTES: Final = 4_000_000
 MAX_DEPTH: Final = 100
 """How deeply a body may nest. The code that copies, checks and draws messages is recursive."""

@@ -21,8 +21,6 @@ from agentflow.labs.workloads.network import is_client
 from agentflow.labs.workloads.protocol import Body
 from agentflow.runtime.host import Host
 
-__all__ = ["ProgramNode"]
-
 HARNESS: Final = "c0"
 """The sender of `init`."""
 

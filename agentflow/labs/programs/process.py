@@ -20,8 +20,6 @@ from typing import Final
 from agentflow._util.system import janitor
 from agentflow.labs.programs.lines import LineSplitter, ProtocolError, RateLimit, excerpt
 
-__all__ = ["Process"]
-
 CHUNK_BYTES: Final = 65_536
 
 MAX_STDOUT_LINES_PER_S: Final = 5_000

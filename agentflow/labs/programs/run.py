@@ -30,8 +30,6 @@ from agentflow.labs.workloads.setup import Setup
 from agentflow.runtime.injector import Injector
 from agentflow.runtime.realtime import RealtimeDriver
 
-__all__ = ["run_programs"]
-
 RUNNING: Final = "programs keep running"
 SIMULATED_FAULTS: Final = ("skew", "slow_disk")
 """A program reads the real clock and the real disk, so these faults cannot reach it."""

@@ -26,8 +26,6 @@ from agentflow.labs.programs.stderr import Stderr
 from agentflow.labs.workloads.setup import Setup
 from agentflow.runtime.realtime import RealtimeDriver
 
-__all__ = ["RunStopped", "Supervisor"]
-
 TICK_SECS: Final = 0.05
 MAX_TICK_SECS: Final = 0.25
 """The most that one tick counts towards a timeout. If the machine stalls this process, it stalls the programs too."""

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
     from agentflow.locks.dialects.base import Dialect
 
-__all__ = ["dialect_for"]
 
 # backend of the URL -> (our module, class, SQLAlchemy's name with driver, package to import, our extra)
 BACKENDS: Final = {

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
     from agentflow.errors import AgentflowError
 
-__all__ = ["LONGEST_WAIT_S", "Connection", "Dialect", "ErrorKind", "Statements", "make_statements"]
 
 # Servers and drivers limit their timeouts (PostgreSQL to 24 days, PyMySQL to a year). A longer wait is
 # interrupted after a day and restarted.

@@ -30,8 +30,6 @@ from agentflow.locks.dialects.base import (
 )
 from agentflow.locks.info import LockInfo
 
-__all__ = ["MySql"]
-
 NOW: Final = "UTC_TIMESTAMP(6)"  # NOW() and TIMESTAMP columns follow the session's time zone
 RETURNED: Final = f"""fencing_token,
     TIMESTAMPDIFF(MICROSECOND, '1970-01-01', acquired_at),

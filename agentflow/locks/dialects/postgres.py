@@ -31,8 +31,6 @@ from agentflow.locks.dialects.base import (
     warn_not_durable,
 )
 
-__all__ = ["Postgres"]
-
 NOW: Final = "clock_timestamp()"
 RETURNED: Final = f"""fencing_token,
     CAST(EXTRACT(EPOCH FROM acquired_at) * 1000000 AS bigint),

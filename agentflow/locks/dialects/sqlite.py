@@ -31,7 +31,6 @@ from agentflow.locks.file_systems import file_system, is_shared
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL
 
-__all__ = ["Sqlite"]
 
 # unixepoch('now', 'subsec') silently returns NULL before SQLite 3.42. 'now' has one value per statement,
 # which is read after the write lock is taken.

@@ -19,8 +19,6 @@ from agentflow.model_checker.space import Event, Space
 from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.simulation.states import PropertyWatcher
 
-__all__ = ["Failure", "Liveness"]
-
 DELIVERIES_SHOWN: Final = 12
 
 

@@ -24,8 +24,6 @@ from agentflow.model_checker.searches.suspects import suspect_walk
 from agentflow.model_checker.soundness.confirmation import nondeterminism
 from agentflow.model_checker.space import Event, Space
 
-__all__ = ["LivenessSearch"]
-
 MAX_FAULTY_EVENTS: Final = 60
 """Maximum number of events before the faults stop."""
 

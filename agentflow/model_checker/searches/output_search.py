@@ -21,8 +21,6 @@ from agentflow.model_checker.problem import Model
 from agentflow.model_checker.searches.search import Limits, SearchResult
 from agentflow.model_checker.space import Space
 
-__all__ = ["OutputSearch"]
-
 _Numbers: TypeAlias = frozenset[int]
 
 

@@ -20,8 +20,6 @@ from agentflow.model_checker.frozen import Frozen, Tag
 from agentflow.model_checker.problem import profiled
 from agentflow.model_checker.space import GlobalState, Space
 
-__all__ = ["Projection"]
-
 _OBSERVING: Final = threading.RLock()
 """Held while node classes record their reads, since a search in another thread may have the same classes."""
 

@@ -20,8 +20,6 @@ from agentflow.model_checker.local_states import START, Action
 from agentflow.model_checker.path import Path
 from agentflow.model_checker.space import COPIES_LEFT, CRASHES_LEFT, TIMEOUTS_LEFT, Event, Space
 
-__all__ = ["BRANCHES", "MAX_CACHED_STATES", "learn_spans", "random_walk"]
-
 WALK_LENGTH: Final = 250
 """Maximum number of events in a walk."""
 

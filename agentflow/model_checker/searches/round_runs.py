@@ -14,8 +14,6 @@ from agentflow.model_checker.space import Space
 from agentflow.simulation.model_driver import ARRIVAL
 from agentflow.simulation.simulation import Simulation, world_of
 
-__all__ = ["random_rounds", "replayed_rounds", "round_steps"]
-
 
 def round_steps(space: Space, stages: Sequence[Stage]) -> Iterator[Step]:
     """Yield the requests, the adversary's choices and the ends of rounds. Messages that must arrive are left out."""

@@ -25,8 +25,6 @@ from agentflow.model_checker.local_states import STOP, Action, Move
 from agentflow.model_checker.searches.search import Limits, SearchResult
 from agentflow.model_checker.space import CRASHES_LEFT, GlobalState, Space
 
-__all__ = ["RoundSearch", "Stage"]
-
 
 class Stage(NamedTuple):
     """A state between two rounds, with the choices that led to it.

@@ -32,8 +32,6 @@ from agentflow.model_checker.space import (
     with_one_less,
 )
 
-__all__ = ["Limits", "SearchResult", "search"]
-
 
 class SearchResult(msgspec.Struct):
     """The result of an exhaustive search.

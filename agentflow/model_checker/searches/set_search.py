@@ -33,8 +33,6 @@ from agentflow.model_checker.space import (
     Space,
 )
 
-__all__ = ["can_search_sets", "search_sets"]
-
 _Messages: TypeAlias = tuple[int, ...]
 _Member: TypeAlias = tuple[int, _Messages]
 """The state of a node, and the sorted messages in flight to it."""

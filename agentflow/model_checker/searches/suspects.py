@@ -18,8 +18,6 @@ from agentflow.model_checker.path import Path
 from agentflow.model_checker.searches.random_walks import BRANCHES, random_walk
 from agentflow.model_checker.space import Event, Space
 
-__all__ = ["suspect_walk"]
-
 RANDOM_EVENTS: Final = (5, 20, 100)
 """Limits on the length of the random part of a walk."""
 

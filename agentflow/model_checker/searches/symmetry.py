@@ -22,8 +22,6 @@ from agentflow.model_checker.frozen import Tag
 from agentflow.model_checker.local_states import START, Action, Move
 from agentflow.model_checker.space import GlobalState, Space
 
-__all__ = ["MAX_SYMMETRIC", "Symmetry"]
-
 MAX_SYMMETRIC: Final = 5
 """Maximum number of symmetric nodes: five already have 120 permutations."""
 

@@ -27,8 +27,6 @@ from agentflow.model_checker.soundness.instrumented import Instrumented
 from agentflow.model_checker.space import Space
 from agentflow.simulation.replaying.quiet import quietly
 
-__all__ = ["Audit", "Rerun"]
-
 _PURE_MODULES: Final = frozenset(
     [
         "abc",

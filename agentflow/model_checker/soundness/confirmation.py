@@ -17,8 +17,6 @@ from agentflow.runtime.runaway import Endless
 from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.simulation.states import is_quiet
 
-__all__ = ["confirm", "divergence_error", "nondeterminism"]
-
 
 def confirm(space: Space, sim: Simulation, violation: str) -> None:
     """Raise `Diverged` unless the simulation of a path shows its violation, which may be `GOAL`."""

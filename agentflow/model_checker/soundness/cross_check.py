@@ -22,8 +22,6 @@ from agentflow.simulation.replaying.quiet import quietly
 from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.transport.network import Network
 
-__all__ = ["RUNS", "cross_check", "random_simulation"]
-
 RUNS: Final = 5
 EVENTS: Final = 100
 

@@ -12,8 +12,6 @@ from agentflow.introspection.queries import builds_a_set, loops_or_unpacks
 from agentflow.model_checker.frozen import ThawedSet
 from agentflow.model_checker.problem import user_location
 
-__all__ = ["ORDERS", "HashOrder", "may_depend_on_hashes"]
-
 ORDERS: Final[tuple[Callable[[list[Any]], list[Any]], ...]] = (
     lambda items: items,
     lambda items: items[::-1],

@@ -24,8 +24,6 @@ from agentflow.introspection.bytecode import nested_code
 from agentflow.introspection.reach import closure_of
 from agentflow.model_checker.soundness.hash_order import HashOrder
 
-__all__ = ["Instrumented"]
-
 _ORDER: Final = "<agentflow: hash order>"
 _LINES: Final = "<agentflow: lines>"
 """Constants that are replaced by objects after compilation, so that the user's globals need no new names."""

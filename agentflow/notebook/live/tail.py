@@ -201,6 +201,3 @@ def is_heartbeat(record: Record) -> bool:
             orders.start or orders.stop or orders.acknowledge or orders.recall
         )
     return record.type == "heartbeat" or CATEGORIES.get(record.type) == "beat"
-
-
-__all__ = ["Flight", "Tail", "is_heartbeat"]

@@ -25,8 +25,6 @@ from agentflow.observe.explaining.node_problems import excluded, unresponsive, u
 from agentflow.observe.explaining.ready_tasks import capped, rate_limited, why_ready
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
-__all__ = ["diagnose"]
-
 RECENT_SECS: Final = 10.0
 """Events older than this are not reported."""
 

@@ -17,8 +17,6 @@ from agentflow.core.raft.messages import NORMAL
 from agentflow.core.raft.quorum import WON, joint_vote_result, vote_result
 from agentflow.ids import Index, NodeId, Term
 
-__all__ = ["Remedy", "Voter", "can_lead", "missing_half", "remedy", "voter_of"]
-
 CanReach = Callable[[NodeId, NodeId], bool]
 
 

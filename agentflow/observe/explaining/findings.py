@@ -13,8 +13,6 @@ import msgspec
 from agentflow._util.text import shorten, visible
 from agentflow.core.control.commands import ErrorReport
 
-__all__ = ["CAUSES", "Explanation", "Finding", "format_error", "listed", "some", "with_full_stop"]
-
 MAX_ERROR_CHARS: Final = 400
 """Longer error messages are truncated; the tables keep the full text."""
 

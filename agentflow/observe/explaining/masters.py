@@ -17,14 +17,6 @@ from agentflow.observe.explaining.node_problems import last_errors, shortages
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 from agentflow.runtime.virtual import VirtualDriver
 
-__all__ = [
-    "commit_problems",
-    "membership_changes",
-    "network_faults",
-    "possible_successors",
-    "unavailable_masters",
-]
-
 CANDIDATE_ROLES: Final = (Role.CANDIDATE, Role.PRE_CANDIDATE)
 ROUNDS: Final = 5
 """An election that takes more rounds than this is reported as failing."""

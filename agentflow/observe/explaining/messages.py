@@ -16,8 +16,6 @@ from agentflow.errors import InvalidConfig, RequestTimeout
 from agentflow.observe.explaining.findings import Explanation, Finding
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
-__all__ = ["arrivals", "dead_letters", "explain_message"]
-
 _LOST: Final = {
     "partition": (
         "lost_in_partition",

@@ -10,8 +10,6 @@ from agentflow.ids import AttemptId, RunId
 from agentflow.observe.explaining.findings import Finding
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
-__all__ = ["blocking_task", "slot_deadlock", "slot_holders", "waits_for_run"]
-
 BLOCKING_STATES = (StateCode.READY, StateCode.RETRYING, StateCode.RUNNING, StateCode.PENDING)
 """The states of tasks that can block a run. Tasks in later states wait for tasks in earlier ones."""
 

@@ -11,8 +11,6 @@ from agentflow.ids import NodeId, in_order
 from agentflow.observe.explaining.findings import Finding, listed, with_full_stop
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
-__all__ = ["excluded", "explained", "last_errors", "shortages", "unresponsive", "unresponsive_nodes"]
-
 MIN_FREE_BYTES: Final = 256 << 10
 """A disk with less free space counts as full, because the next few writes would fail."""
 

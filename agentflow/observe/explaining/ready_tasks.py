@@ -16,8 +16,6 @@ from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 from agentflow.observe.explaining.tasks_ahead import ahead_at_limits, queued_task, tasks_ahead
 
-__all__ = ["capped", "held_back", "lock_held", "rate_limited", "why_ready"]
-
 _HELD_BACK: Final = {
     Reason.GIL: 'the calls hold the GIL, so they take turns. executor="processes" runs them in parallel',
     Reason.CORES: "the running calls use all cores, so more at once would finish no sooner",

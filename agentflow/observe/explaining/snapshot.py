@@ -18,7 +18,6 @@ from agentflow.observe.tables.elections import Reign, reigns_of
 if TYPE_CHECKING:
     from agentflow.locks import LockInfo
 
-__all__ = ["ClusterSnapshot", "Machines"]
 
 _DISRUPTIONS = frozenset({"start", "restart", "crash", "remove", "pause", "resume", "fault"})
 """Changes to nodes or the network. Each restarts the count of time without a leader."""

@@ -24,8 +24,6 @@ from agentflow.observe.explaining.node_problems import unresponsive, unresponsiv
 from agentflow.observe.explaining.ready_tasks import held_back, lock_held, why_ready
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
-__all__ = ["explain_task", "first_left", "locks_of", "with_stack"]
-
 STATE_TEXT: Final = {
     StateCode.PENDING: "is also waiting",
     StateCode.READY: "is ready and waiting for a worker",
@@ -475,6 +473,7 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
 
 
 def cancelled(run: RunState, task: int) -> Finding:
+    """Say that a task was cancelled, and how to run it again."""
     name = run.ids[task]
     return Finding(
         "cancelled", f"{name!r} was cancelled. run.retry(tasks=[{name!r}]) runs it again.", {"task": name}

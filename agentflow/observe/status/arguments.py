@@ -22,7 +22,7 @@ from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.handles import item_ids, substitute
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import call_in, calls_in
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.compile import ITEMS_SUFFIX

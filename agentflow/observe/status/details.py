@@ -232,19 +232,3 @@ def member(node: Any) -> MasterStatus:
         )
 
     return within(1.0, look) or MasterStatus(node.id, "down")
-
-
-__all__ = [
-    "LeaseStatus",
-    "MailStatus",
-    "QueueStatus",
-    "held",
-    "leases",
-    "mail_status",
-    "mailboxes",
-    "member",
-    "registered",
-    "waiting_in_cluster",
-    "waiting_in_queue",
-    "with_last_messages",
-]

@@ -10,8 +10,6 @@ from typing import Any, Final
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["MISSING", "FieldSelector"]
-
 MISSING: Final[Any] = object()
 """Returned for an item that lacks the selected value."""
 

@@ -12,7 +12,7 @@ import msgspec
 from agentflow.core.control.runs import RunState
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.ids import TaskId

@@ -19,8 +19,6 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.leases import Holder
 from agentflow.observe.status.lease_log import Lease, LeaseLog, Wait
 
-__all__ = ["KeyLane", "LeaseChart", "lease_chart", "lease_version"]
-
 RECENT_SECS: Final = 60.0
 NAMED: Final = 3
 """How many of a key's waiters are named."""

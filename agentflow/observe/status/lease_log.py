@@ -17,8 +17,6 @@ import msgspec
 from agentflow.core.leases import Holder, LeaseEvent
 from agentflow.core.record import Record
 
-__all__ = ["Lease", "LeaseLog", "NodeFault", "Wait"]
-
 MAX_LEASES: Final = 20_000
 MAX_RENEWALS: Final = 200
 MAX_WAITS: Final = 1_000

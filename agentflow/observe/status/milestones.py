@@ -169,16 +169,3 @@ def event_label(record: Record) -> str:
     if record.kind == "crash":
         return _CRASHES.get(record.type, f"crashed: {record.type}")
     return WORDS[record.kind]
-
-
-__all__ = [
-    "WORDS",
-    "Milestone",
-    "during",
-    "end_of",
-    "event_label",
-    "leaderless",
-    "milestones",
-    "sentence",
-    "vacancies",
-]

@@ -13,8 +13,6 @@ from agentflow.ids import AttemptId
 from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.status.stale_results import retry_notes
 
-__all__ = ["provenance", "read_cache_hits"]
-
 READ_SECS: Final = 0.1
 """How long one call of `read_cache_hits` reads receipts. The next one continues."""
 

@@ -22,8 +22,6 @@ from agentflow.observe.status.message_labels import FAMILIES, MessageLabel, mess
 from agentflow.observe.status.milestones import event_label, leaderless
 from agentflow.observe.tables.elections import reigns_of
 
-__all__ = ["Change", "Cut", "Hop", "Incident", "Phase", "SpaceTime", "Stretch", "spacetime"]
-
 FEW_NODES: Final = 12
 
 

@@ -15,8 +15,6 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__ = ["CELL_UNITS", "escaped", "fitting", "guarded", "is_formula", "printable", "unescaped", "unguarded"]
-
 CELL_UNITS: Final = 32_767
 """The maximum length of a spreadsheet cell, in UTF-16 code units."""
 

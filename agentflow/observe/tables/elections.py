@@ -15,8 +15,6 @@ from agentflow.core.raft.events import Role, RoleChanged, VoteCounted
 from agentflow.core.record import Record
 from agentflow.ids import NodeId, Term
 
-__all__ = ["Candidacy", "Reign", "candidacies", "elections_of", "reigns_of"]
-
 _CANDIDACY_KINDS = frozenset({"count", "role", "crash"})
 """The record kinds that affect a candidacy."""
 

@@ -40,8 +40,6 @@ if TYPE_CHECKING:
     import pandas as pd
     from pandas.io.formats.style import Styler
 
-__all__ = ["ClusterFrames", "Frames", "RunFrames", "Source"]
-
 
 class Frames:
     """The methods shared by the tables of a cluster and of a run."""

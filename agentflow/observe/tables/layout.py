@@ -14,8 +14,6 @@ from agentflow.observe.tables.tidy import joined_table, tidy_table, with_gaps
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["Layout"]
-
 
 @dataclasses.dataclass(frozen=True, kw_only=True, eq=False)
 class Layout:

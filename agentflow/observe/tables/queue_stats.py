@@ -11,8 +11,6 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling import QueueStats, TaskPriority
 from agentflow.core.scheduling.queue_stats import SAMPLES, WINDOW_SECS, quantile
 
-__all__ = ["queue_stats"]
-
 
 def queue_stats(account: Account, now: float) -> QueueStats:
     """Return statistics of the tasks that wait and of those that did. Each attempt waits from ready until its call starts."""

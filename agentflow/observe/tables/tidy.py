@@ -14,7 +14,6 @@ from agentflow._util.rows import TEXT, Column, Schema, frame_of
 if TYPE_CHECKING:
     import pandas as pd
 
-__all__ = ["EXACT_FLOAT_MAX", "exact_column", "joined_table", "tidy_table", "with_gaps"]
 
 RESULT: Final = "result"
 ERROR: Final = "error"

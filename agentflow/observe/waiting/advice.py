@@ -13,8 +13,6 @@ from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.status.run_time.bottlenecks import CHUNK_SECS, ITEM_SECS, chunksize_for, is_map
 from agentflow.observe.status.runs import run_status
 
-__all__ = ["halving_option"]
-
 ROWS_PER_SEC: Final = 1500
 """Explaining this many attempts takes about a fiftieth of a second. A task that has not run costs a fifth as much."""
 

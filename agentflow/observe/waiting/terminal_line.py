@@ -14,8 +14,6 @@ from agentflow._util.text import shorten
 from agentflow.core.control.runs import StateCode
 from agentflow.observe.waiting.wait_status import WaitStatus, progress_text
 
-__all__ = ["TerminalLine", "terminal"]
-
 BAR: Final = 24
 NAME: Final = 24
 WIPE: Final = "\r\x1b[2K"

@@ -11,8 +11,6 @@ import msgspec
 from agentflow._util.text import plural
 from agentflow.core.control.runs import SETTLED, StateCode
 
-__all__ = ["TimeLeft", "WaitStatus", "progress_text", "rough", "spent"]
-
 
 class WaitStatus(msgspec.Struct, frozen=True):
     """The progress of a run at one moment.

@@ -25,8 +25,6 @@ from agentflow.observe.waiting.terminal_line import TerminalLine, terminal
 from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus
 from agentflow.runtime.wait import Waitable
 
-__all__ = ["JobCounts", "Line", "Watcher"]
-
 FIRST_LOOK_SECS: Final = 0.5
 """A shorter wait shows nothing."""
 

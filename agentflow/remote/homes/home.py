@@ -25,8 +25,6 @@ from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId, in_order
 from agentflow.remote.homes import node_lock
 
-__all__ = ["CLIENT_FILE", "VALUE_FILES", "Home", "HomeSettings", "NodeFile", "WorkerSettings"]
-
 FORMAT: Final = 8
 """The format of `cluster.json` and of the folder. Formats 1 to 7 have older disks, and 1 to 6 no dedicated workers."""
 

@@ -17,8 +17,6 @@ from agentflow.ids import RunId
 from agentflow.objects.folder_writes import write_file
 from agentflow.remote.homes.home import Home
 
-__all__ = ["AttachedRuns", "open_clients", "registered"]
-
 _log = logging.getLogger("agentflow")
 
 

@@ -42,8 +42,6 @@ from agentflow.storage.sqlite import SqliteDisk
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp import Links
 
-__all__ = ["HomeDeployment", "HomeNodes"]
-
 END_SECS: Final = 5.0
 """How long a process may take to exit before it is killed."""
 

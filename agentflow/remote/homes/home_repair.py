@@ -23,8 +23,6 @@ from agentflow.remote.homes.home import FORMAT, SETTINGS, SETTINGS_COPY, Home, H
 from agentflow.transport.certificate_folder import authority_of, holder_of, oldest_certificate
 from agentflow.transport.certificates import AUTHORITY, Identity, Role, issue, make_authority
 
-__all__ = ["certify", "repair_settings"]
-
 _log = logging.getLogger("agentflow")
 
 DAYS: Final = 3650.0

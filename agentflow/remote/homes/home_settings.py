@@ -26,8 +26,6 @@ from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.remote.defaults import HEALTH, raft_config
 from agentflow.remote.homes.home import FORMAT, HomeSettings, WorkerSettings, new_cluster_id
 
-__all__ = ["changed_settings", "check_fixed", "given_arguments", "new_settings", "settings_of", "spec_of"]
-
 LINGER_SECS: Final = 86_400.0
 """The default time for which a cluster keeps running without a client or an active run."""
 

@@ -41,8 +41,6 @@ from agentflow.transport.network import Network
 from agentflow.transport.tcp import Address, Credentials
 from agentflow.transport.tcp.listener import NO_FILES
 
-__all__ = ["USER", "HomeSite", "ObservedFolder", "open_home"]
-
 USER: Final = "user"
 """The name in the certificate that a home issues to its clients."""
 

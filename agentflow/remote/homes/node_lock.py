@@ -25,8 +25,6 @@ from typing import Final
 from agentflow._util.system.portable_files import AFTER_LOCK, open_descriptor, read_at, try_lock, write_at
 from agentflow.errors import Refused
 
-__all__ = ["HeldElsewhere", "Signal", "holder", "local_holder", "repair", "send", "take"]
-
 
 class Signal(enum.IntEnum):
     """The signals that can be sent to a node. On POSIX the values are the signal numbers."""

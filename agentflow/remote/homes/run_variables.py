@@ -27,15 +27,6 @@ from agentflow.objects.folder_writes import write_failed, write_file
 from agentflow.remote.homes.home import CLIENT_FILE, Home
 from agentflow.remote.homes.home_clients import open_clients
 
-__all__ = [
-    "VARIABLES",
-    "VariableWriter",
-    "delete_unused_variables",
-    "lasting_digest",
-    "own_variables",
-    "read_variables",
-]
-
 VARIABLES: Final = "variables"
 
 _OF_A_SESSION: Final = re.compile(

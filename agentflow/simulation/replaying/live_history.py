@@ -31,8 +31,6 @@ from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import NodeId
 from agentflow.transport.network import network_from
 
-__all__ = ["ClusterHistory", "history_of"]
-
 _S = TypeVar("_S")
 
 INSTANT_LATENCY_MS: Final = (0.01, 0.02)

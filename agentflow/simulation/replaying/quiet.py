@@ -14,8 +14,6 @@ from typing import Any, TextIO
 from agentflow._util.context_variables import setting
 from agentflow.task_output.stream_proxies import proxy_for
 
-__all__ = ["aloud", "quietly"]
-
 _is_quiet: ContextVar[bool] = ContextVar("agentflow.quiet", default=False)
 
 

@@ -40,8 +40,6 @@ from agentflow.simulation.replaying.script import Position, source_of
 from agentflow.simulation.states import PropertyWatcher, StopReplay
 from agentflow.simulation.world import World
 
-__all__ = ["Timeline"]
-
 
 class _Owner(Protocol):
     judged: bool

@@ -26,8 +26,6 @@ from agentflow.errors import Refused
 from agentflow.introspection.cells import cell_sources
 from agentflow.introspection.reach import closure_of
 
-__all__ = ["is_decorated", "lambda_text", "written_test"]
-
 _PLAIN: Final = (str, bytes, int, float, bool, type(None), list, tuple, dict)
 
 _SINGLE_EVENT_CALLS: Final = ("sim.deliver(", "sim.drop(", "sim.timeout(")

@@ -10,16 +10,6 @@ from typing import Final
 from agentflow.errors import InvalidConfig
 from agentflow.transport.tcp.peer import Address
 
-__all__ = [
-    "PORT",
-    "format_address",
-    "named_addresses",
-    "next_address_delay",
-    "read_address",
-    "read_addresses",
-    "socket_error_text",
-]
-
 PORT: Final = 6767
 """The default port of a master."""
 

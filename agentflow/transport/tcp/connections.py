@@ -35,8 +35,6 @@ from agentflow.transport.tcp.peer import Address, Peer, may_use_id
 from agentflow.transport.tcp.refusals import Reason, Refusals
 from agentflow.transport.tcp.requests import Requests
 
-__all__ = ["Connections"]
-
 _all: Final[weakref.WeakSet[Connections]] = weakref.WeakSet()
 
 _log = logging.getLogger("agentflow")

@@ -17,8 +17,6 @@ from agentflow.transport.certificates import AUTHORITY, CERTIFICATE, KEY, Identi
 from agentflow.transport.tcp.listener import NO_FILES
 from agentflow.user_files.text import wide_encoding
 
-__all__ = ["Credentials"]
-
 _log = logging.getLogger("agentflow")
 
 _FILES: Final = (AUTHORITY, CERTIFICATE, KEY)

@@ -13,8 +13,6 @@ from typing import Final
 from agentflow.ids import NodeId
 from agentflow.transport.tcp.link import Link
 
-__all__ = ["Dialler"]
-
 ABSENT_S: Final = 0.5
 """The maximum delay while nothing listens at the address. Such attempts are cheap, and a restart is noticed soon."""
 

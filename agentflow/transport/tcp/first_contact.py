@@ -24,8 +24,6 @@ from agentflow.transport.tcp.peer import Address
 from agentflow.transport.tcp.refusals import Reason, advice_on
 from agentflow.transport.tcp.tunnel import reason_of
 
-__all__ = ["credentials_for", "find_masters", "identify", "local_host_for", "wait_for_peer"]
-
 _log = logging.getLogger("agentflow")
 
 _UNTRUSTED: Final = {

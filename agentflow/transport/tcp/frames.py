@@ -19,20 +19,6 @@ from agentflow.errors import Refused
 from agentflow.ids import Index, NodeId
 from agentflow.transport.tcp.peer import Address
 
-__all__ = [
-    "HEAD",
-    "PROTOCOL",
-    "BadFrame",
-    "Envelope",
-    "Failure",
-    "FrameReader",
-    "Hello",
-    "Kind",
-    "Roster",
-    "Version",
-    "frame",
-]
-
 HEAD: Final = 4
 """The size of the length prefix."""
 

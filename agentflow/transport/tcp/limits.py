@@ -6,8 +6,6 @@ import msgspec
 
 from agentflow.transport.certificates import Role
 
-__all__ = ["Limits"]
-
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """The limits of `Links`.

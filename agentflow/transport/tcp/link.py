@@ -22,8 +22,6 @@ from agentflow.transport.tcp.peer import Peer
 from agentflow.transport.tcp.refusals import Reason
 from agentflow.transport.tcp.tunnel import Tunnel, reason_of
 
-__all__ = ["Link", "Owner", "Turns"]
-
 HELLO_BYTES: Final = 4096
 """The maximum size of a frame from a peer that has not been identified."""
 

@@ -29,8 +29,6 @@ from agentflow.transport.tcp.permissions import RELAYED, allowed_types, permitte
 from agentflow.transport.tcp.refusals import Reason, Refusals
 from agentflow.transport.tcp.requests import Requests, Serve
 
-__all__ = ["Links"]
-
 _log = logging.getLogger("agentflow")
 
 _T = TypeVar("_T")

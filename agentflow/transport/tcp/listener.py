@@ -19,8 +19,6 @@ from typing import Any, Final
 
 from agentflow.transport.tcp.peer import Address
 
-__all__ = ["NO_FILES", "Acceptor", "Listener", "ShortageLog"]
-
 _log = logging.getLogger("agentflow")
 
 NO_FILES: Final = (errno.EMFILE, errno.ENFILE)

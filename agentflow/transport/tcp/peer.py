@@ -15,8 +15,6 @@ import msgspec
 from agentflow.ids import NodeId
 from agentflow.transport.certificates import Identity, Role
 
-__all__ = ["Address", "Peer", "may_use_id", "process_of"]
-
 Address: TypeAlias = tuple[str, int]
 """A host and a port."""
 

@@ -16,8 +16,6 @@ from agentflow.core.raft.messages import Message
 from agentflow.transport.certificates import Role
 from agentflow.transport.tcp.peer import Peer
 
-__all__ = ["PERMITTED", "RELAYED", "allowed_types", "permitted"]
-
 RELAYED: Final = frozenset({AgentMessage, Presence, Reset, relayed.Question, relayed.Answered})
 """The messages between clients that a master relays."""
 

@@ -14,8 +14,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["Reason", "Refusal", "Refusals", "Tally", "advice_on"]
-
 _log = logging.getLogger("agentflow")
 
 NEWEST: Final = 100

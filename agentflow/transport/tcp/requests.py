@@ -20,8 +20,6 @@ from agentflow.transport.tcp.link import Link
 from agentflow.transport.tcp.peer import Peer
 from agentflow.transport.tcp.refusals import Reason
 
-__all__ = ["Requests", "Serve"]
-
 Serve: TypeAlias = Callable[[Peer, bytes], Awaitable[bytes]]
 """A request handler."""
 

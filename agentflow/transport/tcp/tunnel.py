@@ -12,8 +12,6 @@ from typing import Any, Final
 
 from agentflow.transport.tcp.refusals import Reason
 
-__all__ = ["Tunnel", "reason_of"]
-
 RECORD: Final = 16384
 """The maximum size of a TLS record's plaintext."""
 

@@ -15,7 +15,8 @@ import pytest
 from polling import SOON
 
 from agentflow.execution.cache import folder, pack_set, packs
-from agentflow.execution.cache.folder import CacheFolder, Entry
+from agentflow.execution.cache.entry_files import Entry
+from agentflow.execution.cache.folder import CacheFolder
 from agentflow.objects.value_files import unpack_value
 
 

@@ -10,7 +10,7 @@ from source_mutants import class_of, edited, mutants
 
 from agentflow.labs.exercises.course import get, names
 from agentflow.labs.exercises.exercise import GLOMERS, LABS
-from agentflow.labs.exercises.isolation.grader_side import Limits
+from agentflow.labs.exercises.isolation.connection import Limits
 from agentflow.labs.exercises.runner import Grader
 
 NAMES = [name for name in names() if name not in LABS + GLOMERS]  # those have their own test files

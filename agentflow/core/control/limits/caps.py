@@ -16,8 +16,6 @@ from collections.abc import Iterable
 from agentflow.core.control.commands import Cap
 from agentflow.ids import AttemptId, NodeId, RunId
 
-__all__ = ["Caps"]
-
 
 class Caps:
     """Decides whether a task with a cap may be assigned.

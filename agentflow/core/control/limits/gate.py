@@ -13,8 +13,6 @@ import msgspec
 
 from agentflow.ids import AttemptId
 
-__all__ = ["Gate", "HeldUp"]
-
 FORGET_SECS = 60.0
 
 

@@ -19,9 +19,6 @@ from agentflow.core.control.runs import RunState
 from agentflow.core.control.tables import READY, Tables
 from agentflow.ids import AttemptId, RunId
 
-__all__ = ["count_handovers", "fill_places", "may_resume"]
-
-
 Vacancy: TypeAlias = tuple[str, list[RunState]]
 """A place whose holder waits and in which no call runs: the function, and the runs that the holder waits for."""
 

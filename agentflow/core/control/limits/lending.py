@@ -18,8 +18,6 @@ from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId, RunId
 
-__all__ = ["has_new_waits", "lend_slots", "reclaim_slots"]
-
 
 def has_new_waits(tables: Tables, worker: WorkerState, waits: Collection[tuple[AttemptId, RunId]]) -> bool:
     """Return whether a worker's list of waiting attempts differs from what the plane knows."""

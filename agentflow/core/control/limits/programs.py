@@ -11,8 +11,6 @@ import msgspec
 
 from agentflow.core.control.commands import TaskOptions
 
-__all__ = ["of_program"]
-
 
 def of_program(options: Sequence[TaskOptions], program: str) -> Sequence[TaskOptions]:
     """Return options whose limits on functions of `__main__` apply to those of one program.

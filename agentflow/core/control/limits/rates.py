@@ -23,8 +23,6 @@ import msgspec
 from agentflow.core.control.commands import Rate
 from agentflow.ids import AttemptId
 
-__all__ = ["STALE_SECS", "Meter", "Rates"]
-
 REACH_SHARE: Final = 0.05
 MAX_REACH_SECS: Final = 1.0
 """The reach as a share of the period, and its maximum. Long calls lose this share of their throughput."""

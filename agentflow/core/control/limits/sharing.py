@@ -18,8 +18,6 @@ from agentflow.core.control.placement import Demand, SharedSlot, WorkerState
 from agentflow.core.control.runs import RunState, change_options
 from agentflow.ids import AttemptId
 
-__all__ = ["share_with_fewer", "slot_to_drain", "slot_to_join"]
-
 
 def _slots(workers: Iterable[WorkerState], demand: Demand) -> Iterator[tuple[WorkerState, SharedSlot]]:
     """Yield the shared slots of the workers on which a task with this demand lacks nothing but a slot."""

@@ -17,17 +17,6 @@ from agentflow.execution.cache.fingerprints.code_origin import installed_name, i
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.introspection.late_annotations import signature_of
 
-__all__ = [
-    "ALL_GLOBALS",
-    "cache_key",
-    "function_in",
-    "how_to_ignore",
-    "ignored_by",
-    "ignored_by_task",
-    "positional_names",
-    "without_ignored",
-]
-
 F = TypeVar("F", bound=Callable[..., Any])
 
 ALL_GLOBALS: Final = "*"

@@ -36,8 +36,6 @@ from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budg
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable, TooLarge
 from agentflow.introspection.bytecode import unknown_opcodes
 
-__all__ = ["Fingerprint", "Fingerprinter", "Mark", "code_digest"]
-
 CODE_BYTES: Final = 256 << 10
 """The most data that a submission without `reuse=` hashes for one function."""
 

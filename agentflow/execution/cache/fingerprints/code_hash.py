@@ -42,8 +42,6 @@ from agentflow.introspection.lazy_imports import resolve_lazy_imports, resolved
 from agentflow.introspection.lookup import is_a
 from agentflow.introspection.reach import ABSENT, cells_of, content_of, imported_name, members_along, value_of
 
-__all__ = ["Bindings", "CodeHash", "Scope", "only_writes", "variables_named"]
-
 _LOOKUPS: Final = {
     "builtins": {"eval", "exec", "globals", "__import__"},
     "importlib": {"import_module", "__import__", "reload"},

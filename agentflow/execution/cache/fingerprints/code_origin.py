@@ -21,8 +21,6 @@ from agentflow.execution.cache.observing.patches import original_of
 from agentflow.executors.own_modules import module_attribute
 from agentflow.introspection.lookup import find_named
 
-__all__ = ["installed_name", "is_installed_package", "is_local", "unloaded_edit", "version_of"]
-
 _HEAP_TYPE: Final = 1 << 9
 _IMMUTABLE_TYPE: Final = 1 << 8
 

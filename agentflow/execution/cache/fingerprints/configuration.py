@@ -22,16 +22,6 @@ from typing import Any, Final, TypeAlias
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.introspection.slots import slots_of
 
-__all__ = [
-    "client_parts",
-    "configuration_of",
-    "cookies_given",
-    "login_cookies",
-    "named_class",
-    "part_used",
-    "without_derived",
-]
-
 _Rule: TypeAlias = tuple[str, ...] | Callable[[Any], tuple[Any, ...] | None]
 """The attributes that do not count, or a function that returns the parts that do."""
 

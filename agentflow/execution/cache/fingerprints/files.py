@@ -12,8 +12,6 @@ from typing import Any, NamedTuple, Self, TypeAlias
 
 from agentflow.errors import InvalidConfig
 
-__all__ = ["File", "Stamp", "path_now", "stamp_of"]
-
 Stamp: TypeAlias = tuple[int, int] | tuple[int, int, str] | None
 """A file's size and modification time in nanoseconds, plus the base folder for a relative `File`; None if it
 is missing.

@@ -22,8 +22,6 @@ from agentflow.introspection.global_names import assigned_outside
 from agentflow.introspection.reach import ABSENT
 from agentflow.objects.copying import has_immutable_items
 
-__all__ = ["LoaderInputs"]
-
 _LOADER: Final = ""
 """Takes the place of a variable's name, for the function itself."""
 

@@ -45,8 +45,6 @@ from agentflow.execution.cache.fingerprints.value_parts import (
 from agentflow.introspection.lookup import is_a
 from agentflow.objects.copying import CopyContext
 
-__all__ = ["ArgumentHash", "Budget", "NumberTemplate", "ValueHash", "flat_digest", "is_code"]
-
 _SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 _HANDLES: Final = (TaskHandle, MapHandle)
 _TEXTS: Final = frozenset({str, bytes})

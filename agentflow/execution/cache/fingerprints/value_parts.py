@@ -35,17 +35,6 @@ from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.sizes import size_bytes
 from agentflow.serialization.tensors import bytes_of, is_dense
 
-__all__ = [
-    "METHODS",
-    "ArrayData",
-    "Incomparable",
-    "Place",
-    "TooLarge",
-    "has_identity",
-    "least_bytes",
-    "parts_of",
-]
-
 Parts: TypeAlias = tuple[Any, ...]
 
 METHODS: Final = (types.MethodType, types.BuiltinMethodType)

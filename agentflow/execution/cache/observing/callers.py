@@ -11,16 +11,6 @@ from agentflow.errors.user_code import is_users, module_of
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.memoized import MEMOIZED
 
-__all__ = [
-    "KNOWN_MEMOS",
-    "Caller",
-    "Definition",
-    "caller",
-    "definition_of",
-    "memo_name",
-    "name_of_code",
-]
-
 _BOOKKEEPERS: Final = (
     *(
         "importlib.",

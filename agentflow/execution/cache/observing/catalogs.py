@@ -8,8 +8,6 @@ import weakref
 from collections.abc import Iterator
 from typing import Any, Final
 
-__all__ = ["Catalogs"]
-
 _DEFINITIONS: Final = """
     select view_name, if(regexp_matches(sql, '__duckdb_source|(python_[a-z]+|pandas|arrow)_scan'), '', sql)
     from duckdb_views() where not internal

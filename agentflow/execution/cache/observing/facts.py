@@ -23,23 +23,6 @@ import msgspec
 from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.patches import original_of
 
-__all__ = [
-    "ABSENT",
-    "FILE",
-    "FOLDER",
-    "HASHED_BYTES",
-    "Aspect",
-    "Fact",
-    "broken",
-    "files_of",
-    "is_stamp",
-    "look",
-    "secs_to_settle",
-    "settled",
-    "shown",
-    "state_of",
-]
-
 ABSENT: Final = b""
 FILE: Final = b"file"
 FOLDER: Final = b"folder"

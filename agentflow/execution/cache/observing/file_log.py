@@ -35,8 +35,6 @@ from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 from agentflow.execution.cache.observing.memo_files import LOADS, files_of_memo
 from agentflow.execution.cache.observing.patches import original_of
 
-__all__ = ["FileLog", "file_names", "is_file_name", "is_within", "leaves", "local_path", "may_hold_path"]
-
 _NOT_DATA: Final = ("/dev/", "/proc/", "/sys/", "\\\\.\\")
 _DATABASES: Final = (".db", ".db3", ".duckdb", ".gpkg", ".mbtiles", ".sqlite", ".sqlite3", "-wal", ".wal")
 _PATH_TYPES: Final = (str, bytes, os.PathLike)

@@ -21,8 +21,6 @@ from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.errors.user_code import is_installed
 from agentflow.execution.cache.observing.inotify import Event, Inotify, Kind
 
-__all__ = ["WATCH", "FolderWatch", "Use", "Window"]
-
 DRAIN_SECS: Final = 0.05
 """How often events are read while a call runs. Linux queues 16,384 of them."""
 

@@ -22,8 +22,6 @@ from agentflow.execution.submission.definitions import links_to_data
 from agentflow.introspection.global_names import global_names
 from agentflow.introspection.reach import CONTAINERS, Links, cells_of, parts_of, reach
 
-__all__ = ["hook_readers", "reader_in"]
-
 _NAMES: Final = {name for hooks in HOOKS.values() for name in " ".join(hooks).split()}
 
 _PUBLIC_MODULES: Final = {

@@ -9,8 +9,6 @@ from collections.abc import Iterable
 from types import CodeType, FunctionType
 from typing import Final
 
-__all__ = ["file_system_doubt"]
-
 _FILE_SYSTEM_USES: Final = frozenset(
     {"SubTreeFileSystem", "get_file_info", "open_input_file", "open_input_stream", "open_output_stream"}
 )

@@ -27,8 +27,6 @@ from agentflow.execution.cache.observing.randomness import only_pauses
 from agentflow.introspection.clock import ClockUse, clock_in, parses_dates
 from agentflow.introspection.code_reading import reading_of
 
-__all__ = ["Hints", "hints_of", "hints_of_names", "is_opaque", "names_in", "places_in"]
-
 _TRANSPARENT: Final = frozenset(
     {
         *(

@@ -21,15 +21,8 @@ from agentflow.execution.cache.observing.facts import Aspect, shown
 from agentflow.execution.cache.observing.file_log import FileLog, file_names
 from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.patches import Hook
-from agentflow.execution.cache.observing.randomness import (
-    NUMPY,
-    NUMPY_SEED_BITS,
-    PYTHON,
-    Draws,
-    overwrites_entropy,
-)
-
-__all__ = ["HOOKS"]
+from agentflow.execution.cache.observing.randomness import NUMPY_SEED_BITS, PYTHON, Draws, overwrites_entropy
+from agentflow.execution.global_state.numpy_generator import NUMPY
 
 _PATH_KEYWORDS: Final = frozenset(
     [

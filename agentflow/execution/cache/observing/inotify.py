@@ -13,8 +13,6 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-__all__ = ["Event", "Inotify", "Kind"]
-
 MAX_FOLDERS: Final = 1_000
 """The most folders that a process watches. The system's limit is for all programs of a user together, and may be 8,192."""
 

@@ -17,8 +17,6 @@ import msgspec
 from agentflow.execution.cache.observing.facts import HASHED_BYTES, Aspect, files_of, look
 from agentflow.execution.cache.observing.file_log import local_path
 
-__all__ = ["states_behind"]
-
 
 def states_behind(value: Any) -> tuple[tuple[str, bytes | None], ...]:
     """Return the path and state of each file that a value reads on demand. It raises if a library hides them."""

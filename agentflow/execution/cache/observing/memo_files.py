@@ -18,8 +18,6 @@ from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.execution.cache.observing.facts import FILE, Aspect, Fact, look, state_of
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 
-__all__ = ["LOADS", "Loads", "files_of_memo", "forget_outdated", "outdated_in"]
-
 _files: Final[dict[str, dict[tuple[Aspect, str], Fact | None]]] = {}
 
 

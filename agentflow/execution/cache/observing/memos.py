@@ -37,8 +37,6 @@ from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import reach
 from agentflow.serialization.pickling import kept_cache
 
-__all__ = ["Inputs", "Memo", "MemoUse", "detached", "memo_of"]
-
 _READER: Final = re.compile(
     r"(?:\b|_)(?:open|read|load|scan)|(?:read|[fF]ile|glob|dir|[dD]ataset|txt|_map)\b"
     r"|\b(?:connect|duckdb|exists|getmtime|getsize|parse|stat|subprocess|walk)\b"

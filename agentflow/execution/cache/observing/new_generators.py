@@ -11,7 +11,7 @@ from typing import Any
 from agentflow._util.patching import FOR_TASKS
 from agentflow.core.control.commands import TaskWarning
 from agentflow.core.nodes.messages import sendable
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors.user_code import module_of
 from agentflow.execution.cache.observing.callers import caller
 from agentflow.execution.cache.observing.patches import divert
@@ -19,8 +19,6 @@ from agentflow.execution.cache.observing.randomness import NUMPY_SEED_BITS, is_u
 from agentflow.execution.global_state.calls import RunningCall, call_here
 from agentflow.task_output import captured_output
 from agentflow.task_output.task_warnings import UNSEEDED, UnseededWarning
-
-__all__ = ["watch_new_generators"]
 
 
 def watch_new_generators(call: RunningCall) -> None:

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from agentflow._util.patching import Patches
-from agentflow.core.scheduling.task_options import name_of
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.cache.fingerprints.cache_key import function_in, ignored_by_task, positional_names
 from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.observing.catalogs import Catalogs
@@ -33,11 +33,10 @@ from agentflow.execution.cache.observing.hooks import HOOKS
 from agentflow.execution.cache.observing.memo_files import LOADS
 from agentflow.execution.cache.observing.memos import Memo, MemoUse
 from agentflow.execution.cache.observing.patches import Hook, Hooks, bypasses_hook, listener
-from agentflow.execution.cache.observing.randomness import NUMPY, Draws, observe_numpy
+from agentflow.execution.cache.observing.randomness import Draws, observe_numpy
 from agentflow.execution.cache.observing.torch_draws import TORCH_HOOKS
+from agentflow.execution.global_state.numpy_generator import NUMPY
 from agentflow.introspection.clock import word_for_now
-
-__all__ = ["PATCHES", "BatchObserver", "Findings", "Observation", "Observed", "clock_doubt"]
 
 
 def _stop_watching_later(patches: Patches) -> None:

@@ -25,18 +25,6 @@ from agentflow.errors.user_code import is_installed, module_of
 from agentflow.execution.global_state.threads import follow_threads, inherited
 from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 
-__all__ = [
-    "Hook",
-    "Hooks",
-    "bypasses_hook",
-    "divert",
-    "hooked",
-    "listener",
-    "note_handle_use",
-    "original_of",
-    "rebind",
-]
-
 Hook: TypeAlias = Callable[..., Any]
 """Takes the listener's observation and the arguments. It may return a decorator, to make the call itself."""
 
@@ -289,6 +277,7 @@ class Proxy:
         self._needs_caller = address.startswith(_READS_CALLERS_VARIABLES)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Call the wrapped function, or what the hook chooses in its place."""
         __tracebackhide__ = True
         call = _choose(self.hook, self.__wrapped__, args, kwargs)
         if not self._needs_caller:

@@ -23,17 +23,6 @@ from agentflow.execution.global_state.numpy_generator import NUMPY, Router, foll
 from agentflow.introspection.call_sites import loads_of_call, pause_offsets, variable_uses
 from agentflow.introspection.global_generators import global_generator
 
-__all__ = [
-    "NUMPY",
-    "NUMPY_SEED_BITS",
-    "PYTHON",
-    "Draws",
-    "is_unseeded_generator",
-    "observe_numpy",
-    "only_pauses",
-    "overwrites_entropy",
-]
-
 PYTHON: Final = "random"
 NUMPY_SEED_BITS: Final = 128
 

@@ -23,8 +23,6 @@ from agentflow.execution.submission.definitions import is_users_function, links_
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.reach import cells_of, imported_name, reach, value_of
 
-__all__ = ["TORCH_HOOKS", "TorchDraws"]
-
 _UNPICKLERS: Final = frozenset({"_pickle", "cloudpickle", "dill", "joblib", "pickle"})
 """These can return a model to code that does not name PyTorch."""
 

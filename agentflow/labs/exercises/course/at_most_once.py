@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.runner import Test
 from agentflow.labs.exercises.schedules import stage, untimed
 from agentflow.labs.exercises.testbed import LIMITS, LINEARIZABLE, Testbed, has_replies
 

@@ -13,7 +13,8 @@ from agentflow.labs.exercises.challenges import (
     messages_under,
     one_after_another,
 )
-from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.runner import Test
 from agentflow.labs.workloads.result import WorkloadResult
 from agentflow.labs.workloads.run import workload
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from agentflow.labs.exercises.challenges import LIMITS, PROTOCOL, challenge, services_called
-from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.runner import Test
 from agentflow.labs.workloads.result import WorkloadResult
 
 STATEMENT = """

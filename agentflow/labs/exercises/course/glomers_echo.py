@@ -1,7 +1,8 @@
 """Exercise: challenge 1 of Gossip Glomers, echo."""
 
 from agentflow.labs.exercises.challenges import PROTOCOL, challenge
-from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.runner import Test
 
 STATEMENT = """
 # Echo

@@ -1,7 +1,8 @@
 """Exercise: challenge 2 of Gossip Glomers, unique ids."""
 
 from agentflow.labs.exercises.challenges import LIMITS, PROTOCOL, challenge
-from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.runner import Test
 
 STATEMENT = """
 # Unique ids

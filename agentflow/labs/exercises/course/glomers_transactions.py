@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from agentflow.labs.exercises.challenges import LIMITS, PROTOCOL, Rule, Scenario, challenge, one_after_another
-from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.runner import Test
 from agentflow.labs.workloads.result import WorkloadResult
 
 STATEMENT = """

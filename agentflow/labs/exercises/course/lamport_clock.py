@@ -5,7 +5,8 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.runner import Test
 from agentflow.labs.exercises.schedules import Schedule
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network

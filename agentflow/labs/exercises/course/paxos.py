@@ -6,7 +6,8 @@ import random
 from typing import Any
 
 from agentflow.labs.exercises.ballots import CHOICES, PROMISES, QUORUMS, play
-from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.runner import Test
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network
 

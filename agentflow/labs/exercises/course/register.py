@@ -12,7 +12,8 @@ import msgspec
 from agentflow.check import Operation, check_linearizable
 from agentflow.cluster.handles import Request
 from agentflow.core.record import Record
-from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.runner import Test
 from agentflow.labs.exercises.schedules import TICK, Counterexample, Schedule
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network

@@ -7,7 +7,8 @@ from typing import Any
 
 from agentflow.check.properties import always
 from agentflow.check.state import State
-from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.runner import Test
 from agentflow.labs.exercises.schedules import every_order
 from agentflow.simulation.simulation import Simulation
 from agentflow.transport.network import Network

@@ -8,7 +8,8 @@ from typing import Any
 
 from agentflow._util.text import short_repr
 from agentflow.core.record import Record
-from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.runner import Test
 from agentflow.labs.exercises.testbed import LIMITS, STOPPED, Testbed
 
 STATEMENT = """

@@ -6,7 +6,8 @@ import math
 import random
 from typing import Any, Final
 
-from agentflow.labs.exercises.exercise import Exercise, Test
+from agentflow.labs.exercises.exercise import Exercise
+from agentflow.labs.exercises.runner import Test
 from agentflow.labs.exercises.schedules import Counterexample
 from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.transport.network import Network

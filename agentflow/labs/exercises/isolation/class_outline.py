@@ -15,8 +15,6 @@ import msgspec
 from agentflow.introspection.late_annotations import signature_of
 from agentflow.labs.exercises.isolation.pickling import is_data_base
 
-__all__ = ["ENUMS", "Outline", "constants_of", "fingerprint", "has_callbacks", "outline_of"]
-
 ENUMS: Final[dict[str, Any]] = {
     each.__name__: each for each in (enum.IntFlag, enum.Flag, enum.IntEnum, enum.StrEnum, enum.Enum)
 }

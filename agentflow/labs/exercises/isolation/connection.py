@@ -21,8 +21,6 @@ from agentflow.labs.exercises.isolation.pickling import by_number, loads
 from agentflow.runtime.search_clock import SearchClock, cpu_time, running_clock
 from agentflow.simulation.node_states import NodesGone
 
-__all__ = ["SEEDS", "WALL_TIME_FACTOR", "Connection", "Limits", "Stopped", "Ungradable"]
-
 SEEDS: Final = "AGENTFLOW_SEEDS"
 """The environment variable that names a teacher's file of seeds."""
 

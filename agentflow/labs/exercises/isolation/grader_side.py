@@ -11,11 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from agentflow.labs.exercises.isolation.connection import (
-    SEEDS,
     WALL_TIME_FACTOR,
     Connection,
     Limits,
-    Stopped,
     Ungradable,
 )
 from agentflow.labs.exercises.isolation.mirrors import Mirrors
@@ -26,8 +24,6 @@ from agentflow.labs.exercises.isolation.teacher_code import (
     watch_modules,
 )
 from agentflow.serialization.packing import pack
-
-__all__ = ["SEEDS", "Limits", "Stopped", "StudentProcess", "Ungradable"]
 
 
 class StudentProcess:

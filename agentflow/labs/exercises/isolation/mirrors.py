@@ -26,8 +26,6 @@ from agentflow.labs.exercises.isolation.node_link import Links, NodeLink
 from agentflow.labs.exercises.isolation.pickling import CONTAINERS, by_number, data_class, reduce_instance
 from agentflow.labs.exercises.isolation.teacher_code import TeacherCode
 
-__all__ = ["MirrorType", "Mirrors", "apply", "is_mirror"]
-
 _MODULE: Final = "<solution>"
 """The module of all mirrors. Under its real name, a restart would look up the class in this process."""
 

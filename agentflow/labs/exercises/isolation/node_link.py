@@ -24,8 +24,6 @@ from agentflow.labs.exercises.isolation.pickling import dumps, flat, loads, refi
 from agentflow.labs.exercises.isolation.remote_search import RemoteSearch
 from agentflow.model_checker.problem import Refine
 
-__all__ = ["Links", "NodeLink"]
-
 _EFFECTS: Final = {each.__name__: each for each in (Send, Answer, Note, Persist)}
 """What a node may ask of its host. Other effects would run code in the grader."""
 

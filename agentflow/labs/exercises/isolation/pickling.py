@@ -30,22 +30,6 @@ from agentflow.core.machine import Event
 from agentflow.errors.user_code import is_library_module
 from agentflow.introspection.slots import slot_values
 
-__all__ = [
-    "CONTAINERS",
-    "EVENTS",
-    "Exports",
-    "attributes_of",
-    "by_number",
-    "can_refill",
-    "data_class",
-    "dumps",
-    "flat",
-    "is_data_base",
-    "loads",
-    "reduce_instance",
-    "refill",
-]
-
 CONTAINERS: Final = (OrderedDict, dict, list, set, deque)
 _IMMUTABLE: Final[dict[Any, Callable[[Any], Any]]] = {
     tuple: lambda value: tuple(tuple.__iter__(value)),

@@ -18,8 +18,6 @@ from agentflow.model_checker.problem import Problem
 if TYPE_CHECKING:
     from agentflow.labs.exercises.isolation.node_link import Links
 
-__all__ = ["RemoteSearch"]
-
 
 class _Handle:
     """Keeps a search alive in the student process."""

@@ -9,8 +9,6 @@ from typing import Any
 
 from agentflow.core.custom_nodes.context import Context, state_of
 
-__all__ = ["with_unwatched_clock"]
-
 
 def with_unwatched_clock(node: Any) -> Any:
     """Return a subclass whose callbacks get a `ctx` that does not report reads of the time."""

@@ -14,8 +14,6 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path, PureWindowsPath
 from typing import Final
 
-__all__ = ["copy_files", "files_in", "is_clutter", "unpack"]
-
 FILES_MAX: Final = 2000
 BYTES_MAX: Final = 100_000_000
 

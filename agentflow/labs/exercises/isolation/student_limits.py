@@ -19,8 +19,6 @@ from typing import Any, Final
 from agentflow.core.custom_nodes.callback_guard import Guard
 from agentflow.runtime.class_warnings import NO_INPUT, no_waiting
 
-__all__ = ["LimitGuard", "Output", "Stopped", "limit_memory", "limited", "set_limits"]
-
 _STARTS_PROCESSES: Final = frozenset(
     {"os.exec", "os.fork", "os.forkpty", "os.posix_spawn", "os.spawn", "os.system", "subprocess.Popen"}
 )

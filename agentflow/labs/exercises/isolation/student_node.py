@@ -25,8 +25,6 @@ from agentflow.labs.exercises.isolation.pickling import (
 from agentflow.labs.exercises.isolation.student_limits import LimitGuard
 from agentflow.runtime.search_clock import cpu_time
 
-__all__ = ["Solution", "StudentNode"]
-
 
 class Solution:
     """What all nodes and searches of a student process use.

@@ -27,8 +27,6 @@ from traitlets.config import Config
 import agentflow.labs.exercises
 from agentflow.labs.exercises.isolation.student_limits import Output, Stopped, limited
 
-__all__ = ["class_in"]
-
 _Shell: Any = InteractiveShell  # Which of its methods have annotations varies between versions.
 
 _INSTALLERS: Final = ("pip", "uv", "conda", "mamba", "micromamba")

@@ -18,8 +18,6 @@ from agentflow.model_checker.local_states import Action, Findings, LocalStates, 
 from agentflow.model_checker.node_runner import NodeRunner, wrapped
 from agentflow.model_checker.problem import Model, Observer, Problem
 
-__all__ = ["StudentSearch"]
-
 AUDIT_BATCH: Final = 20
 """How many moves are audited with one request."""
 

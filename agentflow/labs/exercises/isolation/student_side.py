@@ -22,8 +22,6 @@ from agentflow.labs.exercises.isolation.class_outline import constants_of, finge
 from agentflow.labs.exercises.isolation.student_limits import Output, limit_memory, limited, set_limits
 from agentflow.labs.exercises.isolation.student_node import Solution, StudentNode
 
-__all__ = ["bytecode_of", "serve"]
-
 
 def _classes_in(make: Any) -> list[type]:
     """Return a class, the classes nested in it, and their bases."""

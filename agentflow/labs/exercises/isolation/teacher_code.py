@@ -23,8 +23,6 @@ from agentflow.labs.exercises.isolation.class_outline import fingerprint
 from agentflow.labs.exercises.isolation.connection import Connection, Ungradable
 from agentflow.serialization.packing import pack
 
-__all__ = ["TeacherCode", "by_value", "classes_used_by", "package_of", "watch_modules"]
-
 _PRIVATE: Final = ("agentflow.simulation.", "agentflow.check.properties", "agentflow.labs.exercises.")
 """The modules whose objects hold seeds, tests and checkers."""
 

@@ -262,6 +262,3 @@ def workflow_svg(flow: Workflow, width: float = WIDE, theme: str = "auto") -> st
     head = svg.caption(16, 24, "workflow", f"{flow.name}, {plural(len(ids), 'task')}", width - 32)
     label = f"workflow {flow.name}: {len(ids)} tasks"
     return svg.document(width, height + 54, head + svg.group(16, 38, drawn), label, theme)
-
-
-__all__ = ["arrowhead", "graph_part", "workflow_parts", "workflow_svg"]

@@ -10,7 +10,8 @@ from enum import Enum, Flag, IntEnum, StrEnum
 import msgspec
 import pytest
 
-from agentflow.labs.exercises.isolation.grader_side import Limits, StudentProcess
+from agentflow.labs.exercises.isolation.connection import Limits
+from agentflow.labs.exercises.isolation.grader_side import StudentProcess
 from agentflow.labs.exercises.isolation.pickling import loads
 
 Ballot = namedtuple("Ballot", "number name")

@@ -9,9 +9,9 @@ import time
 import pytest
 
 import agentflow as af
-from agentflow.labs.exercises.exercise import Test
-from agentflow.labs.exercises.isolation.grader_side import SEEDS, Limits, StudentProcess
-from agentflow.labs.exercises.runner import Grader
+from agentflow.labs.exercises.isolation.connection import SEEDS, Limits
+from agentflow.labs.exercises.isolation.grader_side import StudentProcess
+from agentflow.labs.exercises.runner import Grader, Test
 
 LIMITS = Limits(callback_seconds=0.5, seconds=60, megabytes=300, kilobytes=100)
 SECRET = 771_771
