@@ -38,7 +38,6 @@ class SearchClock:
         # need the wall clock.
         self._is_wall = processes > 1 or has_waits
         self._cpu_began, self._wall_began = cpu_time(), time.monotonic()
-        self._wall_ended: float | None = None
         self._correction: float | None = None
 
     def __call__(self) -> float:
@@ -46,12 +45,9 @@ class SearchClock:
         if self._correction is not None:
             # Remote nodes cannot be sent to other processes, so this one does the work of them all.
             return (cpu_time() - self._cpu_began + self._correction) / (REMOTE_MARGIN * self._processes)
-        return self.wall_s if self._is_wall else cpu_time() - self._cpu_began
-
-    @property
-    def wall_s(self) -> float:
-        """The real time that the search has taken."""
-        return (self._wall_ended or time.monotonic()) - self._wall_began
+        if self._is_wall:
+            return time.monotonic() - self._wall_began
+        return cpu_time() - self._cpu_began
 
     def correct(self, seconds: float) -> None:
         """Add the CPU time of remote nodes, or subtract that of communicating with them."""
@@ -65,4 +61,3 @@ class SearchClock:
             yield
         finally:
             running_clock.reset(token)
-            self._wall_ended = time.monotonic()

@@ -136,7 +136,7 @@ class Exercise:
         Raises
         ------
         InvalidConfig
-            If a test does something that cannot be graded faithfully.
+            If a test does something that cannot be graded faithfully, or the machine is too busy to finish it.
         """
         from agentflow.labs.exercises.report import Report
 

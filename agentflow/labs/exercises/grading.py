@@ -23,7 +23,7 @@ from agentflow.errors.user_code import is_user_source
 from agentflow.labs.exercises import reference
 from agentflow.labs.exercises.course import get
 from agentflow.labs.exercises.exercise import Exercise, Part, seeds_in
-from agentflow.labs.exercises.isolation.connection import Stopped
+from agentflow.labs.exercises.isolation.connection import Stalled, Stopped
 from agentflow.labs.exercises.isolation.grader_side import StudentProcess
 from agentflow.labs.exercises.isolation.student_files import copy_files, files_in, unpack
 from agentflow.labs.exercises.isolation.student_side import bytecode_of
@@ -77,8 +77,8 @@ def grade(folder: Any, exercise: str | Exercise, *, seeds: Any = None) -> pd.Dat
     -------
     DataFrame
         The columns student, file, test, points, possible, passed, seed and hint. A submission that cannot be graded
-        also has a row for each test, with the reason as its hint. If the test itself cannot be graded faithfully, its
-        points are NaN, and a warning says why.
+        also has a row for each test, with the reason as its hint. If the test itself cannot be graded faithfully, or
+        the machine is too busy to finish it, its points are NaN, and a warning says why.
     """
     import pandas as pd
 
@@ -140,7 +140,7 @@ def _grade_student(
         yield each, outcomes
     if others and not earned:
         each, outcomes = _best(others, exercise, hidden)
-        if _points(outcomes) or not notebooks:
+        if _points_at_most(outcomes) or not notebooks:
             yield each, outcomes
 
 
@@ -162,7 +162,7 @@ def _best(
             tried.append((candidate.shown, outcomes))
             if all(each.passed for each in outcomes):
                 break
-        return max(tried, key=lambda each: _points(each[1]))
+        return max(tried, key=lambda each: _points_at_most(each[1]))
 
 
 def _candidates(handed_in: Submission, target: Path) -> list[_Candidate]:
@@ -190,6 +190,9 @@ def _outcomes(candidate: _Candidate, exercise: Exercise, hidden: Sequence[int]) 
     if not reason:
         try:
             return _run(candidate, exercise, parts)
+        except Stalled as error:
+            hint = f"the submission was not loaded: {error}"
+            return [Outcome(name, test.points, math.nan, hint=hint) for name, test, _ in parts]
         except Stopped as error:
             reason = str(error)
         except (
@@ -251,6 +254,11 @@ def _scratch() -> tempfile.TemporaryDirectory[str]:
 
 def _points(outcomes: list[Outcome]) -> float:
     return sum(each.points for each in outcomes if each.passed)
+
+
+def _points_at_most(outcomes: list[Outcome]) -> float:
+    """Count unscored tests as passed, so that a worse file cannot hide them."""
+    return _points(outcomes) + sum(each.possible for each in outcomes if math.isnan(each.points))
 
 
 def _row(handed_in: Submission, outcome: Outcome) -> Grade:

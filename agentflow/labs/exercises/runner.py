@@ -5,7 +5,6 @@ Every test ends in an `Outcome`, whatever the student's code does. A test that c
 
 from __future__ import annotations
 
-import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import TracebackType
@@ -16,7 +15,7 @@ import msgspec
 from agentflow.check import judge_running
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.labs.exercises.isolation.class_outline import has_callbacks
-from agentflow.labs.exercises.isolation.connection import Limits, Stopped, Ungradable
+from agentflow.labs.exercises.isolation.connection import Limits, Stalled, Stopped, Ungradable
 from agentflow.labs.exercises.isolation.grader_side import StudentProcess
 from agentflow.labs.exercises.isolation.mirrors import is_mirror
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
@@ -160,19 +159,21 @@ class Grader:
         Raises
         ------
         InvalidConfig
-            If the test would not run as it does with the class in this process.
+            If the test would not run as it does with the class in this process, or reached only the wall-clock limit.
         """
         began = False
         for seed in seeds:
             try:
                 process = self.open()
+                if not began:
+                    process.prepare(test.scenario, test.properties)
+                    began = True
                 if solution and solution in process.modules():
                     return Outcome(name, test.points, hint=f"the class comes from {solution}; write your own")
             except Stopped as error:
-                return Outcome(name, test.points, 0.0, seed, f"the class cannot be used: {error}")
-            if not began:
-                process.prepare(test.scenario, test.properties)
-                process.connection.until, began = time.monotonic() + self._limits.seconds, True
+                self._after_stop(test, error)
+                hint = str(error) if began else f"the class cannot be used: {error}"
+                return Outcome(name, test.points, 0.0, seed, hint)
             process.connection.printed.clear()
             failure = self._try(test, process, seed)
             if failure is not None:
@@ -194,14 +195,20 @@ class Grader:
                 )
         return Outcome(name, test.points, test.points)
 
+    def _after_stop(self, test: Test, error: Stopped) -> None:
+        """Discard the process, and refuse to score the test if the solution may not be to blame."""
+        self._end()
+        if isinstance(error, Stalled):
+            raise InvalidConfig(f"the test {test.name!r} has no result: {error}", field="limits") from error
+
     def _try(self, test: Test, process: StudentProcess, seed: int) -> _Failure | None:
         try:
-            began = time.monotonic()
+            used_before = process.connection.stopwatch.used
             failure = self._run(test, process, seed)
             name, may_be_harmless = process.shared()
             if name and may_be_harmless and failure is None:
                 # A global may be a cache, or count for debugging. Then the nodes also pass without what is written to it.
-                process.connection.until += time.monotonic() - began
+                process.connection.stopwatch.used = used_before
                 process.isolate()
                 failure = self._run(test, process, seed)
                 if not process.shared()[0] and failure is None:
@@ -211,7 +218,7 @@ class Grader:
                 return _Failure(text, failure and failure.sim, failure.message if failure else "", advice="")
             return failure
         except Stopped as error:
-            self._end()
+            self._after_stop(test, error)
             return _Failure(str(error), _sim_in(error), overview=_raft_in(error), advice="")
         except Ungradable as error:
             self._end()

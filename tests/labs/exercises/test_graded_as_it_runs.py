@@ -8,6 +8,7 @@ import functools
 import math
 import random
 import sys
+import time
 from collections import deque, namedtuple
 
 import msgspec
@@ -238,10 +239,12 @@ class ReadsTheClock(Leader):
 def test_the_seconds_of_a_search_do_not_count_toward_the_limit_of_its_test(grader):
     process = grader.open()
     process.take(ReadsTheClock)
-    before = process.connection.until
+    assert elect(process.node, seconds=0.2)  # imports what a search needs
+    process.connection.begin_test()
+    before = time.thread_time()
     assert elect(process.node, seconds=0.2, processes=2)
     process.shared()
-    assert process.connection.until > before + 0.2
+    assert process.connection.stopwatch.used.cpu < time.thread_time() - before
 
 
 # --- what lecturers write ---------------------------------------------------------------------------------

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import json
-import math
 import os
 import pickle
 import subprocess
@@ -18,7 +18,8 @@ import msgspec
 
 import agentflow
 from agentflow.labs.exercises.isolation.pickling import by_number, loads
-from agentflow.runtime.search_clock import SearchClock, cpu_time, running_clock
+from agentflow.labs.exercises.isolation.time_used import ProcessMeter, Stopwatch, Times
+from agentflow.runtime.search_clock import cpu_time, running_clock
 from agentflow.simulation.node_states import NodesGone
 
 SEEDS: Final = "AGENTFLOW_SEEDS"
@@ -27,11 +28,13 @@ SEEDS: Final = "AGENTFLOW_SEEDS"
 FORGET_BATCH: Final = 200
 """How many unreferenced nodes are freed with one request."""
 
-WALL_TIME_FACTOR: Final = 5
-"""A callback's wall-clock limit as a multiple of its CPU limit, which allows for a busy machine."""
+KILL_FACTOR: Final = 5
+"""After how many times its CPU limit a callback that blocks, or cannot be interrupted, is killed."""
 
-SEARCH_TIME_FACTOR: Final = 30
-"""How many times its `seconds` a search may take before the time counts toward the test's limit."""
+WALL_TIME_FACTOR: Final = 10
+"""A test's wall-clock limit as a multiple of its CPU limit."""
+
+SAMPLE_SECS: Final = 0.1
 
 WORK_SHARE: Final = 0.5
 """The part of the student process's CPU time that a search is charged. Both processes number the states and messages."""
@@ -51,8 +54,9 @@ class Limits(msgspec.Struct, frozen=True):
         The CPU time of one callback. A callback that blocks is stopped after five times as long, and that
         is also the CPU limit of a notebook cell. On Windows only the longer limit applies.
     seconds : float
-        The wall-clock time of one test, and of running all cells of a notebook. A search that its own
-        `seconds` limit does not count.
+        The CPU time of one test, in the grader and the student's process together, and of running all cells of a
+        notebook. A search that its own `seconds` limit does not count. A test that stays within this limit, but
+        takes ten times as long by the wall clock, is not scored.
     megabytes : int
         The memory; enforced only on Linux.
     kilobytes : int
@@ -67,6 +71,10 @@ class Limits(msgspec.Struct, frozen=True):
 
 class Stopped(NodesGone):  # must not be caught by nodes or checkers
     """The student process exited or was killed during a test."""
+
+
+class Stalled(Stopped):
+    """A test reached only the wall-clock limit, which says nothing about the solution."""
 
 
 class Ungradable(BaseException):  # must not be caught by nodes or checkers
@@ -105,17 +113,13 @@ class Connection:
         self.limits = limits
         self.printed: list[str] = []
         """What the nodes have printed."""
-        self.until = time.monotonic() + limits.seconds
-        """The deadline of the current test, in `time.monotonic` seconds."""
         self.overhead = _Overhead()
-        self._search: SearchClock | None = None
-        self._search_s = 0.0
-        """How much of that search's time was added to the deadline."""
         self._must_forget = False
         self._last = 0
         self._forgotten: list[int] = []
-        self._due = float("inf")
-        self._stop_reason = ""
+        self._pending: tuple[float, float] | None = None
+        """When the unanswered request was made, and how long it may compute or block."""
+        self._stopped_by: Stopped | None = None
         self._process = subprocess.Popen(
             [sys.executable, "-c", _BOOTSTRAP, json.dumps(_paths(folder))],
             stdin=subprocess.PIPE,
@@ -125,8 +129,10 @@ class Connection:
             | _ONE_THREAD
             | _FIXED_HASHES,
         )
+        self._meter = ProcessMeter(self._process.pid)
+        self.begin_test()
         self._ended = threading.Event()
-        self._watch = threading.Thread(target=self._watch_deadline, name="agentflow-student", daemon=True)
+        self._watch = threading.Thread(target=self._watch_requests, name="agentflow-student", daemon=True)
         self._watch.start()
         self._send(
             {
@@ -139,7 +145,7 @@ class Connection:
     @property
     def is_closed(self) -> bool:
         """Whether the process was stopped."""
-        return bool(self._stop_reason)
+        return self._stopped_by is not None
 
     def new_number(self) -> int:
         """Return a number for a new node or search."""
@@ -158,34 +164,35 @@ class Connection:
             del self._forgotten[: len(gone)]
             self.request("forget", gone)
         if timeout is None:
-            timeout = WALL_TIME_FACTOR * self.limits.callback_seconds
-        clock, began = running_clock.get(), time.monotonic()
-        self._allow_for(clock)
-        self._due = min(began + timeout, self.until)
+            timeout = KILL_FACTOR * self.limits.callback_seconds
+        clock, now = running_clock.get(), self._now()
+        self.stopwatch.advance(now, clock)
+        self._enforce_test_limits(self.stopwatch.used)
+        if self._stopped_by is not None:
+            raise self._error()
+        self._pending = (now.wall, timeout)
         try:
             self._send(request)
             data = self._read(int.from_bytes(self._read(4), "big"))
         except (OSError, ValueError):
-            raise Stopped(self._reason()) from None
+            raise self._error() from None
         finally:
-            self._due = math.inf
+            self._pending = None
         error, answer, printed, work_s = loads(data, by_number)
         if printed:
             self.printed.append(str(printed))
         if clock is not None:
-            clock.correct(WORK_SHARE * max(0.0, min(time.monotonic() - began, work_s)))
+            clock.correct(WORK_SHARE * max(0.0, min(time.monotonic() - now.wall, work_s)))
         if error:
             raise Stopped(f"the process of the nodes failed: {error}")
         return answer
 
-    def _allow_for(self, clock: SearchClock | None) -> None:
-        """Move the deadline by the time of searches, which are slower here and end by their own clock."""
-        if (search := self._search) is not None and search.seconds < math.inf:
-            taken = min(search.wall_s, SEARCH_TIME_FACTOR * max(search.seconds, 1))
-            self.until += taken - self._search_s
-            self._search_s = taken
-        if clock is not search:
-            self._search, self._search_s = clock, 0.0
+    def begin_test(self) -> None:
+        """Count the time toward `Limits.seconds` from zero."""
+        self.stopwatch = Stopwatch(self._now())
+
+    def _now(self) -> Times:
+        return Times(cpu_time() + self._meter.cpu, time.monotonic())
 
     def _send(self, value: Any) -> None:
         data = pickle.dumps(value)
@@ -202,34 +209,54 @@ class Connection:
             raise OSError("the process has ended")
         return data
 
-    def _reason(self) -> str:
-        if self._stop_reason:
-            return self._stop_reason
+    def _error(self) -> Stopped:
+        """Return the exception that says why the process does not answer."""
+        if self._stopped_by is not None:
+            return copy.copy(self._stopped_by)  # without the traceback of an earlier request
         with contextlib.suppress(subprocess.TimeoutExpired):
             status = self._process.wait(1.0)
             how = f"by signal {-status}" if status < 0 else f"with status {status}"
-            return f"the process of the nodes ended {how}; did a callback end it?"
-        return "the process of the nodes closed its files"
+            return Stopped(f"the process of the nodes ended {how}; did a callback end it?")
+        return Stopped("the process of the nodes closed its files")
 
-    def _watch_deadline(self) -> None:
-        """Kill the process if a response is overdue."""
-        while not self._ended.wait(0.1):
-            now = time.monotonic()
-            if now > self._due:
-                self._stop_reason = (
-                    f"the test took more than {self.limits.seconds:g} s"
-                    if now > self.until
-                    else f"a callback did not return within {WALL_TIME_FACTOR * self.limits.callback_seconds:g} s; "
-                    "does it block, or is there an infinite loop?"
+    def _enforce_test_limits(self, used: Times) -> None:
+        seconds = self.limits.seconds
+        if used.cpu > seconds:
+            self._kill(Stopped(f"the test took more than {seconds:g} s of CPU time"))
+        elif used.wall > WALL_TIME_FACTOR * seconds:
+            self._kill(
+                Stalled(
+                    f"it ran for more than {WALL_TIME_FACTOR * seconds:g} s without using its {seconds:g} s of CPU "
+                    "time, so the machine is busy or the code waits. Run it again when the machine is idle"
                 )
-                self._process.kill()
-                return
+            )
+
+    def _watch_requests(self) -> None:
+        """Kill the process if a response is overdue."""
+        watched, taken = None, 0.0
+        while not self._ended.wait(SAMPLE_SECS):
+            taken += self._meter.sample(SAMPLE_SECS)
+            pending = self._pending
+            if pending is None or pending is not watched:
+                watched, taken = pending, 0.0
+                continue
+            began, timeout = pending
+            timeout = min(timeout, self.limits.seconds)
+            if taken > timeout:
+                advice = "does it block, or is there an infinite loop?"
+                self._kill(Stopped(f"the solution did not return within {timeout:g} s; {advice}"))
+            else:
+                self._enforce_test_limits(Times(wall=time.monotonic() - began))
+
+    def _kill(self, error: Stopped) -> None:
+        if self._stopped_by is None:
+            self._stopped_by = error
+        self._ended.set()
+        self._process.kill()
 
     def close(self) -> None:
         """Kill the process, and wait for it to exit."""
-        self._stop_reason = "the check is over, and the nodes are gone; exercise.replay(...) repeats the run"
-        self._ended.set()
-        self._process.kill()
+        self._kill(Stopped("the check is over, and the nodes are gone; exercise.replay(...) repeats the run"))
         for file in (self._process.stdin, self._process.stdout):
             with contextlib.suppress(OSError):
                 if file is not None:

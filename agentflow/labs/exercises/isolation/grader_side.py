@@ -10,12 +10,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
-from agentflow.labs.exercises.isolation.connection import (
-    WALL_TIME_FACTOR,
-    Connection,
-    Limits,
-    Ungradable,
-)
+from agentflow.labs.exercises.isolation.connection import KILL_FACTOR, Connection, Limits, Ungradable
 from agentflow.labs.exercises.isolation.mirrors import Mirrors
 from agentflow.labs.exercises.isolation.teacher_code import (
     by_value,
@@ -50,6 +45,7 @@ class StudentProcess:
 
     def prepare(self, scenario: Any, properties: Iterable[Any]) -> None:
         """Begin a test. Instances of the classes that it shares with the solution keep these classes."""
+        self.connection.begin_test()
         self._mirrors = Mirrors(self.connection, classes_used_by(scenario, properties), package_of(scenario))
         self._mirrors.links.modules = watch_modules(self._request("imported"))
 
@@ -62,7 +58,7 @@ class StudentProcess:
 
     def look(self, cells: Sequence[str], name: str, file: Path) -> str:
         """Run a file's cells in the process and load the class `name`; return an error message, or "" on success."""
-        each = WALL_TIME_FACTOR * self.limits.callback_seconds
+        each = KILL_FACTOR * self.limits.callback_seconds
         wrong: str = self._request("look", list(cells), name, str(file), each, timeout=self.limits.seconds)
         return wrong
 

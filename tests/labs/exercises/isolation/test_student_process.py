@@ -116,9 +116,7 @@ class HoldsWhatIsNoData(Echo):
         (HoldsWhatIsNoData, ""),
     ],
 )
-def test_what_a_callback_may_not_do_fails_the_test_and_says_why(node, reason, shared, monkeypatch):
-    # On a busy machine a loop would reach the limit on wall time before the one on CPU time.
-    monkeypatch.setattr("agentflow.labs.exercises.isolation.connection.WALL_TIME_FACTOR", 60)
+def test_what_a_callback_may_not_do_fails_the_test_and_says_why(node, reason, shared):
     shared.open().take(node)
     found = shared.outcome(Test("answers", answers), [1], "answers")
     assert reason in found.hint
