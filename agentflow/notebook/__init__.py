@@ -24,7 +24,7 @@ from the `published` status, and needs no widget or browser. `Feed._draw` sends 
 seconds, and `labextension/static/keep.js` substitutes it for the widget whenever JupyterLab saves.
 
 The other modules: `custom_nodes` displays clusters of custom nodes, `graph_runs` and `node_reader` read what the
-picture of their graph shows, `histories` displays the verdicts on histories,
+picture of their graph shows, `log_reader` reads Raft logs, `histories` displays the verdicts on histories,
 `graph_layout` positions the boxes of a task graph, `as_of` dates the pictures of unfinished things,
 `workloads` displays the result of a workload, `exercises` the terms and logs of a failed lab,
 `waiting` shows the progress line of a waiting cell, and `magics` defines the IPython magics.

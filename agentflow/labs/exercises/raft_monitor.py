@@ -7,7 +7,7 @@ be lost, so a test need not also produce the election that would lose it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeGuard
 
 import msgspec
 
@@ -94,11 +94,16 @@ class RaftMonitor:
 def _read(node: Any) -> Replica | None:
     role, commit = getattr(node, "role", None), getattr(node, "commit", None)
     term, base, log = map(node.stable.get, ("term", "base", "log"))
-    if not (role in _ROLES and type(commit) is type(term) is type(base) is int and isinstance(log, list)):
-        return None
-    if not all(isinstance(each, tuple | list) and len(each) == 2 and type(each[0]) is int for each in log):
+    if not (role in _ROLES and type(commit) is type(term) is type(base) is int and is_log(log)):
         return None
     return Replica(_ROLES[_ROLES.index(role)], term, base, tuple(map(tuple, log)), max(commit, base))
+
+
+def is_log(log: object) -> TypeGuard[list[Entry]]:
+    """Return whether a value is a list of (term, command)."""
+    return isinstance(log, list) and all(
+        isinstance(each, tuple | list) and len(each) == 2 and type(each[0]) is int for each in log
+    )
 
 
 class _Group:

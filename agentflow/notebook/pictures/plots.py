@@ -27,6 +27,7 @@ from agentflow.locks.checks import checked_key
 from agentflow.notebook.as_of import as_of
 from agentflow.notebook.graph_runs import moment_of, run_of, title_of
 from agentflow.notebook.html import PHONE
+from agentflow.notebook.log_reader import logs_of
 from agentflow.notebook.node_reader import Selector
 from agentflow.notebook.pictures import details, logs
 from agentflow.notebook.pictures import film as films
@@ -47,9 +48,8 @@ from agentflow.observe.status.lease_chart import lease_chart
 from agentflow.observe.status.message_labels import brief, short
 from agentflow.observe.status.narration import course
 from agentflow.observe.status.spacetime import MAX_HOPS, MAX_ORDERED_HOPS, SpaceTime, spacetime
-from agentflow.observe.tables.rows import log_rows
 from agentflow.simulation.node_states import Recorded, changes
-from agentflow.simulation.simulation import Simulation
+from agentflow.simulation.simulation import Simulation, world_of
 
 MAX_FILM_HOPS: Final = 240
 """The maximum number of messages in a film, which keeps it short and the file small."""
@@ -99,9 +99,17 @@ class ClusterPlots:
         )
 
     def logs(self, width: float = panels.WIDE) -> Picture:
-        """Draw every master's log, aligned by index. The log of a master that is down is read from its disk."""
+        """Draw the Raft logs, aligned by index. The log of a node that is down is read from its disk.
+
+        A custom node is drawn if it has `stable["term"]` and `stable["log"]`, a list of (term, command), like
+        `algorithms.raft.node`. Its `settled` or `commit` is the index of its last committed entry.
+        """
         _check(width)
-        found = logs_of(self._cluster)
+        cluster = self._cluster
+        if isinstance(cluster, Simulation) and world_of(cluster).unstarted:
+            # The nodes get their logs when they start, and a picture must not change the simulation.
+            cluster = cluster.branch().run_for(0)
+        found = cluster.read(lambda: logs_of(cluster))
         return sized(partial(logs.logs_svg, found), logs.describe(found), width, as_of(self._cluster))
 
     def queue(self, ax: Any = None, width: float = panels.WIDE) -> Any:
@@ -209,15 +217,6 @@ class ClusterPlots:
         return node_picture(
             published(backend_of(self._cluster)), getattr(node, "id", node), as_of(self._cluster)
         )
-
-
-def logs_of(cluster: ClusterAPI) -> list[logs.Log]:
-    """Read the logs of all masters."""
-    found: dict[str, list[logs.Cell]] = {}
-    up = cluster.read(lambda: {node: master is not None for node, master in cluster.masters_up().items()})
-    for node, index, term, _, text, committed, *_ in cluster.read(lambda: list(log_rows(cluster))):
-        found.setdefault(node, []).append(logs.Cell(index, term, committed, text))
-    return [logs.Log(node, tuple(found.get(node, ())), here) for node, here in up.items()]
 
 
 def node_picture(status: ClusterStatus, node_id: str, note: str = "") -> Picture:

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
-from agentflow._util.text import short_repr
-from agentflow.labs.exercises.raft_monitor import RaftMonitor, Replica
+from agentflow.labs.exercises.raft_monitor import RaftMonitor
+from agentflow.notebook.log_reader import log_of
 from agentflow.notebook.pictures import svg
-from agentflow.notebook.pictures.logs import CELL, PAD, ROW, Cell, cell
+from agentflow.notebook.pictures.logs import PAD, ROW, log_table
 from agentflow.notebook.pictures.theme import term_class
 
 SIDE: Final = 44.0
-STATUS: Final = 118.0
-"""The width of a node's role and term, in front of its log."""
 
 
 def describe(monitor: RaftMonitor, names: Sequence[str]) -> str:
@@ -33,7 +31,7 @@ def replicas_svg(monitor: RaftMonitor, names: Sequence[str], width: float = 760,
     True
     """
     inner, height = width - 2 * PAD, 44 + ROW * len(names)
-    logs = _logs({name: monitor.replicas[name] for name in names}, inner)
+    logs, _ = log_table([log_of(name, monitor.replicas[name]) for name in names], inner)
     body = svg.group(PAD, PAD, _terms(monitor, names, inner)) + svg.group(PAD, PAD + height + 8, logs)
     return svg.document(width, 2 * (PAD + height), body, describe(monitor, names), theme)
 
@@ -70,36 +68,3 @@ def _span(x: float, y: float, width: float, term: int, role: str) -> str:
     label = svg.term(term)
     fits = width > svg.measure(label, 10.5) + 2
     return shape + (svg.text(x + width / 2, y + baseline, label, ink, 10.5, "middle") if fits else "")
-
-
-def _logs(replicas: Mapping[str, Replica], width: float) -> str:
-    columns = max(1, int((width - SIDE - STATUS) // CELL))
-    shown = _window(list(replicas.values()), columns)
-    parts = [svg.caption(0, 11, "logs", "solid: committed · dashed: uncommitted · line: snapshot", width)]
-    left = {index: SIDE + STATUS + (index - shown.start) * CELL for index in shown}
-    parts += [svg.text(x + 11, 30, index, "m", 10, "middle", CELL) for index, x in left.items()]
-    for row, (name, replica) in enumerate(replicas.items()):
-        y = 36 + ROW * row
-        parts.append(svg.text(0, y + 15, name, width=SIDE - 6))
-        parts.append(
-            svg.text(SIDE, y + 15, f"{replica.role}, term {replica.term}", "m", 11, width=STATUS - 6)
-        )
-        for index, x in left.items():
-            if entry := replica.entry(index):
-                parts.append(cell(Cell(index, entry[0], index <= replica.commit, short_repr(entry[1])), x, y))
-            elif index <= replica.base:
-                parts.append(
-                    svg.hint(f"snapshot up to entry {replica.base}", svg.rect(x, y + 9, CELL, 3, "m"))
-                )
-    return "".join(parts)
-
-
-def _window(replicas: Sequence[Replica], columns: int) -> range:
-    """Choose the indices to show: the last ones, or those around the first conflict if that is earlier."""
-    last = max(each.last for each in replicas)
-    held = sorted({each.base + place for each in replicas for place in range(1, len(each.log) + 1)})
-    conflicts = (
-        index for index in held if len({entry[0] for each in replicas if (entry := each.entry(index))}) > 1
-    )
-    first = max(1, min(last - columns + 1, next(conflicts, last) - columns // 3))
-    return range(first, min(last + 1, first + columns))

@@ -1,8 +1,11 @@
-"""The picture of the logs shows what each master holds, also one that is down."""
+"""The picture of the logs shows what each node holds, also one that is down."""
+
+import re
 
 import pytest
 
 import agentflow as af
+from agentflow.labs import algorithms
 from agentflow.notebook.pictures.logs import Cell, Log, logs_svg
 
 
@@ -41,3 +44,70 @@ def test_no_masters_have_no_logs(read):
 def test_a_width_that_no_picture_has_is_refused_at_once():
     with pytest.raises(af.InvalidConfig, match="width must be 200 to 10000 pixels, not 0"):
         af.Simulation(masters=1, seed=1).plot.logs(0)
+
+
+TERMS = {"a": [1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 7, 7], "b": [1, 1, 1, 2, 2], "c": []}
+ENTRIES = [entry for terms in TERMS.values() for entry in enumerate(terms, 1)]
+
+
+class Given(algorithms.raft.node):
+    def on_start(self, ctx):
+        super().on_start(ctx)
+        self.stable.update(term=7, log=[(term, "x") for term in TERMS[ctx.id]])
+
+
+def entries_of(cluster, state=""):
+    found = re.findall(rf"entry (\d+), term (\d+), {state}", cluster.plot.logs().svg())
+    return [(int(index), int(term)) for index, term in found]
+
+
+@pytest.fixture
+def given():
+    return af.Simulation(nodes=dict.fromkeys(TERMS, Given), seed=1)
+
+
+def test_given_logs_are_drawn_whole_without_starting_the_nodes(given, read):
+    assert entries_of(given) == ENTRIES
+    seen = read(given.plot.logs().svg())
+    assert {"12", "follower, term 7", "empty"} <= {word for word, *_ in seen.texts}
+    assert seen.outside() == []
+    assert given.node("a") is None
+
+
+@pytest.mark.parametrize("seconds", [0, 0.05])
+def test_the_log_of_a_crashed_custom_node_is_read_from_its_disk(given, seconds):
+    given.run_for(seconds).kill("b")
+    assert entries_of(given) == ENTRIES
+    assert "b is down" in given.plot.logs().svg()
+
+
+def test_a_node_that_crashed_before_its_first_write_keeps_its_row(given):
+    given.kill("b")
+    assert "down before it saved a log" in given.plot.logs().svg()
+
+
+def test_repaired_logs_are_drawn_as_committed(given):
+    given.timeout("a")
+    given.tell("a", "y")
+    assert entries_of(given.run_for(1), "committed") == 3 * list(enumerate([*TERMS["a"], 8], 1))
+
+
+def test_a_live_cluster_draws_a_log_behind_its_snapshot():
+    class Compacted:
+        def on_local(self, msg, ctx):
+            self.stable, self.commit = {"term": 2, "base": 5, "log": [(1, "x"), (2, "y")]}, 6
+            ctx.reply("ok")
+
+    with af.Cluster(nodes={"a": Compacted}) as cluster:
+        cluster.ask("a", "go")
+        assert (entries_of(cluster), entries_of(cluster, "committed")) == ([(6, 1), (7, 2)], [(6, 1)])
+        assert "snapshot up to entry 5" in cluster.plot.logs().svg()
+
+
+@pytest.mark.parametrize("stable", [{}, {"term": 1, "log": ["x"]}, {"log": [(1, "x")]}])
+def test_nodes_without_a_raft_log_are_told_what_is_drawn(stable):
+    class Other:
+        def on_start(self, ctx):
+            self.stable = dict(stable)
+
+    assert "a list of (term, command).</text>" in af.Simulation(nodes={"a": Other}).plot.logs().svg()
