@@ -17,8 +17,7 @@ class Raft:
         self.votes = []
         self.commands = []  # client commands that are not in a leader's log yet
         self.settled = 0  # commitIndex: the number of committed entries
-        self.patience = 0.1 + 0.1 * ctx.random.random()  # the randomized election timeout
-        ctx.set_timer("tick", self.patience)
+        self.restart_election_timer(ctx)
 
     def on_timer(self, name, ctx):
         if self.role == "leader":
@@ -28,23 +27,39 @@ class Raft:
 
     # --- elections ---
 
+    def restart_election_timer(self, ctx):  # with a new random timeout each time (section 5.2)
+        self._drawn = 0.1 + 0.1 * ctx.random.random()
+        ctx.set_timer("tick", self.patience)
+
+    @property
+    def patience(self):  # the election timeout; assign to it to switch the randomization off
+        return self._fixed if hasattr(self, "_fixed") else self._drawn
+
+    @patience.setter
+    def patience(self, seconds):
+        self._fixed = seconds
+
     def stand(self, ctx):
         self.stable["term"] += 1
         self.stable["vote"] = ctx.id
         self.role = "candidate"
         self.votes = [ctx.id]
         ctx.broadcast({"type": "CANDIDATE", "term": self.stable["term"], "last": self.last()})
-        ctx.set_timer("tick", self.patience)
+        self.restart_election_timer(ctx)
 
     def last(self):  # (lastLogTerm, lastLogIndex): the greater pair is more up-to-date
         log = self.stable["log"]
         return (log[-1][0], len(log)) if log else (0, 0)
 
     def on_CANDIDATE(self, msg, source, ctx):  # RequestVote
+        was_leader = self.role == "leader"
         self.see(msg["term"])
         if msg["term"] == self.stable["term"] and self.is_free(source) and self.knows_enough(msg["last"]):
             self.stable["vote"] = source
             ctx.reply({"type": "VOTE", "term": msg["term"]})
+            self.restart_election_timer(ctx)
+        elif was_leader and self.role != "leader":  # its timer was set for the next heartbeat
+            self.restart_election_timer(ctx)
 
     def see(self, term):  # step down on a higher term
         if term > self.stable["term"]:
@@ -67,7 +82,7 @@ class Raft:
                 self.replicate(ctx)
 
     def is_elected(self, ctx):
-        return len(self.votes) > len(ctx.peers) / 2
+        return len(self.votes) > (1 + len(ctx.peers)) / 2
 
     # --- the leader's log ---
 
@@ -92,7 +107,7 @@ class Raft:
                     self.settled = length
 
     def is_held(self, length, ctx):  # whether a majority stores the log up to this length
-        return 1 + sum(holds >= length for holds in self.holds.values()) > len(ctx.peers) / 2
+        return 1 + sum(holds >= length for holds in self.holds.values()) > (1 + len(ctx.peers)) / 2
 
     def may_count(self, length):  # entries of earlier terms are committed only indirectly (section 5.4.2)
         return self.stable["log"][length - 1][0] == self.stable["term"]
@@ -103,7 +118,7 @@ class Raft:
         self.see(msg["term"])
         if self.is_of_today(msg["term"]):
             self.role = "follower"
-            ctx.set_timer("tick", self.patience)
+            self.restart_election_timer(ctx)
             holds = msg["start"] - 1  # on a mismatch, the leader retries from one entry earlier
             if self.fits(msg["start"], msg["before"]):
                 self.append(msg["start"], msg["entries"])
@@ -126,6 +141,10 @@ class Raft:
                 log.append(entry)
 
 
+def written(log):  # each entry as term/index, as in diagrams, and its command
+    return f"[{', '.join(f'{term}/{index} {command}' for index, (term, command) in enumerate(log, 1))}]"
+
+
 @always
 def one_leader_a_term(state):
     terms = [node.stable["term"] for node in state.values() if node.role == "leader"]
@@ -137,7 +156,7 @@ def settled_entries_stay(state):
     logs = [node.stable["log"][: node.settled] for node in state.values()]
     longest = max(logs, key=len)
     for log in logs:
-        assert log == longest[: len(log)], f"{log} and {longest} are both committed"
+        assert log == longest[: len(log)], f"{written(log)} and {written(longest)} are both committed"
 
 
 @always
@@ -147,7 +166,7 @@ def a_majority_has_what_is_settled(state):
         settled = logs[list(state).index(name)][: node.settled]
         holders = len(state.down) + sum(log[: node.settled] == settled for log in logs)
         assert 2 * holders > len(state) + len(state.down), (
-            f"{name} committed {settled}, but no majority has it"
+            f"{name} committed {written(settled)}, but no majority has it"
         )
 
 
@@ -159,7 +178,7 @@ def the_leader_has_all_that_is_settled(state):
             for node in state.values():
                 settled = node.stable["log"][: node.settled]
                 assert leader.stable["log"][: node.settled] == settled, (
-                    f"{name} is leader but lacks some of the committed entries {settled}"
+                    f"{name} is leader but lacks some of the committed entries {written(settled)}"
                 )
 
 
@@ -269,7 +288,11 @@ class ForgetsTheTerm(Midway):
     faults={"crash": 1},
 )
 class ForgetsItsLog(Midway):
-    story = {"a": {"log": [(0, "x")], "settled": 1}, "b": {"log": [(0, "x")]}}
+    story = {
+        "a": {"term": 1, "log": [(1, "x")], "settled": 1},
+        "b": {"term": 1, "log": [(1, "x")]},
+        "c": {"term": 1},
+    }
 
     def on_recover(self, ctx):
         super().on_recover(ctx)
@@ -282,7 +305,11 @@ class ForgetsItsLog(Midway):
     do=[],
 )
 class VotesForTheIgnorant(Midway):
-    story = {"a": {"log": [(0, "x")], "settled": 1}, "b": {"log": [(0, "x")]}}
+    story = {
+        "a": {"term": 1, "log": [(1, "x")], "settled": 1},
+        "b": {"term": 1, "log": [(1, "x")]},
+        "c": {"term": 1},
+    }
 
     def knows_enough(self, last):
         return True
@@ -325,7 +352,7 @@ class CountsAll(Midway):
     do=[("b", "y")],
 )
 class AppendsAnything(Midway):
-    story = {name: {"log": [(0, "x")], "settled": 1} for name in "ab"}
+    story = {name: {"term": 1, "log": [(1, "x")], "settled": 1} for name in "ab"} | {"c": {"term": 1}}
 
     def fits(self, start, before):
         return True
