@@ -237,25 +237,26 @@ class VirtualDriver:
         assert isinstance(sent, Record)
         return sent
 
-    def hold(self, source: NodeId = "", destination: NodeId = "", type: str = "") -> int:  # noqa: A002
+    def hold(self, source: NodeId, destination: NodeId, *types: str) -> int:
         """Hold matching messages, now and in future, until they are released. Return how many are held now."""
-        pattern = (source, destination, type)
-        if pattern not in self._holds:
-            self._holds.append(pattern)
-        caught = sorted(entry for entry in self._heap if entry[2] == _MESSAGE and _matches(pattern, entry[3]))
+        patterns = [(source, destination, kind) for kind in types]
+        self._holds += [each for each in patterns if each not in self._holds]
+        caught = sorted(
+            entry for entry in self._heap if entry[2] == _MESSAGE and _matches(patterns, entry[3])
+        )
         if caught:
             gone = {entry[1] for entry in caught}
             self._heap[:] = [entry for entry in self._heap if entry[1] not in gone]
             heapify(self._heap)
             self._held += [entry[3] for entry in caught]
-        return sum(_matches(pattern, sent) for sent in self._held)
+        return sum(_matches(patterns, sent) for sent in self._held)
 
-    def release(self, source: NodeId = "", destination: NodeId = "", type: str = "") -> int:  # noqa: A002
+    def release(self, source: NodeId, destination: NodeId, *types: str) -> int:
         """Deliver the matching held messages now, in order, and stop holding such messages."""
-        pattern = (source, destination, type)
-        self._holds = [held for held in self._holds if not _covers(pattern, held)]
-        free = [sent for sent in self._held if _matches(pattern, sent)]
-        self._held = [sent for sent in self._held if not _matches(pattern, sent)]
+        patterns = [(source, destination, kind) for kind in types]
+        self._holds = [held for held in self._holds if not any(_covers(each, held) for each in patterns)]
+        free = [sent for sent in self._held if _matches(patterns, sent)]
+        self._held = [sent for sent in self._held if not _matches(patterns, sent)]
         for sent in free:
             self._push(self.now, _MESSAGE, sent)
         return len(free)
@@ -361,7 +362,7 @@ class VirtualDriver:
         heappush(self._heap, (self.now + delay, sequence, _MESSAGE, message))
 
     def _is_held(self, message: Record) -> bool:
-        return any(_matches(pattern, message) for pattern in self._holds)
+        return _matches(self._holds, message)
 
     def load(self, node_id: NodeId, incarnation: int, disk: Disk) -> None:
         """Read a disk, which takes no virtual time."""
@@ -426,9 +427,8 @@ def _duration(work: Any) -> float:
     return float(getattr(work, "duration", 0.0))
 
 
-def _matches(pattern: Pattern, sent: Record) -> bool:
-    source, destination, kind = pattern
-    return source in ("", sent.source) and destination in ("", sent.destination) and kind in ("", sent.type)
+def _matches(patterns: list[Pattern], sent: Record) -> bool:
+    return any(_covers(each, (sent.source, sent.destination, sent.type)) for each in patterns)
 
 
 def _covers(wide: Pattern, narrow: Pattern) -> bool:

@@ -9,7 +9,7 @@ import difflib
 import functools
 import math
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import CodeType, FunctionType
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,14 +21,14 @@ from agentflow.cluster.membership import Membership
 from agentflow.core.agents.messages import MessageType as AgentType
 from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
-from agentflow.core.raft.messages import RaftMessageType as RaftType
-from agentflow.errors import InvalidConfig
+from agentflow.errors import InvalidConfig, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import NodeId
 from agentflow.introspection.bytecode import nested_code, string_literals
+from agentflow.observe.status.message_labels import ALIASES, NAMES, TEXTBOOK, message_name, types_named
 from agentflow.simulation.backend import VirtualBackend
+from agentflow.simulation.replaying.script import call_of
 from agentflow.simulation.world import World
-from agentflow.transport.codec import TYPES
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -70,6 +70,24 @@ class ManualControl:
         ]
         return Rows(PENDING, rows, self._backend.began).to_pandas()
 
+    def apply(self, action: Callable[[World, int], None], message: Any) -> None:
+        """Deliver, drop or duplicate one message, or all messages in flight of a type."""
+        for number in self._numbers(message):
+            with self._backend.recording(functools.partial(call_of, action.__name__, number)):
+                action(self._backend.world, number)
+
+    def _numbers(self, message: Any) -> list[int]:
+        if not isinstance(message, str) or message.strip().isdecimal():
+            return [message_number(message)]
+        types = checked_types(message, self._backend.world)
+        pending = [sent for _, sent in self._backend.world.driver.pending()]
+        if numbers := [sent.message for sent in pending if sent.type in types]:
+            return numbers
+        others = ", ".join(sorted({message_name(sent.type) for sent in pending})) or "none"
+        raise Refused(
+            f"no {message!r} is in flight (other types: {others}); hold(type={message!r}) stops those sent later"
+        )
+
     def hold(self, source: Any, destination: Any, kind: str) -> int:
         """Hold the matching messages, and return how many are held."""
         return self._backend.world.driver.hold(*self._pattern(source, destination, kind))
@@ -78,14 +96,13 @@ class ManualControl:
         """Deliver the matching held messages, and return their number."""
         return self._backend.world.driver.release(*self._pattern(source, destination, kind))
 
-    def _pattern(self, source: Any, destination: Any, kind: str) -> tuple[NodeId, NodeId, str]:
-        if kind != "":
-            check_type(kind, self._backend.world)
+    def _pattern(self, source: Any, destination: Any, kind: str) -> tuple[str, ...]:
+        types = [""] if kind == "" else sorted(checked_types(kind, self._backend.world))
         node_id = self._membership.node_id
         return (
             node_id(source) if source != "" else "",
             node_id(destination) if destination != "" else "",
-            kind,
+            *types,
         )
 
     def fix_draws(self, node: str, fractions: tuple[float, ...]) -> None:
@@ -141,7 +158,7 @@ def message_number(message: Any) -> int:
         return int(getattr(message, "message", message))
     except (TypeError, ValueError):
         raise InvalidConfig(
-            f"{message!r} is not a message; give its number, or a row of pending()", field="message"
+            f"{message!r} is not a message; give its number, its type, or a row of pending()", field="message"
         ) from None
 
 
@@ -157,52 +174,65 @@ def key_command(function: str, args: tuple[Any, ...]) -> ClientCommand:
     return command
 
 
-_BUILTIN_TYPES = frozenset({*map(str, RaftType), *map(str, AgentType), *(kind.__name__ for kind in TYPES)})
+_AGENT_TYPES: Final = frozenset({*map(str, AgentType), "Presence", "reset"})
 
 
-def check_type(name: str, world: World) -> None:
-    """Raise for a message type that cannot occur in a world; only warn if custom nodes or agents might send it.
+def checked_types(name: str, world: World) -> set[str]:
+    """Return the message types that a name selects. A type of the custom nodes selects only itself.
 
-    Raises
-    ------
-    InvalidConfig
-        If there are no custom nodes or agents, and masters, workers and clients have no such message.
+    Raise `InvalidConfig` if none can occur, but only warn if custom nodes or agents might send it.
     """
     if not isinstance(name, str):
         raise InvalidConfig(
             f"type={name!r}: the type of a message must be text, as in pending().type", field="type"
         )
-    if name in _BUILTIN_TYPES or world.spec.system.is_crash_notice({"type": name}):
-        return
-    own = set(_written(world)) | {record.type for record in world.trace if record.kind == "send"}
-    if name in own:
-        return
-    known = {each.lower(): each for each in sorted(own if world.nodes else _BUILTIN_TYPES)}
+    own, is_complete = _custom_types(world)
+    if name in own or world.spec.system.is_crash_notice({"type": name}):
+        return {name}
+    types = {name} | types_named(name)
+    possible = own | set(map(str, NAMES if world.deployment.master_ids else ()))
+    if types & (possible | _AGENT_TYPES):  # agents may be added later
+        return types
+    names = possible | {alias for alias, kind in ALIASES if kind in possible}
+    known = {each.lower(): each for each in sorted(names.union(_AGENT_TYPES if world.agents else ()))}
     near = difflib.get_close_matches(name.lower(), known, 3, 0.6)
     means = " or ".join(repr(known[each]) for each in near)
     words = f"no message is of type {name!r}" + (
         f"; did you mean {means}?" if near else "; pending().type has them"
     )
-    if not world.nodes and not world.agents:
+    if is_complete and not world.agents:
         raise InvalidConfig(words, field="type")
     warnings.warn(
         f"{words} None was sent so far, and the nodes' code does not name it", stacklevel=level_of_caller()
     )
+    return types
 
 
-def _written(world: World) -> Iterator[str]:
-    """Yield the strings and names in the code of the custom nodes, and the types that they have handlers for."""
+def _custom_types(world: World) -> tuple[set[str], bool]:
+    """Return the types that the custom nodes may send, and whether they can use no others."""
+    types = {each.type for each in world.trace if each.kind == "send" and each.source in world.nodes}
+    is_complete = True
     for node_id, make in world.nodes.items():
         machine = world.host.machine(node_id)
-        kind = type(machine.node) if isinstance(machine, CallbackMachine) else make
-        for each in getattr(kind, "__mro__", (kind,)):
-            for name, value in vars(each).items() if hasattr(each, "__dict__") else ():
-                if name.startswith("on_"):
-                    yield name.removeprefix("on_")
-                if isinstance(value, FunctionType):
-                    yield from _texts(value.__code__)
-                    found = (value.__globals__.get(used) for used in value.__code__.co_names)
-                    yield from (text for text in found if isinstance(text, str))
+        kind = type(machine.node) if isinstance(machine, CallbackMachine) else getattr(make, "func", make)
+        handled = {name.removeprefix("on_") for name in dir(kind) if name.startswith("on_")}
+        written = set(_written(kind))
+        types |= handled
+        # The textbook Raft has a handler for each type. Other nodes may have `on_message`, calls or layers.
+        if not handled.issuperset(TEXTBOOK) or "message" in handled or "call" in written:
+            types |= written
+            is_complete = False
+    return types, is_complete
+
+
+def _written(kind: Any) -> Iterator[str]:
+    """Yield the strings and names in the code of a class."""
+    for each in getattr(kind, "__mro__", (kind,)):
+        for value in getattr(each, "__dict__", {}).values():
+            if isinstance(value, FunctionType):
+                yield from _texts(value.__code__)
+                found = (value.__globals__.get(used) for used in value.__code__.co_names)
+                yield from (text for text in found if isinstance(text, str))
 
 
 @functools.cache

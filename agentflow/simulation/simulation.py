@@ -41,7 +41,7 @@ from agentflow.runtime.trace import Trace
 from agentflow.simulation.backend import MAX_WAIT_SECS, RecordedCommands, VirtualBackend, VirtualRunManager
 from agentflow.simulation.checker import WorldChecker
 from agentflow.simulation.fault_plan import FaultPlan, write_nemesis
-from agentflow.simulation.manual_control import ManualControl, key_command, message_number
+from agentflow.simulation.manual_control import ManualControl, key_command
 from agentflow.simulation.replaying.determinism import prove
 from agentflow.simulation.replaying.journal import Act, Journal
 from agentflow.simulation.replaying.moment import Moment, snapshot
@@ -565,8 +565,9 @@ class Simulation(ClusterAPI):
 
         Parameters
         ----------
-        message : int, row or record
+        message : int, row, record or str
             Its number, or an object with a `message` attribute: a row of `pending()`, or the record of its sending.
+            A type, as for `hold`, selects all such messages that are in flight.
 
         Examples
         --------
@@ -579,9 +580,7 @@ class Simulation(ClusterAPI):
         >>> sim.node("b").greeted_by, sim.now
         ('a', 0.0)
         """
-        number = message_number(message)
-        with self._backend.recording(lambda: call_of("deliver", number)):
-            self._backend.world.deliver(number)
+        self._manual.apply(World.deliver, message)
 
     def drop(self, message: Any) -> None:
         """Drop a message in flight. It is given as for `deliver`.
@@ -598,9 +597,7 @@ class Simulation(ClusterAPI):
         >>> sim.run_for(1).node("b").greetings
         0
         """
-        number = message_number(message)
-        with self._backend.recording(lambda: call_of("drop", number)):
-            self._backend.world.drop(number)
+        self._manual.apply(World.drop, message)
 
     def duplicate(self, message: Any) -> None:
         """Duplicate a message in flight; both copies are due at the same time. It is given as for `deliver`.
@@ -617,9 +614,7 @@ class Simulation(ClusterAPI):
         >>> sim.run_for(1).node("b").greetings
         2
         """
-        number = message_number(message)
-        with self._backend.recording(lambda: call_of("duplicate", number)):
-            self._backend.world.duplicate(number)
+        self._manual.apply(World.duplicate, message)
 
     @_recorded
     def hold(self, source: Any = "", destination: Any = "", type: str = "") -> int:  # noqa: A002
@@ -630,7 +625,8 @@ class Simulation(ClusterAPI):
         source, destination : str or handle
             The sender and the receiver; by default any.
         type : str
-            The message type, as in the `type` column of `pending()`; by default any. An impossible type is an error.
+            The message type, as in `pending()`, a picture ("vote request") or the Raft paper ("RequestVote"); by
+            default any. "AppendEntries" includes heartbeats. An impossible type is an error.
             With custom nodes or agents, a type that does not appear in their code causes a warning.
 
         Returns

@@ -57,6 +57,32 @@ NAMES: Final[dict[str, str]] = {
 }
 """Display names of agentflow's own message types."""
 
+_PAPER: Final = {
+    "RequestVote": (Raft.VOTE,),
+    "RequestVote reply": (Raft.VOTE_RESP,),
+    "AppendEntries": (Raft.APP, Raft.HEARTBEAT),
+    "AppendEntries reply": (Raft.APP_RESP, Raft.HEARTBEAT_RESP),
+    "InstallSnapshot": (Raft.SNAP,),
+    "InstallSnapshot reply": (Raft.APP_RESP,),
+}
+"""The masters' message types by their names in the Raft paper."""
+
+TEXTBOOK: Final = {
+    "CANDIDATE": ("RequestVote", "vote request"),
+    "VOTE": ("RequestVote reply", "vote reply"),
+    "APPEND": ("AppendEntries", "append request", "heartbeat"),
+    "APPENDED": ("AppendEntries reply", "append reply", "heartbeat reply"),
+}
+"""The message types of the textbook Raft, with their other names."""
+
+ALIASES: Final[tuple[tuple[str, str], ...]] = (
+    *((name, str(kind)) for kind, name in NAMES.items()),
+    *((name, str(kind)) for name, kinds in _PAPER.items() for kind in kinds),
+    *((name, kind) for kind, names in TEXTBOOK.items() for name in names),
+    *((str(kind), str(kind)) for kind in MessageType),
+)
+"""Pairs of a name and a message type that it selects."""
+
 _RAFT: Final = {
     Raft.VOTE: "election",
     Raft.VOTE_RESP: "election",
@@ -115,6 +141,21 @@ def message_name(type_: str) -> str:
     ('vote request', 'ADD')
     """
     return NAMES.get(type_, str(type_))
+
+
+def types_named(name: str) -> set[str]:
+    """Return the message types that a name from a picture or the Raft paper selects, in any spelling.
+
+    Examples
+    --------
+    >>> sorted(types_named("RequestVoteResponse")), types_named("task request"), types_named("ADD")
+    (['MsgVoteResp', 'VOTE'], {'task_request'}, set())
+    """
+    return {kind for alias, kind in ALIASES if _normalized(alias) == _normalized(name)}
+
+
+def _normalized(name: str) -> str:
+    return re.sub(r"[ _-]|rpc", "", name.lower()).replace("response", "reply")
 
 
 _FAMILY_OF: Final[dict[str, str]] = {

@@ -18,7 +18,7 @@ from agentflow.core.raft.events import RoleChanged
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, NoSuchNode
 from agentflow.ids import NodeId
-from agentflow.observe.status.message_labels import FAMILIES, MessageLabel, message_label, short
+from agentflow.observe.status.message_labels import FAMILIES, MessageLabel, message_label, short, types_named
 from agentflow.observe.status.milestones import event_label, leaderless
 from agentflow.observe.tables.elections import reigns_of
 
@@ -344,14 +344,17 @@ def _wanted(kinds: str | Iterable[str] | None, types: Iterable[str]) -> frozense
     if "all" in given:
         return frozenset(FAMILIES)
     seen = sorted(set(types))
-    odd = given - {*FAMILIES, *(name.lower() for name in seen)}
-    if odd:
+    aliases = given - {*FAMILIES, *(name.lower() for name in seen)}
+    if odd := [name for name in aliases if types_named(name).isdisjoint(seen)]:
         raise InvalidConfig(
             f"no message is of kind {', '.join(sorted(odd))}; choose from the families ({', '.join(FAMILIES)}, all) "
             f"and types ({', '.join(seen) or 'none yet'})",
             field="kinds",
         )
-    return frozenset(given)
+    is_textbook_raft = {"CANDIDATE", "APPEND"} <= set(seen)
+    if is_textbook_raft:
+        aliases |= given & {"heartbeat"}  # its heartbeats are not in the family of that name
+    return frozenset(given | {kind.lower() for name in aliases for kind in types_named(name) if kind in seen})
 
 
 def _chosen(
