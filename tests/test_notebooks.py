@@ -203,8 +203,8 @@ CLAIMS = {
     "10_why_raft_has_this_rule": {
         'without("a majority elects"': r"\|leader 1\|leader 1\|",
         'without("the vote is durable"': "c was killed · c restarted",
-        'without("a leader knows enough"': "leader 1: empty",
-        'without("leaders of the past': r"\|x/1\|y/2\|y/2\|x/1\|",
+        'without("a leader knows enough"': "leader 2: empty",
+        'without("leaders of the past': r"\|1/1 x\|2/1 y\|2/1 y\|1/1 x\|",
         "Random(6)": r"\|leader 2\|leader 2\|",
         "Random(2)": r"\|leader 1\|candidate 1\|leader 1\|",
     },
