@@ -295,6 +295,7 @@ def _lose_held(sim: Simulation) -> None:
 # --- narration ----------------------------------------------------------------------------------------------
 
 # Each step is located by an event, never by a time or a term, so the narration works for any seed.
+# Only its last sentence may tell the future, because that is the one that the player can hide.
 
 Trigger: TypeAlias = Callable[[Record], bool]
 
@@ -321,17 +322,19 @@ def _writes(node: str, index: int) -> Trigger:
     )
 
 
+def _acknowledges(node: str, index: int) -> Trigger:
+    """Match the moment at which the leader learns that a follower has stored an entry."""
+    reply = ("deliver", "MsgAppResp", node)
+    return lambda r: (r.kind, r.type, r.source) == reply and not r.payload.reject and r.payload.index == index
+
+
 def _votes(*, granted: bool) -> Trigger:
     return lambda r: r.kind == "vote" and r.payload.granted is granted and r.payload.candidate != r.node
 
 
-def _network(*, cut: bool) -> Trigger:
-    return lambda r: r.kind == "fault" and r.type == "network" and ("partition" in r.payload) is cut
-
-
 SPLIT_VOTE: Final = (
     StepSpec(
-        _begins,
+        _is("fault"),
         "All masters time out at once: each becomes a candidate and votes for itself.",
         "A master has one vote per term, and each has used its own.",
         "their vote requests cross in the network.",
@@ -339,8 +342,8 @@ SPLIT_VOTE: Final = (
     StepSpec(
         _votes(granted=False),
         "{node} refuses its vote: it has voted for itself.",
-        "All the others will do the same, so no candidate can get a majority.",
-        "the candidates count their votes.",
+        "A candidate needs the votes of a majority.",
+        "the others refuse too, and the candidates count their votes.",
     ),
     StepSpec(
         None,
@@ -366,7 +369,7 @@ AVOIDED_SPLIT_VOTE: Final = (
     StepSpec(
         _leads("master-1"),
         "master-1 leads term {term}.",
-        "It sends an empty entry at once: the others learn of the leader and reset their election timers.",
+        "It appends an empty entry, a no-op: committing that also commits any entries of earlier terms.",
         "the entry reaches a majority.",
     ),
     StepSpec(None, "The entry is committed.", "From here on master-1 can serve clients."),
@@ -376,14 +379,14 @@ LOG_CATCH_UP: Final = (
     StepSpec(
         _begins,
         "Three masters start, and none of them leads.",
-        "One of them will miss many entries, and will have to catch up.",
-        "master-1 is elected.",
+        "Their logs are empty.",
+        "master-1 is elected. Later it misses many entries, and has to catch up.",
     ),
     StepSpec(
         _leads("master-1"),
         "master-1 leads term {term}.",
-        "All logs are still the same.",
-        "the network cuts it off.",
+        "It begins its term with an empty entry, a no-op.",
+        "all three store that entry, and then the network cuts master-1 off.",
     ),
     StepSpec(
         _writes("master-1", 3),
@@ -394,7 +397,7 @@ LOG_CATCH_UP: Final = (
     StepSpec(
         _leads(),
         "{node} leads term {term}.",
-        "It writes different entries at the indexes that master-1 has used.",
+        "Its no-op is entry 2, where master-1 has a different entry.",
         "clients write, and master-1 misses all of it.",
     ),
     StepSpec(
@@ -412,7 +415,7 @@ LOG_CATCH_UP: Final = (
     StepSpec(
         None,
         "master-1 has replaced its conflicting entries and received the rest: all logs are the same again.",
-        "Its old entries were never committed, so they were never acknowledged to a client.",
+        "Its old entries were never committed, so replacing them loses no acknowledged write.",
     ),
 )
 
@@ -420,14 +423,14 @@ FIGURE_8: Final = (
     StepSpec(
         _begins,
         "Five masters start, and none of them leads.",
-        "This is figure 8 of the Raft paper: an entry that is on a majority of the masters can still be lost.",
+        "This is figure 8 of the Raft paper. Is an entry safe once it is on a majority of the masters?",
         "master-1 is elected.",
     ),
     StepSpec(
         _leads("master-1"),
         "master-1 leads term {term}.",
-        "All logs get its first entry. It is the last thing that all five agree on for a while.",
-        "a client writes while the network is partitioned.",
+        "It begins its term with an empty entry, a no-op.",
+        "all five store that entry, and then a client writes while the network is partitioned.",
     ),
     StepSpec(
         _writes("master-2", 2),
@@ -438,19 +441,19 @@ FIGURE_8: Final = (
     StepSpec(
         _leads("master-5"),
         "master-5 leads term {term}, with the votes of master-3 and master-4.",
-        "None of the three has the client's write. master-5 appends a different entry at the same index.",
+        "None of the three has the client's write. master-5 appends its no-op at the same index.",
         "it crashes before it replicates that entry, and master-1 comes back.",
     ),
     StepSpec(
         _leads("master-1"),
         "master-1 leads again, in term {term}.",
-        "It resumes replication, and sends the client's write to master-3.",
-        "master-3 stores it.",
+        "It still has the client's write, and appends the no-op of its new term as entry 3.",
+        "it sends the client's write to master-3.",
     ),
     StepSpec(
-        _writes("master-3", 2),
-        "The client's write is on master-1, master-2 and master-3: a majority.",
-        "But master-1 does not commit it, because it is from an earlier term. The next steps show why.",
+        _acknowledges("master-3", 2),
+        "master-1 learns that the client's write is on master-1, master-2 and master-3: a majority.",
+        "It does not commit the write, which is from an earlier term. Entry 3, of its own term, has no majority.",
         "master-1 crashes again, and master-5 comes back.",
     ),
     StepSpec(
@@ -476,14 +479,14 @@ PARTITIONED_LEADER: Final = (
     StepSpec(
         _begins,
         "Five masters start, and none of them leads.",
-        "The one that is elected will be cut off with a minority.",
-        "master-1 is elected.",
+        "Any three of them are a majority.",
+        "master-1 is elected. Later it is cut off with a minority.",
     ),
     StepSpec(
         _leads("master-1"),
         "master-1 leads term {term}.",
-        "It commits a client's first write on all five masters.",
-        "the network is partitioned.",
+        "All masters are connected.",
+        "it commits a client's first write, and then the network is partitioned.",
     ),
     StepSpec(
         _writes("master-2", 3),
@@ -494,14 +497,14 @@ PARTITIONED_LEADER: Final = (
     StepSpec(
         _leads(),
         "{node} leads term {term} on the other side.",
-        "master-1 may still act as leader, but its term is lower and only the new leader has a majority.",
-        "master-1 notices that it has lost its majority.",
+        "Even if master-1 still acts as leader, its term is lower and only the new leader has a majority.",
+        "the minority, which cannot reach a majority, is left without a leader.",
     ),
     StepSpec(
         _is("quorum-lost", "master-1"),
         "master-1 steps down.",
         "It has not heard from a majority for an election timeout, so there may be a newer leader.",
-        "a client on the other side writes.",
+        "the client of the majority gets its answer, and that of the minority does not.",
     ),
     StepSpec(
         _is("info", "c"),
@@ -522,8 +525,8 @@ _ISOLATION: Final = (
     StepSpec(
         _begins,
         "Three masters start, and none of them leads.",
-        "One of them will be isolated for a long time, and then rejoin.",
-        "master-1 is elected.",
+        "Any two of them are a majority.",
+        "master-1 is elected. Later master-3 is isolated for a long time, and rejoins.",
     ),
     StepSpec(
         _leads("master-1"),
@@ -538,12 +541,12 @@ DISRUPTIVE_WITH_PRE_VOTE: Final = (
     StepSpec(
         _is("election", "master-3"),
         "master-3 hears from no leader, and asks whether it could win an election.",
-        "This is the pre-vote. It gets no answer, so its term stays {term}, however often it retries.",
-        "it keeps retrying until the partition heals.",
+        "This is the pre-vote: its term stays {term} unless a majority says yes.",
+        "it gets no answer, and keeps retrying until the partition heals.",
     ),
     StepSpec(
-        _network(cut=False),
-        "The partition heals, and master-3 hears from the leader again.",
+        _steps_down("master-3"),
+        "The partition has healed, and master-3 hears from the leader again.",
         "It has the same term as the leader, so nothing changes.",
         "a second passes.",
     ),
@@ -555,8 +558,8 @@ DISRUPTIVE_WITHOUT_PRE_VOTE: Final = (
     StepSpec(
         _is("election", "master-3"),
         "master-3 hears from no leader, and starts an election for the next term.",
-        "It gets no replies, so it tries again, and each time its term grows.",
-        "this continues until the partition heals.",
+        "Without the pre-vote, every attempt raises its term.",
+        "it gets no replies, and keeps retrying until the partition heals.",
     ),
     StepSpec(
         _steps_down("master-1"),

@@ -16,7 +16,7 @@ from agentflow.core.record import Record
 MANUAL_KINDS: Final = frozenset({"crash", "restart", "pause", "resume", "fault"})
 """The kinds of record for manual actions.
 
-The state at their instant precedes them, so they show from the next event.
+The state at their instant precedes them, so they show a nanosecond later.
 """
 
 
@@ -62,7 +62,7 @@ def match_steps(trace: Iterable[Record], steps: Iterable[StepSpec]) -> tuple[Ste
         record, begin = records[place], place + 1
         seen = record.time
         if record.kind in MANUAL_KINDS:
-            seen = next((each.time for each in records[begin:] if each.time > seen), seen)
+            seen += 1e-9
         known = {"node": record.node, "term": getattr(record.payload, "term", "")}
         happened, matters, coming = (
             each.format(**known) for each in (step.happened, step.matters, step.coming)

@@ -66,3 +66,27 @@ def test_a_scenario_is_known_by_its_name():
     assert scenario("Figure-8").trace.digest() == scenario("figure 8").trace.digest()
     with pytest.raises(af.InvalidConfig, match="split vote, avoided split vote"):
         scenario("figure 9")
+
+
+def at_step(sim, words):
+    """Return the simulation as the player shows it beside a sentence."""
+    return sim.as_of(next(step.time for step in sim.story if words in step.happened))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_figure_8_blames_the_term_only_once_the_leader_has_counted_a_majority(seed):
+    sim = figure_8(seed)
+    then = at_step(sim, "a majority")
+    leader = then.masters["master-1"].status()
+    assert (leader.role, leader.commit_index) == ("leader", 1)
+    assert sum(peer.match >= 2 for peer in leader.peers.values()) == 3
+    assert len(then.frames.log().query("index == 3")) < 3
+    assert set(at_step(sim, "the same again").frames.log().kind) == {"no-op"}, "the write is gone"
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_masters_have_the_roles_that_a_step_gives_them(seed):
+    masters = at_step(split_vote(seed), "each becomes a candidate").masters
+    assert {each.status().role for each in masters.values()} == {"candidate"}
+    masters = at_step(disruptive_server(seed), "hears from the leader again").masters
+    assert masters["master-3"].status().role == "follower"
