@@ -10,6 +10,7 @@ import msgspec
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.control.commands import ClientCommand, describe_command
 from agentflow.core.nodes.messages import Progress, Updates
+from agentflow.core.raft.events import Role, VoteIgnored
 from agentflow.core.raft.messages import Message
 from agentflow.core.raft.messages import RaftMessageType as Raft
 from agentflow.core.record import Record
@@ -45,7 +46,7 @@ _KINDS: Final[dict[str, str]] = {
     "election": "starts an election",
     "vote-requested": "requests a vote",
     "count": "counts a vote",
-    "vote": "votes",
+    "vote": "answers a vote request",
     "config": "applies a configuration",
     "higher-term": "sees a higher term",
     "conflict": "finds a conflicting entry",
@@ -54,6 +55,65 @@ _KINDS: Final[dict[str, str]] = {
     "rejected": "learns that its entries were rejected",
     "quorum-lost": "has lost its majority",
     "error": "raises an error",
+    "started": "has read its term and log from its disk",
+    "persist_failed": "cannot write to its disk",
+    "truncate": "replaces the end of its log",
+    "overtaken": "finishes a disk write that is already outdated",
+    "forget": "forgets its leader",
+    "keep-leader": "keeps its leader, whose lease may depend on it (lease_reads=True)",
+    "transfer": "starts to transfer its leadership",
+    "timeout-now": "tells its successor to start an election",
+    "timeout-now-received": "is told by the leader to start an election",
+    "unreachable": "cannot reach another node",
+    "peer-unreachable": "cannot reach a follower",
+    "compact": "replaces the start of its log with a snapshot",
+    "send-snapshot": "sends a snapshot",
+    "snapshot-settled": "learns whether its snapshot arrived",
+    "receive-snapshot": "receives a snapshot",
+    "snapshot": "replaces its log with a snapshot",
+    "auto-leave": "proposes to leave the joint configuration",
+    "queue": "measures the queue",
+    "lost": "declares a worker lost",
+    "stale-term": "ignores a leader of an earlier term",
+    "stale-epoch": "ignores orders for another of its registrations",
+}
+
+_REFUSALS: Final = {
+    "ignored": "ignores a message",
+    "no-campaign": "starts no election",
+    "no-transfer": "ignores a request to transfer its leadership",
+    "transfer-aborted": "gives up transferring its leadership",
+    "dropped": "drops a proposal",
+    "reads-dropped": "drops its pending reads",
+    "no-snapshot": "sends no snapshot yet",
+    "ignore-snapshot": "ignores a snapshot",
+    "no-config": "ignores a membership change",
+}
+"""The kinds of Raft event whose `reason` is a key of `_REASONS`."""
+
+_REASONS: Final = {
+    **{role.value: f"it is a {role}" for role in Role},
+    **dict.fromkeys(("stranger", "no-progress"), "the other node is not a member"),
+    **dict.fromkeys(("pending", "pending-config"), "it has yet to apply an earlier membership change"),
+    **dict.fromkeys(("same", "transfer"), "a transfer of leadership is in progress"),
+    **dict.fromkeys(("old", "known"), "it already has those entries"),
+    "lower-term": "the message is from an earlier term",
+    "unpromotable": "it is not a voter, or is installing a snapshot",
+    "lease": "the leader's lease may depend on it (lease_reads=True)",
+    "learner": "the successor is a learner",
+    "self": "the request names this leader itself",
+    "superseded": "another transfer was requested",
+    "timeout": "the successor did not take over within an election timeout",
+    "removed": "the master concerned was removed from the voters",
+    "no-leader": "it knows of no leader",
+    "no-forwarding": "it is a follower (disable_proposal_forwarding=True)",
+    "limit": "too many entries are uncommitted (max_uncommitted_bytes)",
+    "deposed": "it has lost its leadership",
+    "inactive": "the follower does not respond",
+    "unavailable": "none is ready",
+    "joint": "the configuration is still joint",
+    "not-joint": "there is no joint configuration to leave",
+    "impossible": "the resulting configuration would be invalid",
 }
 
 _ASKS: Final = (
@@ -94,6 +154,13 @@ def describe_record(record: Record) -> str:
         return f"{article}{name} from {record.source} to {record.destination} is lost: {record.payload}"
     if record.kind == "role":
         return f"{record.node} is {record.payload.role} in term {record.payload.term}"
+    if isinstance(record.payload, VoteIgnored):
+        return (
+            f"{record.node} ignores {record.payload.candidate}'s request for a vote: "
+            "as far as it knows, the leader is alive (check_quorum=True)"
+        )
+    if record.kind in _REFUSALS and (why := _REASONS.get(getattr(record.payload, "reason", ""))):
+        return f"{record.node} {_REFUSALS[record.kind]}: {why}"
     if record.kind == "timer" and record.type:
         return f"timer {record.type} of {record.node} fires"
     if record.kind == "fault" and record.type == "network":
@@ -115,6 +182,8 @@ def fields_of(record: Record) -> list[tuple[str, str]]:
     fact = record.payload
     if isinstance(fact, Message):
         return _of_message(fact)
+    if isinstance(fact, VoteIgnored):
+        return [("term", str(fact.term))]
     if isinstance(fact, AgentMessage):
         return [("says", message_label(record).text)]
     found: list[tuple[str, Any]]

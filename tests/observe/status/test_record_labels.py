@@ -1,0 +1,21 @@
+"""The sentences of the player about single records."""
+
+import re
+import typing
+
+import pytest
+
+from agentflow.core.raft.events import RaftEvent, WriteOvertaken
+from agentflow.core.record import Record
+from agentflow.observe.status.record_labels import describe_record
+
+
+@pytest.mark.parametrize("event", typing.get_args(RaftEvent))
+def test_every_raft_event_has_a_sentence_and_every_refusal_a_reason(event):
+    kind, fields = event.__struct_config__.tag, event.__struct_fields__
+    is_refusal = "reason" in fields and event is not WriteOvertaken
+    documented = set(re.findall(r"`([\w-]+)`", event.__doc__)) - set(fields)
+    for reason in documented if is_refusal else [""]:
+        said = describe_record(Record(0, 0.0, "a", kind, payload=event(*[reason] * len(fields))))
+        assert said != f"a {kind.replace('-', ' ')}"
+        assert ": " in said or not is_refusal
