@@ -13,11 +13,11 @@ from agentflow.observe.tables.rows import log_rows
 from agentflow.runtime.host import Host
 
 
-def logs_of(cluster: ClusterAPI) -> list[Log]:
+def logs_of(cluster: ClusterAPI, newest_of_master: int = 0) -> list[Log]:
     """Read the logs of the masters, and of the custom nodes that have one. Call it inside `cluster.read`."""
     cells: dict[str, list[Cell]] = {}
-    for node, index, term, _, text, committed, *_ in log_rows(cluster):
-        cells.setdefault(node, []).append(Cell(index, term, committed, text))
+    for node, index, term, kind, text, committed, *_ in log_rows(cluster, newest_of_master):
+        cells.setdefault(node, []).append(Cell(index, term, committed, text, kind))
     masters = cluster.masters_up().items()
     logs = [Log(node, tuple(cells.get(node, ())), master is not None) for node, master in masters]
     deployment = backend_of(cluster).deployment

@@ -1,5 +1,6 @@
 """The player in a real JupyterLab: a story, an election that fills the picture, and keys that disturb nobody."""
 
+import itertools
 import re
 
 from playwright.sync_api import expect
@@ -158,3 +159,97 @@ def test_custom_nodes_on_their_graph_take_colours_and_can_be_killed_and_partitio
     mouse.move(box["x"] + box["width"] / 2, box["y"] + 90)
     mouse.up()
     expect(graph).to_contain_text("partition")
+
+
+SHOW_TOP = "root => root.scrollIntoView({block: 'start'})"
+SPARE_PX = """root => root.closest('.jp-WindowedPanel-outer').clientHeight + root.getBoundingClientRect().top
+    - Math.max(...[...root.querySelectorAll('.af-story, .af-deck, .af-event, .af-explanation, .af-ringsvg, .af-logs')]
+        .map(each => each.getBoundingClientRect().bottom))"""
+
+
+def projected(sheet, cell):
+    """Run a cell in a window of its own, of a projector's size, with all of JupyterLab's bars and its file browser."""
+    book = sheet(cell, width=1280, height=720, device_scale_factor=1)
+    assert book.run()
+    book.command("application:set-mode", {"mode": "multiple-document"})
+    book.command("filebrowser:toggle-main")
+    expect(book.page.locator("#filebrowser")).to_be_visible()
+    return book
+
+
+def assert_fits(view):
+    assert view.evaluate(SPARE_PX) >= 0
+    expect(view.locator(".af-before")).to_have_count(0)  # every log is whole
+
+
+def test_masters_logs_and_sentence_fit_a_projector_in_every_step_of_every_scenario(sheet):
+    book = projected(
+        sheet,
+        "import agentflow as af\nfrom agentflow.labs.scenarios import SCENARIOS\n"
+        "sims = [af.scenario(name) for name in SCENARIOS]\ndisplay(*sims)",
+    )
+    views = book.page.get_by_test_id("af-player")
+    expect(views).to_have_count(6)
+    for view in views.all():
+        view.evaluate(SHOW_TOP)
+        for step in itertools.count(1):
+            expect(view.get_by_test_id("af-story")).to_contain_text(f"step {step} of")
+            assert_fits(view)
+            if view.get_by_test_id("af-next").is_disabled():
+                break
+            view.get_by_test_id("af-next").press("Enter")
+
+
+def test_a_class_sees_the_crashed_log_of_figure_8_and_nothing_of_the_future(sheet):
+    book = sheet("import agentflow as af\naf.scenario('figure 8')")
+    assert book.run()
+    view, story = book.at("af-player"), book.at("af-story")
+    book.at("af-hide").press("Space")
+    expect(story).to_contain_text("What happens next?")
+    for step in range(2, 7):
+        book.page.keyboard.press("n")
+        expect(story).to_contain_text(f"step {step} of")
+    expect(view.locator(".af-indices")).to_have_text("index123")
+    expect(view.locator(".af-log", has_text="crashed").locator(".af-cell")).to_have_text(["1no-op", "2no-op"])
+    expect(view.get_by_title("entry 2 of term 1, not known to be committed: set x")).to_have_count(3)
+    assert not re.search("term 4|crashes again", view.inner_html())
+    book.page.keyboard.press("h")
+    expect(story).to_contain_text("crashes again")
+
+
+FIGURE_7 = """
+import agentflow as af
+from agentflow.labs import algorithms
+LOGS = dict(L="1114455666", a="111445566", b="1114", c="11144556666", d="111445566677", e="1114444", f="11122233333")
+class Given(algorithms.raft.node):
+    def on_start(self, ctx):
+        super().on_start(ctx)
+        self.stable.update(term=7, log=[(int(term), "x") for term in LOGS[ctx.id]])
+sim = af.Simulation(nodes=dict.fromkeys(LOGS, Given), seed=1)
+sim
+"""
+
+
+def test_the_seven_logs_of_figure_7_are_whole_and_fit_a_projector(sheet):
+    view = projected(sheet, FIGURE_7).at("af-player")
+    whole = ["123456789101112", *re.findall(r'"(\d+)"', FIGURE_7)]
+    expect(view.locator(".af-cells")).to_have_text(whole)
+    view.locator("[data-node=d]").click()
+    view.get_by_role("button", name="time out d").click()
+    expect(view.locator(".af-logs")).to_contain_text("candidate, term 8")
+    view.get_by_test_id("af-kill").click()
+    expect(view.locator(".af-logs")).to_contain_text("crashed")
+    expect(view.locator(".af-cells")).to_have_text(whole)
+    assert_fits(view)
+
+
+def test_a_follower_that_is_timed_out_in_vain_is_explained_within_sight(sheet):
+    book = sheet("import agentflow as af\naf.Simulation(masters=5, seed=7).run_for(4)", height=720)
+    assert book.run()
+    view = book.at("af-player")
+    book.at("af-kill").click()
+    view.locator("[data-node=master-3]").click()
+    view.get_by_role("button", name="time out master-3").click()
+    book.at("af-until").click()
+    expect(book.at("af-note")).to_contain_text(re.compile("ignored master-3.*check_quorum=False"))
+    assert_fits(view)

@@ -25,6 +25,7 @@ from agentflow.observe.status.milestones import WORDS, Milestone, milestones
 from agentflow.observe.status.traffic import Traffic
 from agentflow.observe.tables.elections import candidacies
 from agentflow.runtime.trace import Trace
+from agentflow.simulation.story import MANUAL_KINDS
 
 KEPT: Final = 4000
 """How many role and vote records are retained for reconstructing elections."""
@@ -105,6 +106,8 @@ class Tail:
         self._queue_read_at: float | None = None
         self.rewired_at = 0.0
         """When the network's settings last changed."""
+        self.ignored_vote: Record | None = None
+        """The first vote request that a master has ignored since the last manual action."""
 
     def look(self, trace: Trace) -> None:
         """Read the new records; after a `rewind` of the simulation, read from the beginning."""
@@ -121,6 +124,8 @@ class Tail:
         carried = []
         for record in records:
             kind = record.kind
+            if kind in MANUAL_KINDS:
+                self.ignored_vote = None
             if kind in MESSAGE_KINDS:
                 carried.append(record)
                 if is_heartbeat(record):
@@ -134,6 +139,8 @@ class Tail:
                 roles = True
             elif kind == "fault" and record.type == "network":
                 self.rewired_at = record.time
+            elif kind == "no-vote" and self.ignored_vote is None:
+                self.ignored_vote = record
             elif isinstance(record.payload, QueueSample):
                 self._samples.append(record)
         if roles:

@@ -28,12 +28,13 @@ NO_LOGS: Final = (
 
 
 class Cell(msgspec.Struct, frozen=True):
-    """A log entry. `text` summarizes its contents."""
+    """A log entry. `text` summarizes its contents, and `kind` is as in the `log` table of masters."""
 
     index: int
     term: int
     committed: bool = False
     text: str = ""
+    kind: str = ""
 
 
 class Log(msgspec.Struct, frozen=True):

@@ -1,9 +1,8 @@
-// Draws the masters: the ring with its messages, the logs, elections over time. Shared by the panel and the player.
+// Draws the masters: the ring with its messages, and elections over time. Shared by the panel and the player.
 
 import { h, patch, button, caption, count, fit, onActivate, seconds, still, term } from "./dom.js";
 
 const MANY = 15;
-const LOGS = 9;
 const NS = "http://www.w3.org/2000/svg";
 
 export function places(masters, width, height) {
@@ -228,55 +227,6 @@ export function fly(state, ui) {
     };
   }
   while (ui.flown.size > 2000) ui.flown.delete(ui.flown.keys().next().value);
-}
-
-function brief(number, digits = 3) {
-  const rounded = Number(number.toPrecision(digits));
-  if (rounded >= 1e6) return `${rounded / 1e6}M`;
-  return number >= 1e3 ? `${rounded / 1e3}k` : String(number);
-}
-
-const MARK = { leader: "●", follower: "○", candidate: "◌", "pre-candidate": "◌", crashed: "✕", paused: "‖", learner: "◇" };
-
-// As in the style sheet, with the gaps.
-const ENTRY_PX = 25;
-const EARLIER_PX = 48;
-
-/** Measure how many entries fit beside the numbers, whose width varies, and draw again if that has changed. */
-function measureLogs(state, table) {
-  const room = Math.min(...[...table.querySelectorAll(".af-cells")].map((each) => each.clientWidth));
-  const entries = Math.max(1, Math.min(12, Math.floor((room - EARLIER_PX) / ENTRY_PX)));
-  if (entries !== state.ui.entries) state.paint();
-  state.ui.entries = entries;
-}
-
-/** Draw as many of each log's newest entries as fit. */
-export function logs(state) {
-  const { data } = state;
-  const shown = state.ui.entries || 1;
-  const last = Math.max(0, ...data.masters.map((each) => each.last));
-  const first = Math.max(1, last - shown + 1);
-  return h("div", { key: "logs", class: "af-part" },
-    caption("replicated log", "solid: committed · dashed: uncommitted"),
-    h("div", { class: `af-logs${data.masters.length > LOGS ? " af-manylogs" : ""}`, role: "table", "aria-label": "replicated log", tabindex: data.masters.length > LOGS ? 0 : null, ref: (table) => queueMicrotask(() => measureLogs(state, table)) }, data.masters.map((each) => {
-      const word = roleWord(each);
-      const tail = each.tail.filter(([index]) => index >= first);
-      const before = (tail.length ? tail[0][0] : each.last + 1) - 1;
-      return h("div", { key: each.id, class: "af-log", role: "row" },
-        h("div", { class: "af-who", role: "rowheader" },
-          h("span", { class: "af-mark", "aria-hidden": "true" }, MARK[word] || "○"),
-          h("span", null, fit(each.id, 18)), h("small", { class: word === "crashed" ? "af-bad" : "" }, word)),
-        h("div", { class: "af-cells", role: "cell" },
-          word === "crashed" ? h("span", { key: "c", class: "af-soft" }, "its log is read from disk at restart") : null,
-          word !== "crashed" && before > 0 ? h("span", { key: "b", class: "af-before" }, `+${brief(before)}`) : null,
-          word !== "crashed" ? tail.map(([index, t]) => h("i", {
-            key: index, title: `entry ${index} of term ${t}${index <= each.commit ? ", committed" : ", not committed"}`,
-            class: index <= each.commit ? "af-cell" : "af-cell af-open",
-            style: index <= each.commit ? `background:var(--af-t${term(t)});color:var(--af-k${term(t)})` : `border-color:var(--af-a${term(t)})`,
-          }, t < 1000 ? t : h("span", { class: "af-long" }, brief(t, t < 1e4 ? 1 : 2)))) : null),
-        h("div", { class: "af-numbers", role: "cell", title: "commit / last index" }, word === "crashed" ? "–" : `${count(each.commit)} / ${count(each.last)}`,
-          data.peers && data.peers[each.id] ? h("small", { title: `${data.leader} knows that this log matches its own up to index ${data.peers[each.id][0]}, and sends index ${data.peers[each.id][1]} next` }, `match ${count(data.peers[each.id][0])} · next ${count(data.peers[each.id][1])}`) : null));
-    })));
 }
 
 const REIGN_PX = 74;

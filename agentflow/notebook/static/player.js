@@ -3,14 +3,15 @@
 import { h, button, caption, count, fit, many, onActivate, seconds } from "./dom.js";
 import { view } from "./kernel.js";
 import { drawView, notices } from "./notices.js";
-import { elections, controls, logs, messageMark, ring } from "./nodes.js";
+import { logs } from "./logs.js";
+import { elections, controls, messageMark, ring } from "./nodes.js";
 import { runs } from "./work.js";
 import { nodeStates, requestInput, topology } from "./own.js";
 import { instant, spacetime } from "./spacetime.js";
 import { violations, propertyList, verdicts } from "./verdicts.js";
 
 const PACES = [0.001, 0.01, 0.1, 0.5, 1, 2, 10];
-const KEYS = { p: "af-play", ",": "af-back", ".": "af-step", n: "af-next", w: "af-write", s: "af-kill" };
+const KEYS = { p: "af-play", ",": "af-back", ".": "af-step", n: "af-next", h: "af-hide", w: "af-write", s: "af-kill" };
 const CORNERS = [[34, 30], [386, 30], [34, 262], [386, 262]];
 
 // --- messages in flight ----------------------------------------------------------------------------
@@ -71,7 +72,7 @@ function pendingPart(state, ui, act) {
   const { data } = state;
   const rows = data.pending.filter(([number], at) => at < 14 || number === ui.message);
   const held = data.pending.some((each) => each[7] === null);
-  return h("div", { key: "pending", class: "af-part" },
+  return h("div", { key: "pending", class: "af-part af-in-flight" },
     h("div", { class: "af-row" }, caption("messages in flight", data.under_way ? many(data.under_way, "message") : "none"),
       h("span", { class: "af-push" }), held ? button("release all", { class: "af-mini", onClick: () => act("release") }) : null),
     h("ul", { class: "af-pending" }, rows.map(([number, source, destination, type, , , , arrives]) => h("li", { key: number, class: ui.message === number ? "af-on" : "", "data-testid": "af-pending" },
@@ -115,8 +116,8 @@ function story(data, act) {
   if (!step) return null;
   const last = step.step === step.steps;
   return h("div", { key: "story", class: "af-story", "data-testid": "af-story" },
-    h("div", { class: "af-narration", "aria-live": "polite" }, h("small", null, `step ${step.step} of ${step.steps}`), h("p", null, h("b", null, step.happened)), h("p", null, step.matters),
-      step.coming ? h("p", { key: "coming", class: "af-soft" }, `Next: ${step.coming}`) : null),
+    h("div", { class: "af-narration", "aria-live": "polite" }, h("p", null, h("small", null, `step ${step.step} of ${step.steps} `), h("b", null, step.happened)), h("p", null, step.matters),
+      h("p", { class: "af-soft" }, step.coming ? `Next: ${step.coming}` : !last && "What happens next?")),
     button(last ? "end of the story" : "next ▶", { "data-testid": "af-next", disabled: last, onClick: () => act("next") }, "the next step of the story (key N)"));
 }
 
@@ -150,6 +151,11 @@ function deck(state, act) {
     data.busy ? h("span", { key: "busy", class: "af-bad" }, "a cell is running this simulation") : null);
 }
 
+function futureSwitch(data, act) {
+  return h("label", { key: "hide", class: "af-slider", title: "show nothing that happens after this moment, so that a class can predict it (key H)" },
+    h("input", { type: "checkbox", "data-testid": "af-hide", checked: data.hides_future, onChange: (event) => act("hide_future", { value: event.target.checked }) }), "hide the future");
+}
+
 function happened({ event, number }) {
   return event ? h("div", { key: "event", class: "af-event" }, h("span", { class: "af-soft" }, `event ${count(number ?? event.seq)}`), h("b", { "data-testid": "af-event" }, event.text), event.fields.length ? facts(event.fields) : null,
     event.cause ? h("span", { key: "cause", class: "af-soft" }, `because ${event.cause}`) : null) : null;
@@ -179,31 +185,38 @@ function draw(state) {
   root.setAttribute("aria-label", `simulation with seed ${data.seed}`);
   const hint = data.past ? "You are viewing the past. An action rewinds the simulation to this moment first."
     : `Keys: [P] play, [,] step back, [.] step forward${masters ? ", [W] write" : ""}, [S] kill or restart. Click the diagram to go to a moment.`;
+  const hasLogs = masters || data.own_logs.length > 0;
+  // Logs or a large graph must fit on one screen with the buttons that play them.
+  const diagramBelow = hasLogs || data.graph?.is_large;
+  const details = [data.runs.length ? [runs(state), tasksPart(state)] : null, data.nodes ? nodeStates(data, free, act) : null];
+  const [selected] = ui.picked;
   const focused = root.contains(document.activeElement);
   drawView(state, [
     h("div", { key: "head", class: "af-head" }, h("strong", null, "simulation"),
       h("span", null, "seed ", h("b", { "data-testid": "af-seed" }, data.seed)),
       h("span", null, "at ", h("b", { "data-testid": "af-now" }, instant(data.now))),
       masters ? h("span", { key: "leader" }, "leader ", h("b", { "data-testid": "af-leader" }, data.leader || "none")) : null,
-      h("span", { class: "af-push" }), verdicts(data.verdicts, ui, state.paint)),
+      h("span", { class: "af-push" }), verdicts(data.verdicts, ui, state.paint), free ? futureSwitch(data, act) : null),
     violations(data.verdicts, (at) => free && typeof at === "number" ? button("go there", { class: "af-mini", onClick: () => act(data.events === undefined ? "seek" : "event", { value: at }) }, "go to the first event that violated it") : null),
     propertyList(data.verdicts, ui),
     free ? story(data, act) : null,
     free ? deck(state, act) : null,
     h("div", { key: "status", class: "af-status" }, notices(state, hint)),
-    // A large graph and the buttons that play it must fit on one screen.
-    data.graph?.is_large ? null : spacetime(state, ui, act),
+    diagramBelow ? null : spacetime(state, ui, act),
     happened(data),
-    h("div", { key: "body", class: `af-body${data.graph ? (data.graph.is_large ? " af-above" : " af-beside") : ""}` },
+    data.note ? h("div", { key: "note", class: "af-pad af-explanation", role: "status", "data-testid": "af-note" }, data.note) : null,
+    h("div", { key: "body", class: `af-body${hasLogs ? " af-with-logs" : ""}${data.graph ? (data.graph.is_large ? " af-above" : " af-beside") : ""}` },
       h("div", { key: "left", class: "af-left" }, data.graph ? topology(shown, ui, act, messagesInFlight(state, ui))
         : shown.data.masters.length ? ring(shown, ui, act, 300, messagesInFlight(state, ui)) : h("div", { key: "none", class: "af-none af-soft" }, "this simulation has no nodes"),
         data.more_own ? h("div", { key: "others", class: "af-none af-soft" }, `and ${many(data.more_own, "more node")}`) : null,
         free ? controls(shown, ui, act) : null,
         free ? h("div", { key: "more", class: "af-knobs" }, killKey(data, ui, act), button("heal", { disabled: !data.cuts.length, onClick: () => act("heal") }, "remove all partitions"),
-          data.nodes ? [...ui.picked].slice(0, 1).map((node) => requestInput(node, ui, act)) : [...ui.picked].slice(0, 1).map((node) => button(`time out ${node}`, { key: node, onClick: () => act("timeout", { node }) }, "fire its timer now")),
+          selected && (hasLogs || !data.nodes) ? button(`time out ${selected}`, { key: "timeout", onClick: () => act("timeout", { node: selected }) }, "fire its timer now") : null,
+          selected && data.nodes ? requestInput(selected, ui, act) : null,
           button("script", { onClick: () => act("script") }, "show all manual actions as Python")) : null),
-      h("div", { key: "right", class: "af-right" }, masters ? logs(state) : null, data.runs.length ? [runs(state), tasksPart(state)] : null, data.nodes ? nodeStates(data, free, act) : null, free ? pendingPart(state, ui, act) : null, masters ? elections(state, 0.62, (term) => act("election", { term })) : null)),
-    data.graph?.is_large ? spacetime(state, ui, act) : null,
+      h("div", { key: "right", class: "af-right" }, hasLogs ? logs(state) : details, free ? pendingPart(state, ui, act) : null)),
+    diagramBelow ? spacetime(state, ui, act) : null,
+    hasLogs ? h("div", { key: "details", class: "af-right" }, details, masters ? elections(state, 1, (term) => act("election", { term })) : null) : null,
     ui.script ? h("div", { key: "script", class: "af-part af-pad" }, h("div", { class: "af-row" }, caption("script", "reproduces this run"), h("span", { class: "af-push" }),
       button(ui.copied ? "copied" : "copy", { class: "af-mini", onClick: () => { navigator.clipboard && navigator.clipboard.writeText(ui.script); ui.copied = true; state.paint(); } }),
       button("✕", { class: "af-mini", "aria-label": "close", onClick: () => { ui.script = ""; state.paint(); } })),

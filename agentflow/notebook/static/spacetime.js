@@ -60,6 +60,6 @@ export function spacetime(state, ui, act) {
       button("−", { class: "af-mini", "aria-label": "show more time", onClick: zoom(0.5) }, "show more time"),
       data.zoom === 1 ? null : button("fit", { key: "fit", class: "af-mini", onClick: () => act("zoom", { value: 1 }) }, "reset the zoom"),
       button("+", { class: "af-mini", "aria-label": "show less time", onClick: zoom(2) }, "show less time")),
-    drawn.svg ? h("div", { key: "drawn", own: true, class: "af-drawn", "data-testid": "af-diagram", onClick: seek, ref: (node) => mountDiagram(node, state, ui) })
+    drawn.svg ? h("div", { key: "drawn", own: true, class: `af-drawn${data.hides_future ? " af-no-future" : ""}`, "data-testid": "af-diagram", onClick: seek, ref: (node) => mountDiagram(node, state, ui) })
       : h("div", { key: "none", class: "af-soft" }, data.nodes ? "nothing has happened yet; select a node and send it a request, or press play" : "nothing has happened yet; press play to see messages here"));
 }

@@ -344,17 +344,17 @@ def node_rows(source: Source) -> Iterator[tuple[Any, ...]]:
         yield (node_id, is_alive, None, None, None, None, None, None)
 
 
-def log_rows(source: Source) -> Iterator[tuple[Any, ...]]:
-    """Yield the rows of the `log` table."""
+def log_rows(source: Source, newest: int = 0) -> Iterator[tuple[Any, ...]]:
+    """Yield the rows of the `log` table; with `newest`, only that many from the end of each log."""
     for node_id, master in source.masters_up().items():
-        entries: Iterable[Entry] = ()
+        entries: Sequence[Entry] = ()
         commit = applied = 0
         if master is not None:
             log = master.raft.log
             entries, commit, applied = log.entries(log.first, log.last + 1), log.commit, log.applied
         elif (stored := source.stored(node_id)) is not None:
             entries, commit = stored.entries, stored.hard_state.commit
-        for entry in entries:
+        for entry in entries[-newest:]:
             index, (kind, summary) = entry.index, describe(entry)
             known = (index <= commit, index <= applied)
             yield (node_id, index, entry.term, kind, summary, *known, master is not None)

@@ -1,7 +1,7 @@
 """The player's space-time diagram, which shows the time around the cursor.
 
-It includes events after the cursor, which the browser dims. A message in flight is drawn to its scheduled
-arrival.
+It includes events after the cursor, which the browser dims, unless the future is hidden. A message in flight is
+drawn to its scheduled arrival.
 """
 
 from __future__ import annotations
@@ -126,6 +126,8 @@ class Diagram:
     def __init__(self) -> None:
         self.window = TimeWindow()
         self.event_index = EventIndex()
+        self._drawn_index = EventIndex()
+        """Of the simulation that is drawn, which ends at the cursor while the future is hidden."""
         self.width = 900.0
         self._drawn: tuple[Any, ...] = ()
         self._drawn_at = 0.0
@@ -150,7 +152,8 @@ class Diagram:
         grows : bool
             Whether the simulation is playing at its end.
         """
-        happened = self.event_index
+        happened = self._drawn_index
+        happened.beats = self.event_index.beats
         happened.look(sim.trace)
         arrivals = dict(flying(sim, beats=happened.beats))
         horizon = max([sim.now, *arrivals.values()])
@@ -192,9 +195,9 @@ class Diagram:
         records = sim.trace.since(0)
         first = bisect.bisect_left(records, start, key=lambda record: record.time)
         seq = records[first].seq if first < len(records) else sim.trace.next
-        rows = self.event_index.rows([*sim.masters, *world_of(sim).nodes])
-        there = {record.node for record in self.event_index.rare if record.time <= end}
-        kept = [*(record for record in self.event_index.rare if record.seq < seq), *records[first:]]
+        rows = self._drawn_index.rows([*sim.masters, *world_of(sim).nodes])
+        there = {record.node for record in self._drawn_index.rare if record.time <= end}
+        kept = [*(record for record in self._drawn_index.rare if record.seq < seq), *records[first:]]
         chart = spacetime(
             with_violations(kept, broken),
             max(sim.now, end),

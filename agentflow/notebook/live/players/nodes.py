@@ -16,6 +16,7 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
+from agentflow.check import Verdict
 from agentflow.cluster.api import backend_of
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.notebook.custom_nodes import custom_nodes_html, custom_nodes_text
@@ -87,9 +88,12 @@ class NodesScene(PlayerScene):
         broken = self.verdicts.broken
         key = (sim.trace, sim.trace.next, len(broken), self.diagram.event_index.beats)
         if self._read is None or self._read[0] != key:
-            kinds = "all" if key[-1] else None
-            self._read = (key, chart_of(sim, broken=broken, by="events", kinds=kinds, most=sys.maxsize))
+            self._read = (key, self._chart(sim, broken))
         return self._read[1]
+
+    def _chart(self, sim: Any, broken: list[Verdict]) -> SpaceTime:
+        kinds = "all" if self.diagram.event_index.beats else None
+        return chart_of(sim, broken=broken, by="events", kinds=kinds, most=sys.maxsize)
 
     def number(self, sim: Any) -> int:
         """Return the number of events before the cursor."""
@@ -165,12 +169,14 @@ class NodesScene(PlayerScene):
         if not self._first <= max(1, number) < self._first + shown:
             self._first = max(1, min(number - shown // 3, count - shown + 1))
         first, last = self._first, min(max(1, count), self._first + shown - 1)
-        key = (*(self._read or ((),))[0], first, last, width)
+        key = (*(self._read or ((),))[0], first, last, width, self.hides_future and number)
         if key == self._strip:
             return None
         self._strip = key
         self.diagram.resend()
         band = Band((Piece(first - 0.5, last + 0.5, 0.0, room * (last - first + 1) / shown),))
+        if self.hides_future:
+            chart = self._chart(*self.revealed(sim))
         part = around(chart, band, [*world_of(sim).nodes])
         return {
             "svg": strip_svg(part, band, width) if count else "",
@@ -194,7 +200,9 @@ class NodesScene(PlayerScene):
         count, ordered = len(chart.clock), self.is_ordered(sim)
         names = [*world_of(shown).nodes][: self.max_nodes]
         nodes = self._nodes(sim, shown, names, chart, number)
-        stage = self._graph.stage(sim, self.verdicts.broken, self.diagram.width)
+        stage = self._graph.stage(
+            sim, self.verdicts.broken, self.diagram.width, has_logs=bool(data["own_logs"])
+        )
         frame = stage.run.frame(shown.now, shown.trace.next, chart.events[number - 1] if number else 0)
         return data | {
             "share": round(number / count, 4) if count else 1.0,

@@ -21,6 +21,7 @@ from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import CLIENT
 from agentflow.notebook.live.cluster import CUTS, ClusterScene, master_row, verdict_rows
 from agentflow.notebook.live.players.diagram import WIDTHS, Diagram, typical_latency
+from agentflow.notebook.live.players.logs import encode_logs
 from agentflow.notebook.live.players.play_head import PlayHead
 from agentflow.notebook.live.scene import Action, ClusterReading, number, short
 from agentflow.notebook.live.tail import CATEGORIES, Tail
@@ -59,6 +60,7 @@ class PlayerScene(ClusterScene):
         self.head = PlayHead()
         self.diagram = Diagram()
         self.verdicts = VerdictCache()
+        self.hides_future = False
         self._then: tuple[tuple[Any, int], Any, Tail] | None = None
         self._last: dict[str, Any] = {}
         if subject.story:
@@ -77,8 +79,15 @@ class PlayerScene(ClusterScene):
     def draw(self, sim: Any) -> dict[str, Any] | None:
         """Return the diagram around the cursor, if it has changed."""
         self.verdicts.look(sim)
-        grows = self.head.playing and self.point() is None
-        return self.diagram.draw(sim, self.instant(sim), self.verdicts.broken, grows=grows)
+        revealed, broken = self.revealed(sim)
+        grows = self.head.playing and (self.hides_future or self.point() is None)
+        return self.diagram.draw(revealed, self.instant(sim), broken, grows=grows)
+
+    def revealed(self, sim: Any) -> tuple[Any, list[Verdict]]:
+        """Return the simulation and its violations, only up to the cursor while the future is hidden."""
+        if self.hides_future:
+            sim, _ = self.shown(sim, Tail())
+        return sim, [each for each in self.verdicts.broken if each.first_bad.seq < sim.trace.next]
 
     def resend_fixed(self) -> None:
         """Make the next call of `fixed` return the diagram."""
@@ -92,6 +101,8 @@ class PlayerScene(ClusterScene):
         try:
             self.advance(sim)
             self._last = self.snapshot_at_cursor(sim, reading, self.steps(sim))
+            if self.hides_future:
+                self._last = without_future(self._last)
         finally:
             sim.turn.release()
         return self._last
@@ -99,6 +110,7 @@ class PlayerScene(ClusterScene):
     def advance(self, sim: Any) -> None:
         """Advance playback, if it is running."""
         happened, stops = self.diagram.event_index, [step.time for step in self.steps(sim)]
+        happened.look(sim.trace)
         self.head.advance(sim, happened.instants, typical_latency(sim), stops, beats=happened.beats)
 
     # --- the cursor --------------------------------------------------------------------------------
@@ -132,8 +144,12 @@ class PlayerScene(ClusterScene):
         at = self.instant(sim)
         shown, tail = self.shown(sim, reading.tail)
         data = super().snapshot(ClusterReading(shown, tail))
+        if steps and at < sim.now:
+            data["alerts"] = []  # a scenario's faults are intended, and its narration explains them
         return data | {
+            **encode_logs(shown, data["masters"]),
             "title": "simulation",
+            "hides_future": self.hides_future,
             "alerts": [self.head.halted] * bool(self.head.halted) + data["alerts"],
             "seed": sim.seed,
             "now": round(at, 6),
@@ -151,6 +167,7 @@ class PlayerScene(ClusterScene):
             "flights": [],
             "verdicts": self.verdicts.verdicts,
             "event": event_before(shown.trace.since(0), at),
+            "note": explain_ignored(tail.ignored_vote) if tail.ignored_vote else "",
             "story": step_at(steps, at),
             "peers": peers_of(shown, data["leader"]),
             "clients": clients_of(shown),
@@ -212,6 +229,15 @@ class PlayerScene(ClusterScene):
         return act(self, action.line.removeprefix(f"{self.variable_name}."), action.call)
 
 
+def without_future(data: dict[str, Any]) -> dict[str, Any]:
+    """Return a snapshot without what it tells about the time after the cursor."""
+    data = data | {"story": data["story"] and data["story"] | {"coming": ""}}
+    if data["past"]:
+        # A manual action at the very time of the cursor is yet to come, and verdicts are about the whole run.
+        data |= {"marks": [mark for mark in data["marks"] if mark[0] < data["share"]], "verdicts": []}
+    return data
+
+
 def state_of(shown: Any, node: str) -> str:
     """Return a node's state. Custom nodes are `starting` until the clock first advances."""
     return (
@@ -255,6 +281,15 @@ def event_before(records: Sequence[Record], at: float) -> dict[str, Any] | None:
         "fields": fields_of(record),
         "cause": short(describe_record(records[cause])) if cause >= 0 else "",
     }
+
+
+def explain_ignored(vote: Record) -> str:
+    """Explain an ignored vote request. The event itself passes too quickly to be read during playback."""
+    return (
+        f"At {vote.time:.3f} s, {vote.node} ignored {vote.payload.candidate}'s request for a vote. "
+        "A master ignores candidates while it leads, and for an election timeout after it last heard from a leader. "
+        "To turn this off, use af.Simulation(..., config=af.RaftConfig(check_quorum=False))."
+    )
 
 
 def step_at(steps: Sequence[Step], at: float) -> dict[str, Any] | None:
@@ -568,6 +603,15 @@ def _beats(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
     return Action("", change)
 
 
+def _hide_future(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
+    def change() -> None:
+        scene.hides_future = bool(given.get("value"))
+        scene.diagram.window.refit()
+        scene.resend_fixed()
+
+    return Action("", change)
+
+
 # --- nodes, messages, requests ----------------------------------------------------------------------------
 
 
@@ -646,6 +690,7 @@ ACTIONS: Final[dict[str, Make]] = {
     "zoom": _zoom,
     "width": _width,
     "beats": _beats,
+    "hide_future": _hide_future,
     "script": _script,
     "timeout": _timeout,
     "write": _write,

@@ -17,6 +17,7 @@ from agentflow.simulation.simulation import Simulation
 MAX_MESSAGES: Final = 400
 COLUMN_PX: Final = 400.0
 """The width of a small graph, which stands beside the table of the nodes. A larger one stands above it."""
+BESIDE_LOGS_PX: Final = 296.0
 
 
 class PlayerGraph:
@@ -29,12 +30,13 @@ class PlayerGraph:
         if self.is_selected:
             run_of(sim, state, edges)  # raises at the user's line if an option is wrong
 
-    def stage(self, sim: Simulation, broken: Sequence[Verdict], room: float) -> Stage:
+    def stage(self, sim: Simulation, broken: Sequence[Verdict], room: float, *, has_logs: bool) -> Stage:
         """Return the stage of the run so far, at most `room` pixels wide."""
-        key = (sim.trace, sim.trace.next, len(broken), room)
+        key = (sim.trace, sim.trace.next, len(broken), room, has_logs)
         if self._latest is None or self._latest[0] != key:
             run = self._run(sim, broken)
-            width = COLUMN_PX if len(run.graph.nodes) <= FEW else usual_width(run.graph)
+            column = BESIDE_LOGS_PX if has_logs else COLUMN_PX
+            width = column if len(run.graph.nodes) <= FEW else usual_width(run.graph)
             self._latest = (key, Stage(run, min(room, width)))
         return self._latest[1]
 

@@ -236,3 +236,16 @@ def test_a_wrong_option_is_refused_at_once_or_else_shown_in_the_player(sim):
     player = Player(unstarted, state="color")
     unstarted.run_for(1)
     assert "could not be read" in player.look()["graph"]["svg"]
+
+
+@pytest.mark.parametrize("by", ["events", "time"])
+def test_a_hidden_event_is_drawn_only_once_it_is_reached(by):
+    sim = af.Simulation(nodes={"a": Counter, "b": Counter}, seed=1)
+    sim.tell("a", 3)
+    player = Player(sim.run_for(1))
+    player.do("by", value=by)
+    player.do("hide_future", value=True)
+    for event, is_decided in [(0, False), (1, False), (99, True), (1, False)]:
+        player.do("event", value=event)
+        player.look()
+        assert ("three" in player.diagram["svg"]) is is_decided

@@ -418,3 +418,50 @@ def test_the_end_of_a_run_is_told_in_plain_words():
     event = Player(sim).look()["event"]
     assert event["cause"] == "notebook receives a progress update from master-1"
     assert event["fields"] == [("run", "run-1"), ("tasks finished", "1"), ("run finished", "yes")]
+
+
+def test_in_every_step_of_figure_8_the_logs_are_those_of_the_table_also_of_crashed_masters():
+    sim = af.scenario("figure 8")
+    player = Player(sim)
+    for step in sim.story:
+        data = player.look()
+        shown = [
+            [row["id"], index, term, *data["contents"][content], index <= row["commit"]]
+            for row in data["masters"]
+            for (index, term), content in zip(row["tail"], row["contents"], strict=True)
+        ]
+        table = sim.as_of(step.time).frames.log()
+        assert shown == table[["node", "index", "term", "kind", "summary", "committed"]].to_numpy().tolist()
+        player.do("next")
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_with_the_future_hidden_a_step_looks_like_a_run_that_ends_there(name):
+    sim = af.scenario(name)
+    player = Player(sim)
+    player.look()
+    for step in sim.story[:-1]:
+        player.do("hide_future", value=True)
+        data, ended = player.look(), Player(sim.as_of(player.scene.head.cursor))
+        ended.scene.seek_to_end()
+        marks = ended.look()["marks"]
+        assert player.diagram == ended.diagram
+        assert [mark[1:] for mark in data["marks"]] == [mark[1:] for mark in marks]
+        assert step.coming not in str(data)
+        player.do("hide_future", value=False)
+        assert player.look()["story"]["coming"] == step.coming
+        player.do("next")
+
+
+@pytest.mark.parametrize("check_quorum", [True, False])
+def test_a_timed_out_follower_wins_or_the_player_names_the_setting_that_lets_it(check_quorum):
+    sim = af.Simulation(masters=5, seed=7, config=af.RaftConfig(check_quorum=check_quorum)).run_for(4)
+    sim.kill(sim.leader)
+    sim.timeout("master-3")
+    player = Player(sim.run_for(0.1))
+    assert sim.leader == (None if check_quorum else "master-3")
+    assert ("ignores master-3's request" in player.look()["event"]["text"]) is check_quorum
+    player.do("until_leader")
+    assert ("RaftConfig(check_quorum=False)" in player.look()["note"]) is check_quorum
+    player.do("kill", node=sim.leader)
+    assert not player.look()["note"]
