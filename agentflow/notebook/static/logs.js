@@ -6,7 +6,7 @@ import { roleWord } from "./nodes.js";
 const LOGS = 9;
 const PANEL_ENTRIES = 12;
 // Widths include the gap of the style sheet.
-const ENTRY_PX = { least: 17, usual: 25, labelled: 66, most: 120 };
+const ENTRY_PX = { least: 15, usual: 25, labelled: 66, most: 120 };
 const EARLIER_PX = 48;
 
 function brief(number, digits = 3) {
