@@ -85,7 +85,7 @@ class Deployment(MasterNodes):
         up = [machine for node_id in self.master_ids if (machine := self.master(node_id)) is not None]
         if not up:
             return tuple(each for each in self.master_ids if each not in self.changes.joining)
-        voters = max(up, key=lambda machine: machine.raft.conf_history[-1][0]).raft.tracker.voters
+        voters = max(up, key=lambda machine: machine.raft.conf_index).raft.tracker.voters
         return tuple(each for each in self.master_ids if each in voters)
 
     def outsiders(self) -> list[NodeId]:

@@ -353,7 +353,7 @@ def _check_members(name: NodeId, stored: Stored, raft: RaftConfig) -> None:
 
 def _roster_of(raft: RaftMachine, addresses: Mapping[NodeId, Address]) -> Roster | None:
     """Return the current members, or None if the master has applied nothing or is not a member."""
-    index, names = max(raft.applied, raft.conf_history[-1][0]), members(raft.conf)
+    index, names = max(raft.applied, raft.conf_index), members(raft.conf)
     if not index or raft.id not in names:
         return None
     return Roster(index, {name: addresses.get(name) for name in names})

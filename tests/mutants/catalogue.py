@@ -88,7 +88,11 @@ mutant(
     2,
     "durable_term",
     "writes no term and no vote at all",
-    ("raft.ready", "        hard = HardState(*state)\n", "        hard = None\n"),
+    (
+        "raft.ready",
+        "        hard_state = raft.prev_hard_state = current\n",
+        "        raft.prev_hard_state = current\n",
+    ),
     killers=[MISTAKES + "test_02_a_whole_cluster_that_restarts_remembers_its_terms"],
 )
 mutant(
@@ -97,9 +101,9 @@ mutant(
     "writes the term first and the vote with the next write",
     (
         "raft.ready",
-        "    state = (raft.term, raft.vote, log.commit)\n",
-        "    vote = raft.vote if raft.term == raft.handed_hard[0] else None\n"
-        "    state = (raft.term, vote, log.commit)\n",
+        "    current = HardState(raft.term, raft.vote, log.commit)\n",
+        "    vote = raft.vote if raft.term == raft.prev_hard_state.term else None\n"
+        "    current = HardState(raft.term, vote, log.commit)\n",
     ),
     killers=[MISTAKES + "test_03_term_and_vote_reach_the_disk_together"],
 )
@@ -140,7 +144,7 @@ mutant(
     (
         "raft.tracker",
         "        self.votes.setdefault(voter, granted)\n",
-        "        free = [one for one in self._all_voters if one not in self.votes]\n"
+        "        free = [one for one in self.voters if one not in self.votes]\n"
         "        self.votes[free[0] if voter in self.votes and free else voter] = granted\n",
     ),
     killers=[MISTAKES + "test_06_each_voter_counts_once"],
@@ -184,8 +188,8 @@ mutant(
     "refuses the same candidate when it asks again",
     (
         "raft.elections",
-        "        raft.vote == message.source\n        or (raft.vote is None and raft.leader is None)\n",
-        "        (raft.vote is None and raft.leader is None)\n",
+        "may_vote = is_repeated or is_undecided",
+        "may_vote = is_undecided",
     ),
     killers=[MISTAKES + "test_07_the_same_candidate_may_ask_again"],
 )
@@ -223,8 +227,8 @@ mutant(
     "cuts the log off behind every append",
     (
         "raft.log",
-        "                fresh = self._find_conflict(entries)\n",
-        "                fresh = 0 if prev >= self.commit else self._find_conflict(entries)\n",
+        "                first_new = self._find_conflict(entries)\n",
+        "                first_new = 0 if prev_index >= self.commit else self._find_conflict(entries)\n",
     ),
     killers=[MISTAKES + "test_10_an_old_append_cuts_off_nothing"],
 )
@@ -234,7 +238,7 @@ mutant(
     "takes the leader's commit index as it is",
     (
         "raft.log",
-        "        if commit > agreed:\n            commit = agreed\n",
+        "        if commit > last_match:\n            commit = last_match\n",
         "        commit = min(commit, self.last)\n",
     ),
     killers=[MISTAKES + "test_11_the_commit_index_covers_only_what_the_message_vouches_for"],
@@ -256,8 +260,8 @@ mutant(
     "acknowledges entries before they are on disk",
     (
         "raft.ready",
-        "        persist = _write(raft, own, snapshot)\n",
-        "        persist = _write(raft, own, snapshot)\n        direct, others = direct + others, ()\n",
+        "        persist = _write(raft, to_self, snapshot)\n",
+        "        persist = _write(raft, to_self, snapshot)\n        messages, messages_after = messages + messages_after, ()\n",
     ),
     killers=[MISTAKES + "test_13_an_append_is_acknowledged_only_when_it_is_on_disk"],
 )
@@ -267,7 +271,7 @@ mutant(
     "a leader counts itself before its own write is done",
     (
         "raft.replication",
-        "    raft.after.append(Message(APP_RESP, raft.id, raft.id, raft.term, index=raft.log.last))\n",
+        "    raft.outbox_after.append(Message(APP_RESP, raft.id, raft.id, raft.term, index=raft.log.last))\n",
         "    raft.tracker.progress[raft.id].acked(raft.log.last)\n",
     ),
     killers=[MISTAKES + "test_13_a_leader_counts_itself_only_when_its_own_disk_has_it"],
@@ -307,8 +311,8 @@ mutant(
     "is elected by the new majority alone while the configuration is joint",
     (
         "raft.quorum",
-        "    first = vote_result(incoming, votes)\n    if not outgoing:\n        return first\n",
-        "    first = vote_result(incoming, votes)\n    if outgoing is not None:\n        return first\n",
+        "    incoming_result = vote_result(incoming, votes)\n    if not outgoing:\n        return incoming_result\n",
+        "    incoming_result = vote_result(incoming, votes)\n    if outgoing is not None:\n        return incoming_result\n",
     ),
     killers=[MISTAKES + "test_15_an_election_in_a_joint_configuration_needs_both_majorities"],
 )
@@ -325,8 +329,8 @@ mutant(
     "leaves the commit index out of its writes",
     (
         "raft.ready",
-        "    state = (raft.term, raft.vote, log.commit)\n",
-        "    state = (raft.term, raft.vote, 0)\n",
+        "    current = HardState(raft.term, raft.vote, log.commit)\n",
+        "    current = HardState(raft.term, raft.vote, 0)\n",
     ),
     killers=[MISTAKES + "test_16_a_restart_does_not_forget_that_a_change_waits"],
 )
@@ -428,8 +432,8 @@ mutant(
     "answers reads without asking anybody",
     (
         "raft.reads",
-        "    if has_lease(raft):\n",
-        "    if True:\n",
+        " or has_lease(raft):\n",
+        " or True:\n",
     ),
     killers=[MISTAKES + "test_21_a_leader_without_a_quorum_answers_no_reads"],
 )
@@ -450,8 +454,8 @@ mutant(
     "counts its lease from when acknowledgements arrive",
     (
         "raft.reads",
-        "    heard = {**raft.reads.heard, raft.id: raft.now}\n",
-        "    heard = {**{node: raft.now for node, p in raft.tracker.progress.items() if p.is_active}}\n",
+        "    sent_at = {**raft.reads.acked_sent_at, raft.id: raft.now}\n",
+        "    sent_at = {**{node: raft.now for node, p in raft.tracker.progress.items() if p.is_active}}\n",
     ),
     killers=[MISTAKES + "test_22_a_lease_runs_from_the_sending_of_the_heartbeat"],
 )
@@ -507,12 +511,12 @@ mutant(
     26,
     "no_amnesia_on_return",
     "remembers of a member that was removed what it had acknowledged",
-    ("raft.tracker", "class Tracker:\n", "_GONE: dict = {}\n\n\nclass Tracker:\n"),
+    ("raft.tracker", "@dataclass(slots=True)\n", "_GONE: dict = {}\n\n\n@dataclass(slots=True)\n"),
     (
         "raft.tracker",
-        "            known = self.progress.get(node)\n            if known is None or node in new.fresh:\n",
-        "            known = self.progress.get(node) or _GONE.get((id(self), node))\n"
-        "            if known is None:\n",
+        "            member = self.progress.get(node)\n            if member is None or node in new.added:\n",
+        "            member = self.progress.get(node) or _GONE.get((id(self), node))\n"
+        "            if member is None:\n",
     ),
     (
         "raft.tracker",

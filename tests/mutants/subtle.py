@@ -17,7 +17,7 @@ mutant(
     "answers a read at the first answer to its heartbeat",
     (
         "raft.reads",
-        "    if acks is None or raft.tracker.decides(acks) is not WON:\n",
+        "    if acks is None or raft.tracker.vote_result(acks) is not WON:\n",
         "    if acks is None:\n",
     ),
     killers=["tests/core/raft/test_reads.py::test_what_proves_a_read_proves_those_asked_before"],
@@ -28,7 +28,7 @@ mutant(
     "answers reads when the new majority alone has spoken",
     (
         "raft.reads",
-        "raft.tracker.decides(acks) is not WON:\n",
+        "raft.tracker.vote_result(acks) is not WON:\n",
         "sum(each in acks for each in raft.tracker.conf.voters) * 2 <= len(raft.tracker.conf.voters):\n",
     ),
     killers=[
@@ -39,7 +39,7 @@ mutant(
     SUBTLE,
     "both_majorities_for_the_lease",
     "holds its lease by the new majority alone",
-    ("raft.tracker", "min(since, quorum.agreed_since(outgoing, times)) if outgoing else since", "since"),
+    ("raft.tracker", "min(since, quorum.quorum_time(outgoing, times)) if outgoing else since", "since"),
     killers=["tests/core/raft/test_reads.py::test_a_lease_in_a_joint_configuration_rests_on_both_majorities"],
 )
 mutant(
@@ -48,7 +48,7 @@ mutant(
     "leads on with an active quorum of one half",
     (
         "raft.tracker",
-        "        return self.decides(active) is WON\n",
+        "        return self.vote_result(active) is WON\n",
         "        return quorum.joint_vote_result(self.conf.voters, (), active) is WON\n",
     ),
     killers=[
@@ -66,7 +66,7 @@ mutant(
     SUBTLE,
     "thrift_does_not_starve",
     "never sends the others what it kept back",
-    ("raft.replication", " or (is_thrifty and progress.next <= log.last)", ""),
+    ("raft.replication", " or has_delayed_entries", ""),
     killers=[
         "tests/core/raft/test_thrifty.py::test_if_the_quick_one_does_not_answer_another_helps_out_and_is_the_first_from_then_on"
     ],
@@ -77,7 +77,7 @@ mutant(
     "takes those for a majority that were one among other members",
     (
         "raft.tracker",
-        "        self.progress = progress\n        self.quickest = ()\n",
+        "        self.progress = progress\n        self.fastest_quorum = ()\n",
         "        self.progress = progress\n",
     ),
     killers=[
@@ -88,7 +88,7 @@ mutant(
     SUBTLE,
     "a_removal_is_told_at_once",
     "lets word of a membership change wait, until who is removed by it is no member",
-    ("raft.replication", "not notice or raft.pending_config_index > raft.log.applied", "not notice"),
+    ("raft.replication", " or is_changing_members", ""),
     killers=["tests/core/raft/test_notices.py::test_a_member_hears_of_its_own_removal_before_it_is_none"],
 )
 mutant(
@@ -145,8 +145,8 @@ mutant(
     "tells every follower the whole commit index in heartbeats",
     (
         "raft.reads",
-        "        known = progress.match if progress.match < commit else commit\n",
-        "        known = commit\n",
+        "        capped_commit = progress.match if progress.match < commit else commit\n",
+        "        capped_commit = commit\n",
     ),
     (
         "raft.log",
@@ -161,8 +161,8 @@ mutant(
     "acknowledges its whole log, and not only what the append vouched for",
     (
         "raft.follower",
-        "        raft.after.append(Message(APP_RESP, leader, raft.id, raft.term, index=agreed))\n",
-        "        raft.after.append(Message(APP_RESP, leader, raft.id, raft.term, index=log.last))\n",
+        "        raft.outbox_after.append(Message(APP_RESP, leader, raft.id, raft.term, index=last_match))\n",
+        "        raft.outbox_after.append(Message(APP_RESP, leader, raft.id, raft.term, index=log.last))\n",
     ),
     killers=["tests/core/raft/test_mistakes.py::test_10_an_old_append_cuts_off_nothing"],
 )
@@ -215,13 +215,13 @@ mutant(
     "applies entries that its own disk does not have yet",
     (
         "raft.log",
-        "        limit = self.commit if unstable else min(self.commit, self.stable)\n",
+        "        limit = self.commit if allow_unstable else min(self.commit, self.stable)\n",
         "        limit = self.commit\n",
     ),
     (
         "raft.log",
-        "        limit = self.commit if unstable or self.commit <= self.stable else self.stable\n",
-        "        limit = self.commit\n",
+        " and (allow_unstable or self.applying < self.stable)",
+        "",
     ),
     killers=["tests/core/raft/test_mistakes.py::test_12_a_lost_tail_is_never_called_committed"],
 )
@@ -231,8 +231,8 @@ mutant(
     "waits for ever for a snapshot to arrive",
     (
         "raft.replication",
-        "    if progress.state is SNAPSHOT and raft.now >= progress.waiting_since",
-        "    if False and raft.now >= progress.waiting_since",
+        "    if progress.state is SNAPSHOT and raft.now >= progress.snapshot_sent_at",
+        "    if False and raft.now >= progress.snapshot_sent_at",
     ),
     killers=[
         "tests/core/raft/test_snapshots.py::test_a_snapshot_that_nobody_misses_is_sent_again_after_a_while"
@@ -400,8 +400,8 @@ mutant(
     "calls a membership change over as soon as it is in force at the leader",
     (
         "agentflow.core.raft.membership",
-        "is_quiet and 0 < raft.seal <= log.commit\n",
-        "is_quiet\n",
+        "is_change_applied and 0 < raft.seal <= log.commit\n",
+        "is_change_applied\n",
     ),
     killers=[
         "tests/core/raft/test_sealing.py::test_a_settled_change_leaves_no_majority_that_needs_those_who_left"

@@ -102,7 +102,8 @@ The messages and rules are etcd's, and are tested against its test data (`tests/
 
 To read the code, start with the data in `messages` and `state`. Continue with `steps`, `elections`, `replication` and
 `follower`, then `ready` and `durability`, and finally `membership` and `reads`. `quorum`, `confchange` and `log` stand
-alone.
+alone. Comments cite the *Raft paper* (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm",
+extended version) and the *thesis* (Ongaro, "Consensus: Bridging Theory and Practice").
 """
 
 from agentflow.core.machine import Persisted as Persisted

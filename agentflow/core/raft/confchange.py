@@ -4,7 +4,7 @@ A simple change affects at most one voter, so the majorities before and after it
 4.1). Any other change goes through a joint configuration, in which both majorities must agree (4.3). A
 configuration is an immutable `ConfState`.
 
-Learners receive the log but do not vote. A voter of the outgoing configuration cannot be a learner yet:
+Learners receive the log but do not vote (4.2.1). A voter of the outgoing configuration cannot be a learner yet:
 it waits in `learners_next` until the joint configuration is left.
 """
 
@@ -98,7 +98,7 @@ class ConfigChange(msgspec.Struct, frozen=True, array_like=True):
         return self.transition is not Transition.AUTO or len(self.changes) > 1
 
     @property
-    def leaves_by_itself(self) -> bool:
+    def auto_leave(self) -> bool:
         """Whether the leader leaves the joint configuration automatically."""
         return self.transition is not Transition.EXPLICIT
 
@@ -140,7 +140,7 @@ class NewConfig(msgspec.Struct, frozen=True):
     """The configuration after a change, and the new members, whose progress is unknown."""
 
     conf: ConfState
-    fresh: frozenset[NodeId] = frozenset()
+    added: frozenset[NodeId] = frozenset()
 
 
 def apply_change(conf: ConfState, change: ConfigChange) -> NewConfig:
@@ -165,7 +165,7 @@ def apply_change(conf: ConfState, change: ConfigChange) -> NewConfig:
     if change.leaves_joint:
         return leave_joint(conf)
     if change.enters_joint:
-        return enter_joint(conf, change.changes, auto_leave=change.leaves_by_itself)
+        return enter_joint(conf, change.changes, auto_leave=change.auto_leave)
     return simple(conf, change.changes)
 
 
@@ -222,17 +222,17 @@ def members(conf: ConfState) -> tuple[NodeId, ...]:
 def check_conf(conf: ConfState) -> None:
     """Assert the invariants of a configuration."""
     voters, outgoing = set(conf.voters), set(conf.voters_outgoing)
-    learners, waiting = set(conf.learners), set(conf.learners_next)
+    learners, learners_next = set(conf.learners), set(conf.learners_next)
     assert not learners & (voters | outgoing), f"a learner votes: {conf}"
-    assert waiting <= outgoing, f"a waiting learner is not an outgoing voter: {conf}"
-    assert not waiting & voters, f"a waiting learner is an incoming voter: {conf}"
+    assert learners_next <= outgoing, f"a waiting learner is not an outgoing voter: {conf}"
+    assert not learners_next & voters, f"a waiting learner is an incoming voter: {conf}"
     assert outgoing or not conf.auto_leave, f"auto-leave without a joint configuration: {conf}"
 
 
 class _Draft:
     """A mutable copy of a configuration."""
 
-    __slots__ = ("auto_leave", "fresh", "learners", "learners_next", "outgoing", "source", "voters")
+    __slots__ = ("added", "auto_leave", "learners", "learners_next", "outgoing", "source", "voters")
 
     def __init__(self, conf: ConfState) -> None:
         self.source = conf
@@ -241,7 +241,7 @@ class _Draft:
         self.learners = set(conf.learners)
         self.learners_next = set(conf.learners_next)
         self.auto_leave = conf.auto_leave
-        self.fresh: set[NodeId] = set()
+        self.added: set[NodeId] = set()
 
     def apply(self, changes: Iterable[Change]) -> None:
         for change in changes:
@@ -261,7 +261,7 @@ class _Draft:
 
     def _make_voter(self, node: NodeId) -> None:
         if not self._is_member(node):
-            self.fresh.add(node)
+            self.added.add(node)
         self.learners.discard(node)
         self.learners_next.discard(node)
         self.voters.add(node)
@@ -270,7 +270,7 @@ class _Draft:
         if node in self.learners:
             return
         if not self._is_member(node):
-            self.fresh.add(node)
+            self.added.add(node)
         self.voters.discard(node)
         if node in self.outgoing:
             self.learners_next.add(node)
@@ -291,15 +291,15 @@ class _Draft:
             auto_leave=self.auto_leave,
         )
         check_conf(conf)
-        return NewConfig(conf, frozenset(self.fresh))
+        return NewConfig(conf, frozenset(self.added))
 
 
 def _refused(objection: Objection, conf: ConfState) -> InvalidConfig:
-    halves = f"{', '.join(conf.voters)}" + (
-        f" and {', '.join(conf.voters_outgoing)}" if conf.voters_outgoing else ""
-    )
+    voters = ", ".join(conf.voters)
+    if conf.voters_outgoing:
+        voters += f" and {', '.join(conf.voters_outgoing)}"
     return InvalidConfig(
-        f"the membership ({halves}) cannot change like this: {objection}; propose another change",
+        f"the membership ({voters}) cannot change like this: {objection}; propose another change",
         objection=objection,
         conf=conf,
     )

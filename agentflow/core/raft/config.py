@@ -231,8 +231,9 @@ class RaftConfig:
     @cached_property
     def snapshot_timeout(self) -> float:
         """Seconds after which a snapshot without a response counts as lost."""
-        given = self.snapshot_timeout_ms
-        return 4 * self.election_timeout if given is None else given / 1000
+        if self.snapshot_timeout_ms is None:
+            return 4 * self.election_timeout
+        return self.snapshot_timeout_ms / 1000
 
     @cached_property
     def lease(self) -> float:
@@ -244,8 +245,8 @@ class RaftConfig:
 
     def _check_spread(self) -> None:
         spread: object = self.election_spread
-        ends = [number(end) for end in spread] if isinstance(spread, tuple | list) else []
-        match ends:
+        bounds = [number(bound) for bound in spread] if isinstance(spread, tuple | list) else []
+        match bounds:
             case [int() | float() as low, int() | float() as high] if 0 < low < high < math.inf:
                 object.__setattr__(self, "election_spread", (low, high))
             case _:
@@ -265,8 +266,8 @@ class RaftConfig:
 
     def _check_lease(self) -> None:
         drift: object = self.max_clock_drift
-        share = number(drift)
-        if share is None or not 0 <= share < 1:
+        fraction = number(drift)
+        if fraction is None or not 0 <= fraction < 1:
             raise _invalid("max_clock_drift", drift, "is not a fraction", "use 0 <= drift < 1")
         if self.lease_reads and not self.check_quorum:
             raise _invalid("lease_reads", True, "needs check_quorum=True", "set both")
@@ -279,9 +280,9 @@ def _check_peers(peers: object) -> tuple[NodeId, ...]:
     for name in names:
         if not isinstance(name, str) or not name:
             raise _invalid("peers", names, f"contains {name!r}", "node ids are non-empty strings")
-    doubled = sorted({name for name in names if names.count(name) > 1})
-    if doubled:
-        raise _invalid("peers", names, f"names {', '.join(doubled)} twice", "name each member once")
+    duplicates = sorted({name for name in names if names.count(name) > 1})
+    if duplicates:
+        raise _invalid("peers", names, f"names {', '.join(duplicates)} twice", "name each member once")
     return names
 
 

@@ -1,7 +1,7 @@
 """Handles the caller's reports that writes are durable and that entries are applied.
 
 A node counts its own vote and its own acknowledgements only once they are on disk, in the order of the
-writes. It therefore never relies on state that a disk failure can lose.
+writes (thesis 3.8 and 10.2.1). It therefore never relies on state that a disk failure can lose.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def persisted(raft: RaftState, event: Persisted) -> None:
 def _touch_if_ready(raft: RaftState) -> None:
     """Mark the node as touched only if `ready` has something to return; most reports lead to no work."""
     log = raft.log
-    if log.applying < log.commit or raft.outbox or raft.after or raft.events or raft.read_states:
+    if log.applying < log.commit or raft.outbox or raft.outbox_after or raft.events or raft.read_states:
         raft.touched = True
 
 
@@ -58,7 +58,7 @@ def persist_failed(raft: RaftState, event: PersistFailed) -> None:
     if raft.role is not FOLLOWER or raft.leader is not None:
         elections.become_follower(raft, raft.term, None, cause="disk")
     raft.outbox.clear()
-    raft.after.clear()
+    raft.outbox_after.clear()
 
 
 def applied(raft: RaftState, event: Applied) -> None:
@@ -75,7 +75,8 @@ def _apply_to(raft: RaftState, index: Index) -> None:
     if index >= start:
         entries = log.entries(start, index + 1)
         for entry in entries:
-            if entry.kind is not NORMAL and entry.index > raft.conf_history[-1][0]:
+            # `apply_config` may have applied the change already.
+            if entry.kind is not NORMAL and entry.index > raft.conf_index:
                 membership.apply_entry(raft, entry)
         if raft.uncommitted_bytes:
             raft.uncommitted_bytes = max(raft.uncommitted_bytes - payload_size(entries), 0)
@@ -87,14 +88,14 @@ def _apply_to(raft: RaftState, index: Index) -> None:
 def apply_config(raft: RaftState, event: ApplyConfig) -> None:
     """Apply one membership change before the rest of its batch is reported as applied."""
     index = event.index
-    if index > max(raft.conf_history[-1][0], raft.log.applied):
+    if index > max(raft.conf_index, raft.log.applied):
         assert index <= raft.log.applying, "only entries returned by ready() are applied"
         (entry,) = raft.log.entries(index, index + 1)
         membership.apply_entry(raft, entry)
 
 
 def compact(raft: RaftState, event: Compact) -> None:
-    """Store a snapshot of the node's state and drop the entries it covers. An outdated snapshot is ignored."""
+    """Store a snapshot of the node's state and drop the entries it covers (Raft paper, 7)."""
     log, index = raft.log, event.index
     if index > log.applied:
         raise InvalidConfig(
@@ -102,9 +103,11 @@ def compact(raft: RaftState, event: Compact) -> None:
             "use an applied index",
             field="index",
         )
-    if index <= log.snapshot.index or log.incoming is not None:
+    is_outdated = index <= log.snapshot.index or log.incoming is not None
+    if is_outdated:
         return
     conf = membership.conf_at(raft, index)
     log.snapshot = raft.pending_snapshot = Snapshot(index, log.term(index) or 0, conf, event.data)
     log.compact(index - event.keep)
-    raft.conf_history = [(index, conf), *[change for change in raft.conf_history if change[0] > index]]
+    later_changes = [(since, later) for since, later in raft.conf_history if since > index]
+    raft.conf_history = [(index, conf), *later_changes]

@@ -104,6 +104,7 @@ def check_quorum(raft: RaftState) -> bool:
 
 
 def _reset(raft: RaftState, term: Term) -> None:
+    # A vote lasts for its whole term, or the node could vote twice in it (Raft paper, 5.2).
     if raft.term != term:
         raft.term = term
         raft.vote = None
@@ -150,12 +151,13 @@ def _become_leader(raft: RaftState) -> None:
     assert raft.role is not FOLLOWER, "a follower is not elected"
     _reset(raft, raft.term)
     _enter(raft, LEADER, raft.id, "vote")
-    own = raft.tracker.progress[raft.id]
-    own.become_replicate()
-    own.is_active = True
+    progress = raft.tracker.progress[raft.id]
+    progress.become_replicate()
+    progress.is_active = True
     # The inherited tail of the log may contain a membership change, so no new one is accepted until all of it
     # is applied. That is cheaper than scanning the tail.
     raft.pending_config_index = raft.log.last
+    # Committing this no-op also commits the entries of earlier terms (Raft paper, 5.4.2 and 8).
     replication.append(raft, (b"",))
     raft.seal = raft.log.last
 
@@ -177,43 +179,50 @@ def campaign_if_allowed(raft: RaftState, *, cause: str) -> bool:
         raft.events.append(ElectionStarted(raft.term, cause))
         _campaign(raft, cause, pre_vote=raft.config.pre_vote and cause != "transfer")
         return True
-    _refuse_campaign(raft, refusal)
+    raft.events.append(CampaignRefused(raft.term, refusal))
     return False
 
 
 def campaign_on_request(raft: RaftState, event: Campaign) -> None:
     """Campaign at the caller's request, unless a leader's lease may depend on this node."""
     if raft.config.lease_reads and raft.role is FOLLOWER and in_leader_lease(raft):
-        _refuse_campaign(raft, "lease")
+        raft.events.append(CampaignRefused(raft.term, "lease"))
     else:
         campaign_if_allowed(raft, cause="campaign")
 
 
-def _refuse_campaign(raft: RaftState, reason: str) -> None:
-    raft.events.append(CampaignRefused(raft.term, reason))
-
-
 def _campaign(raft: RaftState, cause: str, *, pre_vote: bool) -> None:
+    """Request a vote (Raft paper, 5.2) or a pre-vote for the next term (thesis 9.6) from every voter."""
     if pre_vote:
         _become_pre_candidate(raft, cause)
-        kind, response, term = PRE_VOTE, PRE_VOTE_RESP, raft.term + 1
+        request_type, response_type, term = PRE_VOTE, PRE_VOTE_RESP, raft.term + 1
     else:
         _become_candidate(raft, cause)
-        kind, response, term = VOTE, VOTE_RESP, raft.term
-    me, end = raft.id, (raft.log.last_term, raft.log.last)
-    commit, its_term = _known_commit(raft)
-    context = TRANSFER_CONTEXT if cause == "transfer" else b""
+        request_type, response_type, term = VOTE, VOTE_RESP, raft.term
+    log = raft.log
+    commit, commit_term = _known_commit(raft)
     for voter in raft.tracker.voters:
-        if voter == me:
+        if voter == raft.id:
             # Like any other vote, the candidate's own counts only once it is on disk.
-            raft.post(Message(response, me, me, term))
+            raft.post(Message(response_type, to=raft.id, source=raft.id, term=term))
             continue
-        raft.events.append(VoteRequested(voter, raft.term, pre_vote, *end))
-        raft.post(Message(kind, voter, me, term, *end, commit=commit, context=context, commit_term=its_term))
+        raft.events.append(VoteRequested(voter, raft.term, pre_vote, log_term=log.last_term, index=log.last))
+        request = Message(
+            request_type,
+            to=voter,
+            source=raft.id,
+            term=term,
+            log_term=log.last_term,
+            index=log.last,
+            commit=commit,
+            commit_term=commit_term,
+            context=TRANSFER_CONTEXT if cause == "transfer" else b"",
+        )
+        raft.post(request)
 
 
 def handle_vote_response(raft: RaftState, message: Message) -> None:
-    """Count a vote or pre-vote, and change role if that decides the election."""
+    """Count a vote or pre-vote, and change role if that decides the election (Raft paper, 5.2)."""
     if not _learn_commit(raft, message):
         return
     raft.tracker.record_vote(message.source, not message.reject)
@@ -233,7 +242,7 @@ def handle_vote_response(raft: RaftState, message: Message) -> None:
 
 
 def in_leader_lease(raft: RaftState) -> bool:
-    """Return whether the node has heard from a leader within the minimum election timeout."""
+    """Return whether the node has heard from a leader within the minimum election timeout (thesis 4.2.3)."""
     config = raft.config
     if not config.check_quorum:
         return False
@@ -260,17 +269,18 @@ def handle_vote_request(raft: RaftState, message: Message) -> None:
     """
     _learn_commit(raft, message)
     pre_vote = message.type is PRE_VOTE
-    may_vote = (
-        raft.vote == message.source
-        or (raft.vote is None and raft.leader is None)
-        or (pre_vote and message.term > raft.term)
-    )
+    is_repeated = raft.vote == message.source  # the first response may have been lost
+    is_undecided = raft.vote is None and raft.leader is None
+    is_for_later_term = pre_vote and message.term > raft.term
+    may_vote = is_repeated or is_undecided or is_for_later_term
+    # The election restriction: the winner's log must hold every committed entry (Raft paper, 5.4.1).
     granted = may_vote and raft.log.is_up_to_date(message.index, message.log_term)
     trace.voted(raft, message, granted)
     response = PRE_VOTE_RESP if pre_vote else VOTE_RESP
     # A granted pre-vote carries the requested term; a rejection carries the node's own.
     term = message.term if granted else raft.term
-    _answer(raft, response, message.source, term, granted)
+    _send_vote_response(raft, response, message.source, term, granted)
+    # Only a granted vote resets the timer (Raft paper, figure 2). A pre-vote promises nothing.
     if granted and not pre_vote:
         raft.election_base = raft.now
         raft.vote = message.source
@@ -279,11 +289,13 @@ def handle_vote_request(raft: RaftState, message: Message) -> None:
 def reject_stale_pre_vote(raft: RaftState, message: Message) -> None:
     """Reject a pre-vote for a lower term. Without this response the two nodes could deadlock."""
     _learn_commit(raft, message)
-    trace.voted(raft, message, False)
-    _answer(raft, PRE_VOTE_RESP, message.source, raft.term, False)
+    trace.voted(raft, message, granted=False)
+    _send_vote_response(raft, PRE_VOTE_RESP, message.source, raft.term, granted=False)
 
 
-def _answer(raft: RaftState, kind: RaftMessageType, to: NodeId, term: Term, granted: bool) -> None:
+def _send_vote_response(
+    raft: RaftState, kind: RaftMessageType, to: NodeId, term: Term, granted: bool
+) -> None:
     commit, commit_term = _known_commit(raft)
     raft.post(Message(kind, to, raft.id, term, commit=commit, reject=not granted, commit_term=commit_term))
 
@@ -307,13 +319,15 @@ def _learn_commit(raft: RaftState, message: Message) -> bool:
     up to that entry (Raft paper, 5.3). TiKV's raft-rs does the same.
     """
     log, index = raft.log, message.commit
-    if not message.commit_term or index <= log.commit or raft.role is LEADER:
+    is_ahead = message.commit_term != 0 and index > log.commit
+    if not is_ahead or raft.role is LEADER:
         return True
     if log.term(index) != message.commit_term:
         return True
     raft.commit_to(index)
     if raft.role is FOLLOWER or not log.has_unapplied_change():
         return True
+    # The candidate would count its votes in an outdated configuration.
     become_follower(raft, raft.term, None, cause="pending-config")
     return False
 
@@ -356,7 +370,7 @@ def handle_transfer(raft: RaftState, message: Message) -> None:
 
 
 def transfer(raft: RaftState, to: NodeId) -> None:
-    """Start a transfer to `to`: stop accepting proposals, update its log, then send it MsgTimeoutNow."""
+    """Start a transfer to `to`: stop accepting proposals, update its log, then send it MsgTimeoutNow (thesis 3.10)."""
     progress = raft.tracker.progress.get(to)
     if progress is None or progress.is_learner:
         raft.events.append(TransferIgnored(raft.term, to, "learner" if progress else "stranger"))

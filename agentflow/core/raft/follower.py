@@ -16,7 +16,7 @@ APP_RESP, HEARTBEAT_RESP = RaftMessageType.APP_RESP, RaftMessageType.HEARTBEAT_R
 
 
 def _follow(raft: RaftState, message: Message) -> None:
-    """Accept the sender as the leader of this term, and reset the election timer."""
+    """Accept the sender as the leader of this term, and reset the election timer (Raft paper, 5.2)."""
     if raft.role is not FOLLOWER:
         elections.become_follower(raft, message.term, message.source, cause="append")
     raft.election_base = raft.heard_at = raft.now
@@ -26,22 +26,34 @@ def _follow(raft: RaftState, message: Message) -> None:
 def handle_append(raft: RaftState, message: Message) -> None:
     """Append the leader's entries, or reject them with a hint of where the logs may match."""
     _follow(raft, message)
-    log, leader, prev = raft.log, message.source, message.index
+    log, leader, prev_index = raft.log, message.source, message.index
     committed = log.commit
-    if prev < committed:
-        raft.after.append(Message(APP_RESP, leader, raft.id, raft.term, index=committed))
+    if prev_index < committed:
+        # Committed entries are in every later leader's log (Raft paper, 5.4.3), so the logs match that far.
+        raft.outbox_after.append(Message(APP_RESP, leader, raft.id, raft.term, index=committed))
         return
-    agreed = log.maybe_append(prev, message.log_term, message.entries, message.commit)
-    if agreed is not None:
-        raft.after.append(Message(APP_RESP, leader, raft.id, raft.term, index=agreed))
+    last_match = log.maybe_append(prev_index, message.log_term, message.entries, message.commit)
+    if last_match is not None:
+        raft.outbox_after.append(Message(APP_RESP, leader, raft.id, raft.term, index=last_match))
         if log.commit != committed:
             raft.events.append(CommitAdvanced(log.commit, raft.term))
         return
-    raft.events.append(AppendRejected(leader, prev, message.log_term, log.term(prev) or 0))
-    # The leader's entries up to `prev` have at most this term, so our entries with a higher one cannot match.
-    hint, hint_term = log.conflict_by_term(min(prev, log.last), message.log_term)
-    refusal = Message(APP_RESP, leader, raft.id, raft.term, hint_term, prev, reject=True, reject_hint=hint)
-    raft.post(refusal)
+    raft.events.append(
+        AppendRejected(leader, prev_index, message.log_term, own_term=log.term(prev_index) or 0)
+    )
+    # The leader's entries up to `prev_index` have at most this term, so ours with a higher one cannot match.
+    hint, hint_term = log.conflict_by_term(min(prev_index, log.last), message.log_term)
+    rejection = Message(
+        APP_RESP,
+        leader,
+        raft.id,
+        raft.term,
+        index=prev_index,
+        reject=True,
+        reject_hint=hint,
+        log_term=hint_term,
+    )
+    raft.post(rejection)
 
 
 def handle_heartbeat(raft: RaftState, message: Message) -> None:
@@ -52,7 +64,7 @@ def handle_heartbeat(raft: RaftState, message: Message) -> None:
 
 
 def handle_snapshot(raft: RaftState, message: Message) -> None:
-    """Install the leader's snapshot unless the log already covers it, and acknowledge it.
+    """Install the leader's snapshot unless the log already covers it, and acknowledge it (Raft paper, figure 13).
 
     The snapshot's configuration need not include this node: a member that was added later learns of that
     from the entries that follow.

@@ -3,7 +3,7 @@
 Invariant: applied <= applying <= commit <= last. The commit index never decreases, and committed entries
 are never replaced. An entry is truncated only if it conflicts with one of another term (Raft paper, 5.3).
 
-Entries up to `stable` are on disk, and those up to `handed` are being written. A write that completes
+Entries up to `stable` are on disk, and those up to `persisting` are being written. A write that completes
 after its entries were truncated must not count, so `stable_to` checks the term as well as the index. The
 same index and term can reappear (the ABA problem), so its caller also checks that the node's term has not
 changed.
@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
+from dataclasses import dataclass, field
 from operator import attrgetter
-from typing import Any
 
 from agentflow.core.raft.events import (
     ConflictFound,
@@ -32,16 +32,12 @@ ENTRY_OVERHEAD = 16
 _term_of, _data_of = attrgetter("term"), attrgetter("data")
 
 
-def entry_size(entry: Entry) -> int:
-    """Return the approximate encoded size of an entry."""
-    return len(entry.data) + ENTRY_OVERHEAD
-
-
 def payload_size(entries: tuple[Entry, ...]) -> int:
     """Return the total bytes of data in these entries; a no-op has none."""
     return sum(map(len, map(_data_of, entries)))
 
 
+@dataclass(slots=True, init=False, repr=False)
 class RaftLog:
     """The entries, and the indexes up to which they are stable, committed and applied.
 
@@ -55,49 +51,47 @@ class RaftLog:
         The maximum size of the entries that were taken for applying and are not yet reported as applied.
     """
 
-    __slots__ = (
-        "_applying",
-        "_applying_bytes",
-        "_applying_paused",
-        "_entries",
-        "applied",
-        "applying",
-        "base",
-        "base_term",
-        "commit",
-        "events",
-        "handed",
-        "incoming",
-        "incoming_handed",
-        "last",
-        "last_term",
-        "max_applying_bytes",
-        "snapshot",
-        "stable",
-    )
+    snapshot: Snapshot
+    """The newest snapshot of this node's state, which is sent to followers that are far behind."""
+    base: Index
+    """The index of the entry before the first one. Its term, `base_term`, is still known."""
+    base_term: Term
+    last: Index
+    last_term: Term
+    stable: Index
+    persisting: Index
+    commit: Index
+    applying: Index
+    """The last entry that the caller was given to apply. `applied` is the last one that it has reported."""
+    applied: Index
+    incoming: Snapshot | None
+    """A snapshot from the leader that is being installed."""
+    is_persisting_incoming: bool
+    max_applying_bytes: int | None
+    events: list[RaftEvent] = field(compare=False)
+    _entries: list[Entry]
+    _applying_batches: deque[tuple[Index, int]]
+    """The last index and the size of each batch that is being applied."""
+    _applying_bytes: int
+    _applying_paused: bool
 
     def __init__(
         self, snapshot: Snapshot, entries: tuple[Entry, ...], max_applying_bytes: int | None = None
     ) -> None:
         self.snapshot = snapshot
-        """The newest snapshot of this node's state, which is sent to followers that are far behind."""
-        self.base: Index = snapshot.index
-        """The index of the entry before the first one; its term is still known."""
-        self.base_term: Term = snapshot.term
-        self._entries = list(entries)
-        self.last: Index = self.base + len(entries)
-        self.last_term: Term = entries[-1].term if entries else self.base_term
-        self.stable = self.handed = self.last
+        self.base, self.base_term = snapshot.index, snapshot.term
+        self.last = self.base + len(entries)
+        self.last_term = entries[-1].term if entries else self.base_term
+        self.stable = self.persisting = self.last
         self.commit = self.applying = self.applied = self.base
-        self.incoming: Snapshot | None = None
-        """A snapshot from the leader that is being installed."""
-        self.incoming_handed = False
+        self.incoming = None
+        self.is_persisting_incoming = False
         self.max_applying_bytes = max_applying_bytes
-        self._applying: deque[tuple[Index, int]] = deque()
-        """The last index and the size of each batch that is being applied."""
+        self.events = []
+        self._entries = list(entries)
+        self._applying_batches = deque()
         self._applying_bytes = 0
         self._applying_paused = False
-        self.events: list[RaftEvent] = []
 
     @property
     def first(self) -> Index:
@@ -108,10 +102,9 @@ class RaftLog:
 
     def term(self, index: Index) -> Term | None:
         """Return the term of an entry, or None if it was compacted or does not exist."""
-        position = index - self.base
-        if position > 0:
-            return self._entries[position - 1].term if index <= self.last else None
-        return self.base_term if position == 0 else None
+        if self.base < index <= self.last:
+            return self._entries[index - self.base - 1].term
+        return self.base_term if index == self.base else None
 
     def entries(self, lo: Index, hi: Index | None = None, max_bytes: int | None = None) -> tuple[Entry, ...]:
         """Return the entries from `lo` up to but not including `hi`.
@@ -127,14 +120,14 @@ class RaftLog:
             hi = self.last + 1
         base = self.base
         assert base < lo <= hi <= self.last + 1, f"[{lo}, {hi}) is not within [{base + 1}, {self.last + 1})"
-        found = self._entries[lo - base - 1 : hi - base - 1]
-        if max_bytes is not None and len(found) > 1:
+        entries = self._entries[lo - base - 1 : hi - base - 1]
+        if max_bytes is not None and len(entries) > 1:
             size = 0
-            for position, entry in enumerate(found):
+            for position, entry in enumerate(entries):
                 size += len(entry.data) + ENTRY_OVERHEAD
-                if size > max_bytes and position:
-                    return tuple(found[:position])
-        return tuple(found)
+                if size > max_bytes and position > 0:
+                    return tuple(entries[:position])
+        return tuple(entries)
 
     def is_up_to_date(self, index: Index, term: Term) -> bool:
         """Return whether a log with this last entry is at least as up-to-date as ours (Raft paper, 5.4.1)."""
@@ -153,9 +146,9 @@ class RaftLog:
         base = self.base
         if index > self.last or index < base:
             return index, 0
-        found = base + bisect_right(self._entries, term, hi=index - base, key=_term_of)
-        if found > base:
-            return found, self._entries[found - base - 1].term
+        candidate = base + bisect_right(self._entries, term, hi=index - base, key=_term_of)
+        if candidate > base:
+            return candidate, self._entries[candidate - base - 1].term
         if self.base_term <= term:
             return base, self.base_term
         return base - 1, 0
@@ -185,70 +178,71 @@ class RaftLog:
     def _truncate(self, start: Index) -> None:
         if start <= self.stable + 1:
             self.events.append(TailReplaced(start))
-            self.stable = self.handed = start - 1
+            self.stable = self.persisting = start - 1
         else:
             self.events.append(TailTruncated(start))
-            self.handed = min(self.handed, start - 1)
+            self.persisting = min(self.persisting, start - 1)
         del self._entries[start - self.base - 1 :]
 
     def maybe_append(
-        self, prev: Index, prev_term: Term, entries: tuple[Entry, ...], commit: Index
+        self, prev_index: Index, prev_term: Term, entries: tuple[Entry, ...], commit: Index
     ) -> Index | None:
-        """Append the leader's entries if the log matches at `prev`. Return the last matching index, or None.
+        """Append the leader's entries if the log matches at `prev_index`. Return the last matching index, or None.
 
         The commit index advances to the leader's, but not past the last entry of this message: later
-        entries may be from another leader.
+        entries may be from another leader (Raft paper, figure 2).
         """
-        if self.term(prev) != prev_term:
+        if self.term(prev_index) != prev_term:
             return None
-        agreed = prev + len(entries)
+        last_match = prev_index + len(entries)
         if entries:
-            if prev == self.last:
+            if prev_index == self.last:
                 self.append(entries)
             else:
-                fresh = self._find_conflict(entries)
-                if fresh is not None:
-                    self.append(entries[fresh:] if fresh else entries)
-        if commit > agreed:
-            commit = agreed
+                # A delayed message must not truncate the matching entries that arrived after it.
+                first_new = self._find_conflict(entries)
+                if first_new is not None:
+                    self.append(entries[first_new:])
+        if commit > last_match:
+            commit = last_match
         if commit > self.commit:
             self.commit = commit
-        return agreed
+        return last_match
 
     def _find_conflict(self, entries: tuple[Entry, ...]) -> int | None:
         """Return the position of the first entry that the log lacks or has with another term."""
         for position, entry in enumerate(entries):
-            ours = self.term(entry.index)
-            if ours != entry.term:
-                if ours is not None:
-                    self.events.append(ConflictFound(entry.index, ours, entry.term))
+            stored_term = self.term(entry.index)
+            if stored_term != entry.term:
+                if stored_term is not None:
+                    self.events.append(ConflictFound(entry.index, stored_term, entry.term))
                 return position
         return None
 
     # --- persisting ---------------------------------------------------------------------------------------
 
-    def take_unhanded(self) -> tuple[Entry, ...]:
+    def take_to_persist(self) -> tuple[Entry, ...]:
         """Return the entries that are not being written yet, and mark them as being written."""
-        entries = tuple(self._entries[self.handed - self.base :])
-        self.handed = self.last
+        entries = tuple(self._entries[self.persisting - self.base :])
+        self.persisting = self.last
         return entries
 
     def stable_to(self, index: Index, term: Term) -> None:
         """Mark the entries up to `index` as on disk, if the entry there still has this term."""
         if index <= self.stable or index > self.last:
-            pending = self.incoming
-            if pending is not None and pending.index == index:
+            incoming = self.incoming
+            if incoming is not None and incoming.index == index:
                 self.events.append(WriteOvertaken(index, term, "snapshot"))
             else:
                 self.events.append(WriteOvertaken(index, term, "missing"))
             return
-        ours = self.term(index)
-        assert ours is not None
-        if ours != term:
-            self.events.append(WriteOvertaken(index, term, "mismatch", found=ours))
+        stored_term = self.term(index)
+        assert stored_term is not None
+        if stored_term != term:
+            self.events.append(WriteOvertaken(index, term, "mismatch", found=stored_term))
             return
         self.stable = index
-        self.handed = max(self.handed, index)
+        self.persisting = max(self.persisting, index)
 
     # --- committing and applying --------------------------------------------------------------------------
 
@@ -260,22 +254,23 @@ class RaftLog:
         self.commit = index
         return True
 
-    def has_appliable(self, unstable: bool) -> bool:
+    def has_appliable(self, allow_unstable: bool) -> bool:
         """Return whether `take_appliable` would return any entries."""
-        limit = self.commit if unstable or self.commit <= self.stable else self.stable
-        return self.applying < limit and not self._applying_paused and self.incoming is None
+        if self._applying_paused or self.incoming is not None:
+            return False
+        return self.applying < self.commit and (allow_unstable or self.applying < self.stable)
 
-    def take_appliable(self, unstable: bool) -> tuple[Entry, ...]:
+    def take_appliable(self, allow_unstable: bool) -> tuple[Entry, ...]:
         """Return the next committed entries to apply, within the size limit.
 
         Parameters
         ----------
-        unstable : bool
+        allow_unstable : bool
             Whether to include entries that are not yet on this node's disk. A quorum has stored them.
         """
-        if not self.has_appliable(unstable):
+        if not self.has_appliable(allow_unstable):
             return ()
-        limit = self.commit if unstable else min(self.commit, self.stable)
+        limit = self.commit if allow_unstable else min(self.commit, self.stable)
         quota = self.max_applying_bytes
         if quota is None:
             entries = self.entries(self.applying + 1, limit + 1)
@@ -283,8 +278,8 @@ class RaftLog:
             return entries
         entries = self.entries(self.applying + 1, limit + 1, quota - self._applying_bytes)
         self.applying = entries[-1].index
-        size = sum(map(entry_size, entries))
-        self._applying.append((self.applying, size))
+        size = payload_size(entries) + ENTRY_OVERHEAD * len(entries)
+        self._applying_batches.append((self.applying, size))
         self._applying_bytes += size
         # Also pause if the next entry did not fit, until the applied index advances.
         self._applying_paused = self._applying_bytes >= quota or self.applying < limit
@@ -297,9 +292,9 @@ class RaftLog:
         )
         quota = self.max_applying_bytes
         if quota is not None:
-            applying = self._applying
-            while applying and applying[0][0] <= index:
-                self._applying_bytes -= applying.popleft()[1]
+            batches = self._applying_batches
+            while batches and batches[0][0] <= index:
+                self._applying_bytes -= batches.popleft()[1]
             self._applying_paused = self._applying_bytes >= quota
         self.applied = index
         if self.applying < index:
@@ -312,20 +307,20 @@ class RaftLog:
         self._entries.clear()
         self.base = self.last = snapshot.index
         self.base_term = self.last_term = snapshot.term
-        self.stable = self.handed = self.commit = snapshot.index
-        self.incoming, self.incoming_handed = snapshot, False
+        self.stable = self.persisting = self.commit = snapshot.index
+        self.incoming, self.is_persisting_incoming = snapshot, False
 
     def take_incoming(self) -> Snapshot | None:
         """Return the incoming snapshot, but only the first time."""
-        if self.incoming is None or self.incoming_handed:
+        if self.incoming is None or self.is_persisting_incoming:
             return None
-        self.incoming_handed = True
+        self.is_persisting_incoming = True
         return self.incoming
 
     def installed(self, index: Index) -> None:
         """Record that the snapshot at `index` has been stored and installed."""
         if self.incoming is not None and self.incoming.index == index:
-            self.snapshot, self.incoming, self.incoming_handed = self.incoming, None, False
+            self.snapshot, self.incoming, self.is_persisting_incoming = self.incoming, None, False
 
     def compact(self, index: Index) -> None:
         """Drop the entries up to `index` that are on disk, keeping the term of the last one."""
@@ -346,13 +341,9 @@ class RaftLog:
         for name in RaftLog.__slots__:
             setattr(clone, name, getattr(self, name))
         clone._entries = self._entries.copy()
-        clone._applying = self._applying.copy()
+        clone._applying_batches = self._applying_batches.copy()
         clone.events = events
         return clone
-
-    def state(self) -> tuple[Any, ...]:
-        """Return the fields that determine equality."""
-        return tuple(getattr(self, name) for name in RaftLog.__slots__ if name != "events")
 
     def check_invariants(self) -> None:
         """Assert the invariants of the log."""
@@ -360,7 +351,9 @@ class RaftLog:
         assert self.base <= self.commit <= self.last, "base <= commit <= last"
         assert self.applied <= self.applying or self.incoming is not None, "applied <= applying"
         assert self.applying <= self.commit, "applying <= commit"
-        assert self.base <= self.stable <= self.handed <= self.last, "base <= stable <= handed <= last"
+        assert self.base <= self.stable <= self.persisting <= self.last, (
+            "base <= stable <= persisting <= last"
+        )
         tail = self._entries[-1] if self._entries else None
         assert tail is None or (tail.index, tail.term) == (self.last, self.last_term), (
             "last matches the entries"

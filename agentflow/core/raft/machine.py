@@ -30,7 +30,7 @@ from agentflow.core.raft.config import RaftConfig
 from agentflow.core.raft.events import CANDIDATE, FOLLOWER, LEADER, Started
 from agentflow.core.raft.inputs import RaftInput
 from agentflow.core.raft.log import RaftLog
-from agentflow.core.raft.messages import NORMAL, ConfState, Snapshot, Stored
+from agentflow.core.raft.messages import NORMAL, ConfState, HardState, Snapshot, Stored
 from agentflow.core.raft.readqueue import ReadQueue
 from agentflow.core.raft.ready import take_ready
 from agentflow.core.raft.state import RaftState, SoftState, comparable, copy_state
@@ -94,47 +94,43 @@ class RaftMachine(RaftState):
     ) -> None:
         if not node_id:
             raise InvalidConfig("node_id is empty; use a name", field="node_id")
-        hard = stored.hard_state
+        hard_state = stored.hard_state
         log = RaftLog(stored.snapshot, stored.entries, config.max_committed_bytes_per_ready)
         start = log.base if applied is None else applied
-        if not log.base <= start <= log.last or hard.commit > log.last:
+        if not log.base <= start <= log.last or hard_state.commit > log.last:
             raise InvalidConfig(
                 f"{node_id} holds entries {log.first} to {log.last}, which do not reach applied={start} and "
-                f"commit={hard.commit}; the disk is incomplete",
+                f"commit={hard_state.commit}; the disk is incomplete",
                 field="stored",
             )
-        log.commit = max(hard.commit, start)
+        log.commit = max(hard_state.commit, start)
         log.applied = log.applying = start
         self.id, self.config, self.log, self.events = node_id, config, log, log.events
         self.now = self.election_base = now
         self.random = random.Random(f"{seed}/{node_id}")
         self.tracker = Tracker(config.max_inflight_messages, config.max_inflight_bytes)
-        self.term, self.vote, self.role, self.leader, self.transferee = (
-            hard.term,
-            hard.vote,
-            FOLLOWER,
-            None,
-            None,
-        )
+        self.term, self.vote = hard_state.term, hard_state.vote
+        self.role = FOLLOWER
+        self.leader = self.transferee = None
         # A leader's lease may still depend on what this node acknowledged before its restart.
-        self.heard_at = now if config.lease_reads and hard.term else -math.inf
+        self.heard_at = now if config.lease_reads and hard_state.term else -math.inf
         self.heartbeat_due = self.notice_due = self.election_timeout = math.inf
         self.pending_config_index = self.seal = self.uncommitted_bytes = 0
         self.conf_history = []
         self.reads = ReadQueue(config.lease_reads)
         self.lease_forfeited = False
-        self.outbox, self.after, self.read_states, self.lost_reads = [], [], [], []
-        self.writes, self.next_write = deque(), 1
+        self.outbox, self.outbox_after, self.read_states, self.lost_reads = [], [], [], []
+        self.writes, self.next_write_id = deque(), 1
         self.pending_snapshot = None
         self.failure = None
         self.touched = True
-        self._begin(stored.snapshot, start)
-        self.handed_hard = (hard.term, hard.vote, log.commit)
-        self.handed_soft = SoftState(None, FOLLOWER)
+        self._start_as_follower(stored.snapshot, start)
+        self.prev_hard_state = HardState(hard_state.term, hard_state.vote, log.commit)
+        self.prev_soft_state = SoftState(None, FOLLOWER)
 
-    def _begin(self, snapshot: Snapshot, start: Index) -> None:
+    def _start_as_follower(self, snapshot: Snapshot, start: Index) -> None:
         conf = snapshot.conf
-        if conf == ConfState():
+        if conf == ConfState():  # no snapshot lists the members yet
             names = set(self.config.peers)
             if not self.config.join:
                 names.add(self.id)
@@ -161,11 +157,12 @@ class RaftMachine(RaftState):
             return math.inf
         progress = self.tracker.progress
         if self.role is LEADER:
-            if len(progress) == 1 and self.seal and self.id in progress:
+            is_only_member = len(progress) == 1 and self.id in progress
+            if is_only_member and self.seal:
                 return math.inf  # a single member needs no heartbeats
             return self.notice_due if self.notice_due < self.heartbeat_due else self.heartbeat_due
-        own = progress.get(self.id)
-        if own is None or own.is_learner or self.log.incoming is not None:
+        own_progress = progress.get(self.id)
+        if own_progress is None or own_progress.is_learner or self.log.incoming is not None:
             return math.inf  # it is not promotable
         return self.election_base + self.election_timeout
 
@@ -228,6 +225,7 @@ class RaftMachine(RaftState):
         """
         self.now = now
         kind = type(event)
+        # Most reports lead to no work, so their handlers set `touched` themselves.
         if kind is not Persisted and kind is not inputs.Applied:
             self.touched = True
         if self.failure is not None:
@@ -274,12 +272,14 @@ class RaftMachine(RaftState):
         assert role is not CANDIDATE or self.vote == self.id, "a candidate voted for itself"
         assert role is LEADER or self.transferee is None, "only a leader transfers leadership"
         assert log.last == log.base or log.last_term <= self.term, "no entry is of a later term"
-        assert self.handed_hard[0] <= self.term, "the term never decreases"
-        assert self.handed_hard[2] <= log.commit, "the commit index never decreases"
+        assert self.prev_hard_state.term <= self.term, "the term never decreases"
+        assert self.prev_hard_state.commit <= log.commit, "the commit index never decreases"
         ids = [write.id for write in self.writes]
         assert ids == sorted(ids), "writes keep their order"
-        own = self.tracker.progress.get(self.id)
-        assert role is not LEADER or own is None or own.match <= log.last, "a leader acks what its log holds"
+        own_progress = self.tracker.progress.get(self.id)
+        assert role is not LEADER or own_progress is None or own_progress.match <= log.last, (
+            "a leader acks what its log holds"
+        )
 
 
 def _refuse(raft: RaftState, event: RaftInput) -> None:

@@ -37,25 +37,22 @@ def apply_entry(raft: RaftState, entry: Entry) -> None:
     """Apply the membership change in a committed entry."""
     new = apply_change(raft.tracker.conf, decode_change(entry.data))
     raft.conf_history.append((entry.index, new.conf))
-    _switch(raft, new, entry.index)
-
-
-def _switch(raft: RaftState, new: NewConfig, index: Index) -> None:
     raft.tracker.switch(new, raft.log.last)
-    raft.events.append(ConfigChanged(index, new.conf))
+    raft.events.append(ConfigChanged(entry.index, new.conf))
     if not raft.is_leader:
         return
     raft.seal = 0
-    own = raft.tracker.progress.get(raft.id)
-    if own is None or own.is_learner:
+    own_progress = raft.tracker.progress.get(raft.id)
+    if own_progress is None or own_progress.is_learner:
         # A removed leader manages the log, without counting itself, only until the change is committed
         # (thesis 4.2.2). An applied change is committed.
         if raft.config.step_down_on_removal:
             elections.become_follower(raft, raft.term, None, cause="removed")
         return
     seal_if_due(raft)
+    # A quorum of the new configuration may already have stored further entries.
     if replication.advance_commit(raft):
-        reads.serve_early(raft)
+        reads.serve_postponed(raft)
         replication.broadcast(raft)
     else:
         # Probe new members now instead of at the next heartbeat.
@@ -86,8 +83,8 @@ def seal_if_due(raft: RaftState) -> None:
 def is_settled(raft: RaftState) -> bool:
     """Return whether the node is leader, no change is in progress, and the last one's seal is committed."""
     log = raft.log
-    is_quiet = not raft.tracker.conf.voters_outgoing and raft.pending_config_index <= log.applied
-    return raft.is_leader and is_quiet and 0 < raft.seal <= log.commit
+    is_change_applied = not raft.tracker.conf.voters_outgoing and raft.pending_config_index <= log.applied
+    return raft.is_leader and is_change_applied and 0 < raft.seal <= log.commit
 
 
 def objection(raft: RaftState, change: ConfigChange) -> str:
@@ -95,12 +92,14 @@ def objection(raft: RaftState, change: ConfigChange) -> str:
     if raft.config.disable_config_validation:
         return ""
     if raft.pending_config_index > raft.log.applied:
-        return "pending"
+        return "pending"  # with two changes at once, majorities need not overlap (thesis 4.1)
     is_joint = bool(raft.tracker.conf.voters_outgoing)
-    leaves = not change.changes
-    if is_joint and not leaves:
+    leaves_joint = not change.changes
+    if is_joint and not leaves_joint:
         return "joint"
-    return "not-joint" if leaves and not is_joint else ""
+    if leaves_joint and not is_joint:
+        return "not-joint"
+    return ""
 
 
 def _objection_to_forwarded(raft: RaftState, data: bytes) -> str:
@@ -115,7 +114,7 @@ def _objection_to_forwarded(raft: RaftState, data: bytes) -> str:
     return reason
 
 
-def checked(raft: RaftState, index: Index, proposed: Entry) -> Entry:
+def entry_for_forwarded(raft: RaftState, index: Index, proposed: Entry) -> Entry:
     """Return the entry to append for a forwarded proposal; an invalid membership change becomes a no-op."""
     entry = Entry(index, raft.term, proposed.data, proposed.kind)
     if entry.kind is NORMAL:
@@ -130,7 +129,7 @@ def checked(raft: RaftState, index: Index, proposed: Entry) -> Entry:
 
 
 def leave_joint_if_due(raft: RaftState) -> None:
-    """Propose to leave the joint configuration, if it has been applied and has `auto_leave` set."""
+    """Propose to leave the joint configuration, if it has been applied and has `auto_leave` set (thesis 4.3)."""
     conf = raft.tracker.conf
     if not conf.auto_leave or not raft.is_leader or raft.log.applied < raft.pending_config_index:
         return

@@ -20,13 +20,13 @@ class RaftMessageType(StrEnum):
     HUP = "MsgHup"
     BEAT = "MsgBeat"
     PROP = "MsgProp"
-    APP = "MsgApp"
+    APP = "MsgApp"  # the paper's AppendEntries
     APP_RESP = "MsgAppResp"
-    VOTE = "MsgVote"
+    VOTE = "MsgVote"  # RequestVote
     VOTE_RESP = "MsgVoteResp"
     PRE_VOTE = "MsgPreVote"
     PRE_VOTE_RESP = "MsgPreVoteResp"
-    SNAP = "MsgSnap"
+    SNAP = "MsgSnap"  # InstallSnapshot
     HEARTBEAT = "MsgHeartbeat"
     HEARTBEAT_RESP = "MsgHeartbeatResp"
     UNREACHABLE = "MsgUnreachable"
@@ -97,16 +97,22 @@ class Message(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     source: NodeId
     term: Term = 0
     log_term: Term = 0
+    """The term of the entry at `index`; in a rejected append's response, of the entry at `reject_hint`."""
     index: Index = 0
+    """The paper's prevLogIndex in MsgApp and lastLogIndex in MsgVote; in MsgAppResp, the matching or rejected index."""
     entries: tuple[Entry, ...] = ()
     commit: Index = 0
     vote: NodeId | None = None
+    """In MsgTransferLeader, the transferee."""
     snapshot: Snapshot | None = None
     reject: bool = False
     reject_hint: Index = 0
+    """The last index at which the follower's log may match the leader's."""
     context: bytes = b""
+    """In a heartbeat, the read that it confirms; in a vote request, `elections.TRANSFER_CONTEXT`."""
     responses: tuple[Message, ...] = ()
     commit_term: Term = 0
+    """In vote requests and responses, the term of the entry at `commit`."""
 
 
 class Write(msgspec.Struct, frozen=True, gc=False):

@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import Any
 
 from agentflow.ids import Index
 
@@ -29,6 +29,7 @@ class ProgressState(StrEnum):
 _PROBE, _REPLICATE, _SNAPSHOT = ProgressState.PROBE, ProgressState.REPLICATE, ProgressState.SNAPSHOT
 
 
+@dataclass(slots=True)
 class Inflights:
     """The sliding window of append messages that have been sent but not acknowledged.
 
@@ -49,14 +50,12 @@ class Inflights:
     1
     """
 
-    __slots__ = ("_sent", "bytes", "is_full", "max_bytes", "max_messages")
-
-    def __init__(self, max_messages: int, max_bytes: int | None) -> None:
-        self.max_messages = max_messages
-        self.max_bytes = max_bytes
-        self.bytes = 0
-        self.is_full = False
-        self._sent: deque[tuple[Index, int]] = deque()
+    max_messages: int
+    max_bytes: int | None
+    bytes: int = 0
+    is_full: bool = False
+    _sent: deque[tuple[Index, int]] = field(default_factory=deque)
+    """The last index and the size of each message, oldest first."""
 
     def __len__(self) -> int:
         return len(self._sent)
@@ -88,71 +87,38 @@ class Inflights:
         self.is_full = False
 
     def _update_is_full(self) -> None:
-        self.is_full = len(self._sent) >= self.max_messages or (
-            self.max_bytes is not None and self.bytes >= self.max_bytes
-        )
+        is_out_of_bytes = self.max_bytes is not None and self.bytes >= self.max_bytes
+        self.is_full = is_out_of_bytes or len(self._sent) >= self.max_messages
 
     def copy(self) -> Inflights:
         """Return an independent copy."""
-        clone = Inflights(self.max_messages, self.max_bytes)
-        clone._sent = self._sent.copy()
-        clone.bytes, clone.is_full = self.bytes, self.is_full
-        return clone
+        return Inflights(self.max_messages, self.max_bytes, self.bytes, self.is_full, self._sent.copy())
 
 
+@dataclass(slots=True, kw_only=True)
 class Progress:
-    """The leader's record of one member's log. The leader has one for itself too.
+    """The leader's record of one member's log. The leader has one for itself too."""
 
-    Parameters
-    ----------
-    match : int
-        The highest index known to be replicated on the member.
-    next : int
-        The next index to send. The entries between `match` and `next` are in flight.
-    inflights : Inflights
-        The unacknowledged append messages.
-    is_learner : bool
-        Whether the member is a learner, whose acknowledgements do not count.
-    is_active : bool
-        Whether the member has responded since the last quorum check.
-    """
-
-    __slots__ = (
-        "inflights",
-        "is_active",
-        "is_learner",
-        "is_paused_flow",
-        "is_withheld",
-        "match",
-        "next",
-        "pending_snapshot",
-        "sent_commit",
-        "state",
-        "waiting_since",
-    )
-
-    def __init__(
-        self,
-        *,
-        match: Index,
-        next: Index,  # noqa: A002 - the paper's word
-        inflights: Inflights,
-        is_learner: bool = False,
-        is_active: bool = False,
-    ) -> None:
-        self.match = match
-        self.next = next
-        self.inflights = inflights
-        self.is_learner = is_learner
-        self.is_active = is_active
-        self.state = _PROBE
-        self.is_paused_flow = False
-        self.is_withheld = False
-        """Whether `SnapshotWithheld` was already emitted for this member."""
-        self.pending_snapshot: Index = 0
-        self.waiting_since = 0.0
-        """When the snapshot was sent."""
-        self.sent_commit: Index = 0
+    match: Index
+    """The highest index known to be replicated on the member: matchIndex in the Raft paper, figure 2."""
+    next: Index
+    """The next index to send: nextIndex. The entries between `match` and `next` are in flight."""
+    inflights: Inflights
+    """The unacknowledged append messages."""
+    state: ProgressState = _PROBE
+    sent_commit: Index = 0
+    """The commit index that was last sent to the member."""
+    is_learner: bool = False
+    """Whether the member is a learner, whose acknowledgements do not count."""
+    is_active: bool = False
+    """Whether the member has responded since the last quorum check."""
+    is_paused_flow: bool = False
+    """Whether appends wait for a response, because a probe is in flight or the window is full."""
+    pending_snapshot: Index = 0
+    """The index of the snapshot in flight, or 0."""
+    snapshot_sent_at: float = 0.0
+    is_snapshot_withheld: bool = False
+    """Whether `SnapshotWithheld` was already emitted for this member."""
 
     @property
     def is_paused(self) -> bool:
@@ -176,8 +142,8 @@ class Progress:
     def become_snapshot(self, index: Index, now: float = 0.0) -> None:
         """Pause until the snapshot at `index`, sent at `now`, is installed or lost."""
         self._reset(_SNAPSHOT)
-        self.waiting_since = now
-        self.is_withheld = False
+        self.snapshot_sent_at = now
+        self.is_snapshot_withheld = False
         self.pending_snapshot = index
         self.next = index + 1
         self.sent_commit = index
@@ -222,7 +188,7 @@ class Progress:
         """Record that the member rejected an append after `index` and suggests `hint`. Return False if stale."""
         if self.state is _REPLICATE:
             if index <= self.match:
-                return False
+                return False  # the member has acknowledged that entry since
             self.next = self.match + 1
             self.sent_commit = min(self.sent_commit, self.next - 1)
             return True
@@ -236,14 +202,4 @@ class Progress:
 
     def copy(self) -> Progress:
         """Return an independent copy."""
-        clone = Progress.__new__(Progress)
-        for name in Progress.__slots__:
-            setattr(clone, name, getattr(self, name))
-        clone.inflights = self.inflights.copy()
-        return clone
-
-    def state_tuple(self) -> tuple[Any, ...]:
-        """Return the fields that determine equality."""
-        plain = (getattr(self, name) for name in Progress.__slots__ if name != "inflights")
-        window = self.inflights
-        return (*plain, window.max_messages, window.max_bytes, tuple(window))
+        return replace(self, inflights=self.inflights.copy())

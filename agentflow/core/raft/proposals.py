@@ -61,25 +61,24 @@ def propose_config(raft: RaftState, event: ProposeConfig) -> None:
 
 def handle_proposal(raft: RaftState, message: Message) -> None:
     """Handle a forwarded proposal. The follower that sent it gets no response."""
-    reason = _reason_to_drop(raft, message)
-    if not reason and raft.role is LEADER:
-        entries = tuple(
-            [
-                membership.checked(raft, index, entry)
-                for index, entry in enumerate(message.entries, raft.log.last + 1)
-            ]
-        )
+    if reason := _reason_to_drop(raft, message):
+        _drop(raft, message, reason)
+    elif raft.role is LEADER:
+        numbered = enumerate(message.entries, raft.log.last + 1)
+        entries = tuple([membership.entry_for_forwarded(raft, index, entry) for index, entry in numbered])
         if replication.append_entries(raft, entries):
             replication.send_entries(raft)
-            return
-        reason = "limit"
-    if reason:
-        raft.events.append(ProposalDropped(raft.term, reason, raft.transferee or raft.leader))
-        if message.source == raft.id:
-            raise Refused(f"{raft.id} dropped the proposal: {reason}; retry later", reason=reason)
-        return
-    assert raft.leader is not None
-    raft.post(Message(PROP, raft.leader, raft.id, entries=message.entries))
+        else:
+            _drop(raft, message, "limit")
+    else:
+        assert raft.leader is not None
+        raft.post(Message(PROP, raft.leader, raft.id, entries=message.entries))
+
+
+def _drop(raft: RaftState, message: Message, reason: str) -> None:
+    raft.events.append(ProposalDropped(raft.term, reason, raft.transferee or raft.leader))
+    if message.source == raft.id:
+        raise Refused(f"{raft.id} dropped the proposal: {reason}; retry later", reason=reason)
 
 
 def _reason_to_drop(raft: RaftState, message: Message) -> str:
@@ -98,7 +97,7 @@ def _forward(raft: RaftState, data: tuple[bytes, ...], kind: EntryKind, forward:
         raise NotLeader(f"{raft.id} knows no leader in term {raft.term}; retry later", leader=None)
     if not forward or raft.config.disable_proposal_forwarding:
         raise NotLeader(f"{raft.id} is not the leader; ask {leader}", leader=leader)
-    entries = tuple([Entry(0, 0, each, kind) for each in data])
+    entries = tuple([Entry(0, 0, command, kind) for command in data])
     raft.post(Message(PROP, leader, raft.id, entries=entries))
 
 
@@ -107,6 +106,7 @@ def _check_leadership(raft: RaftState) -> None:
         raise NotLeader(
             f"{raft.id} was removed from the cluster; ask another node for the next leader", leader=None
         )
+    # New entries would keep the transferee from catching up (thesis 3.10).
     if raft.transferee is not None:
         raise NotLeader(
             f"{raft.id} is transferring leadership to {raft.transferee}; retry there shortly",

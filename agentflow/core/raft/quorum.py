@@ -59,12 +59,12 @@ def majority_index(indexes: list[Index]) -> Index:
     return indexes[(len(indexes) - 1) // 2]
 
 
-def agreed_since(voters: Collection[NodeId], times: Mapping[NodeId, float]) -> float:
+def quorum_time(voters: Collection[NodeId], times: Mapping[NodeId, float]) -> float:
     """Return the latest time t such that a majority of the voters have a time of at least t in `times`.
 
     Examples
     --------
-    >>> agreed_since(["a", "b", "c"], {"a": 3.0, "c": 1.0})
+    >>> quorum_time(["a", "b", "c"], {"a": 3.0, "c": 1.0})
     1.0
     """
     if not voters:
@@ -108,10 +108,10 @@ def joint_vote_result(
     >>> joint_vote_result(["a"], ["b"], {"a": True})
     <VoteResult.PENDING: 'pending'>
     """
-    first = vote_result(incoming, votes)
+    incoming_result = vote_result(incoming, votes)
     if not outgoing:
-        return first
-    second = vote_result(outgoing, votes)
-    if first is second:
-        return first
-    return _LOST if _LOST in (first, second) else _PENDING
+        return incoming_result
+    outgoing_result = vote_result(outgoing, votes)
+    if incoming_result is outgoing_result:
+        return incoming_result
+    return _LOST if _LOST in (incoming_result, outgoing_result) else _PENDING

@@ -11,7 +11,7 @@ round number, so that the leader knows which one a response belongs to.
 from __future__ import annotations
 
 from collections import deque
-from typing import Any
+from dataclasses import dataclass, field
 
 import msgspec
 
@@ -28,28 +28,23 @@ class PendingRead(msgspec.Struct, frozen=True):
     index: Index
 
 
+@dataclass(slots=True)
 class ReadQueue:
-    """The pending reads of a leader in one term, or the reads that a follower has forwarded.
+    """The pending reads of a leader in one term, or the reads that a follower has forwarded."""
 
-    Parameters
-    ----------
-    uses_lease : bool
-        Whether heartbeats carry round numbers.
-    """
-
-    __slots__ = ("_acks", "_heard", "_pending", "_round", "_sent", "early", "forwarded", "uses_lease")
-
-    def __init__(self, uses_lease: bool) -> None:
-        self.uses_lease = uses_lease
-        self._pending: dict[bytes, PendingRead] = {}
-        self._acks: dict[bytes, dict[NodeId, bool]] = {}
-        self.early: list[tuple[NodeId, bytes]] = []
-        """Reads requested before the leader has committed an entry of its own term."""
-        self.forwarded: dict[bytes, None] = {}
-        """The contexts of the reads that a follower has forwarded."""
-        self._round = 0
-        self._sent: deque[tuple[int, float]] = deque()
-        self._heard: dict[NodeId, float] = {}
+    uses_lease: bool
+    """Whether heartbeats carry round numbers."""
+    postponed: list[tuple[NodeId, bytes]] = field(default_factory=list)
+    """Reads requested before the leader has committed an entry of its own term."""
+    forwarded: dict[bytes, None] = field(default_factory=dict)
+    """The contexts of the reads that a follower has forwarded."""
+    acked_sent_at: dict[NodeId, float] = field(default_factory=dict)
+    """For each member, when the newest heartbeat that it acknowledged was sent."""
+    _pending: dict[bytes, PendingRead] = field(default_factory=dict)
+    _acks: dict[bytes, dict[NodeId, bool]] = field(default_factory=dict)
+    _round: int = 0
+    _sent: deque[tuple[int, float]] = field(default_factory=deque)
+    """The number and the time of each recent round of heartbeats."""
 
     # --- ReadIndex ----------------------------------------------------------------------------------------
 
@@ -88,10 +83,12 @@ class ReadQueue:
                 break
         return released
 
-    def lost(self, me: NodeId) -> list[bytes]:
+    def lost(self, node: NodeId) -> list[bytes]:
         """Return the contexts of this node's own pending reads, which are lost if the queue is dropped."""
-        own = [read.context for read in self._pending.values() if read.source == me]
-        return own + [context for source, context in self.early if source == me] + list(self.forwarded)
+        pending = [read.context for read in self._pending.values() if read.source == node]
+        return (
+            pending + [context for source, context in self.postponed if source == node] + list(self.forwarded)
+        )
 
     # --- the lease ----------------------------------------------------------------------------------------
 
@@ -110,17 +107,12 @@ class ReadQueue:
         """Return the key in a heartbeat response, and record the round that it acknowledges."""
         if not self.uses_lease:
             return context
-        answered = int.from_bytes(context[:ROUND_BYTES], "big")
-        for number, sent in self._sent:
-            if number == answered:
-                self._heard[node] = max(sent, self._heard.get(node, sent))
+        acked_round = int.from_bytes(context[:ROUND_BYTES], "big")
+        for number, sent_at in self._sent:
+            if number == acked_round:
+                self.acked_sent_at[node] = max(sent_at, self.acked_sent_at.get(node, sent_at))
                 break
         return context[ROUND_BYTES:]
-
-    @property
-    def heard(self) -> dict[NodeId, float]:
-        """For each member, when the newest heartbeat that it acknowledged was sent."""
-        return self._heard
 
     # --- copying ------------------------------------------------------------------------------------------
 
@@ -129,10 +121,7 @@ class ReadQueue:
         clone = ReadQueue(self.uses_lease)
         clone._pending = self._pending.copy()
         clone._acks = {key: acks.copy() for key, acks in self._acks.items()}
-        clone.early, clone.forwarded = self.early.copy(), self.forwarded.copy()
-        clone._round, clone._sent, clone._heard = self._round, self._sent.copy(), self._heard.copy()
+        clone.postponed, clone.forwarded = self.postponed.copy(), self.forwarded.copy()
+        clone._round, clone._sent = self._round, self._sent.copy()
+        clone.acked_sent_at = self.acked_sent_at.copy()
         return clone
-
-    def state(self) -> tuple[Any, ...]:
-        """Return the fields that determine equality."""
-        return tuple(getattr(self, name) for name in ReadQueue.__slots__)

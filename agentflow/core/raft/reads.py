@@ -30,13 +30,13 @@ def broadcast_heartbeat(raft: RaftState, key: bytes | None = None) -> None:
     if reads.uses_lease:
         reads.begin_round(raft.now, raft.now - raft.config.election_timeout)
     context = reads.stamp(key)
-    me, term, commit, outbox = raft.id, raft.term, raft.log.commit, raft.outbox
+    leader, term, commit, outbox = raft.id, raft.term, raft.log.commit, raft.outbox
     for node, progress in raft.tracker.progress.items():
-        if node == me:
+        if node == leader:
             continue
-        known = progress.match if progress.match < commit else commit
-        outbox.append(Message(HEARTBEAT, node, me, term, commit=known, context=context))
-        progress.sent_commit = known
+        capped_commit = progress.match if progress.match < commit else commit
+        outbox.append(Message(HEARTBEAT, node, leader, term, commit=capped_commit, context=context))
+        progress.sent_commit = capped_commit
 
 
 def request_read(raft: RaftState, event: Read) -> None:
@@ -60,29 +60,22 @@ def handle_read_index(raft: RaftState, message: Message) -> None:
 def serve(raft: RaftState, source: NodeId, context: bytes) -> None:
     """Answer a read as the leader, immediately or once its leadership is confirmed."""
     if not has_committed_in_term(raft):
-        raft.reads.early.append((source, context))
-    elif raft.tracker.is_singleton:
+        raft.reads.postponed.append((source, context))
+    elif raft.tracker.is_singleton or has_lease(raft):
         answer(raft, source, context, raft.log.commit)
     else:
-        start(raft, source, context)
+        # Another leader may have been elected. A quorum's responses to new heartbeats rule that out (thesis 6.4).
+        key = raft.reads.add(source, context, raft.log.commit)
+        raft.reads.ack(raft.id, key)
+        broadcast_heartbeat(raft, key)
 
 
-def start(raft: RaftState, source: NodeId, context: bytes) -> None:
-    """Answer a read under the lease if there is one; otherwise send heartbeats to confirm leadership."""
-    if has_lease(raft):
-        answer(raft, source, context, raft.log.commit)
-        return
-    key = raft.reads.add(source, context, raft.log.commit)
-    raft.reads.ack(raft.id, key)
-    broadcast_heartbeat(raft, key)
-
-
-def serve_early(raft: RaftState) -> None:
+def serve_postponed(raft: RaftState) -> None:
     """Serve the reads that waited for the first commit of this term."""
-    early = raft.reads.early
-    if early and has_committed_in_term(raft):
-        raft.reads.early = []
-        for source, context in early:
+    postponed = raft.reads.postponed
+    if postponed and has_committed_in_term(raft):
+        raft.reads.postponed = []
+        for source, context in postponed:
             serve(raft, source, context)
 
 
@@ -95,7 +88,7 @@ def acknowledge(raft: RaftState, source: NodeId, context: bytes) -> None:
     if not key:
         return
     acks = reads.ack(source, key)
-    if acks is None or raft.tracker.decides(acks) is not WON:
+    if acks is None or raft.tracker.vote_result(acks) is not WON:
         return
     for read in reads.release(key):
         answer(raft, read.source, read.context, read.index)
@@ -131,8 +124,8 @@ def has_lease(raft: RaftState) -> bool:
     """
     if not raft.config.lease_reads or raft.lease_forfeited:
         return False
-    heard = {**raft.reads.heard, raft.id: raft.now}
-    return raft.now < raft.tracker.heard_since(heard) + raft.config.lease
+    sent_at = {**raft.reads.acked_sent_at, raft.id: raft.now}
+    return raft.now < raft.tracker.quorum_time(sent_at) + raft.config.lease
 
 
 def forget(raft: RaftState) -> None:

@@ -66,72 +66,68 @@ def take_ready(raft: RaftState) -> Ready | None:
     if log.applying < log.commit:
         committed = log.take_appliable(raft.config.apply_before_durable)
     snapshot = log.take_incoming() if log.incoming is not None else None
-    direct: tuple[Message, ...] = ()
+    messages: tuple[Message, ...] = ()
     if raft.outbox:
-        direct = tuple(raft.outbox)
+        messages = tuple(raft.outbox)
         raft.outbox.clear()
-    own: tuple[Message, ...] = ()
-    others: tuple[Message, ...] = ()
-    if raft.after:
-        own, others = _split_responses(raft)
-    term, vote, _ = raft.handed_hard
+    to_self: tuple[Message, ...] = ()
+    messages_after: tuple[Message, ...] = ()
+    if raft.outbox_after:
+        to_self, messages_after = _split_responses(raft)
+    has_new_vote_or_term = raft.term != raft.prev_hard_state.term or raft.vote != raft.prev_hard_state.vote
+    has_new_data = log.persisting < log.last or snapshot is not None or raft.pending_snapshot is not None
+    # Even an empty write completes in order, so responses can use it to wait for the writes in progress.
+    has_waiting_responses = to_self or (messages_after and raft.writes)
     persist = soft = None
-    if (
-        log.handed < log.last
-        or own
-        or (others and raft.writes)
-        or term != raft.term
-        or vote != raft.vote
-        or snapshot is not None
-        or raft.pending_snapshot is not None
-    ):
-        persist = _write(raft, own, snapshot)
-    elif others:
+    if has_new_data or has_new_vote_or_term or has_waiting_responses:
+        persist = _write(raft, to_self, snapshot)
+    elif messages_after:
         # Everything that these messages depend on is already on disk.
-        direct, others = direct + others, ()
-    known = raft.handed_soft
-    if raft.role is not known.role or raft.leader != known.leader:
-        soft = raft.handed_soft = SoftState(raft.leader, raft.role)
+        messages, messages_after = messages + messages_after, ()
+    previous = raft.prev_soft_state
+    if raft.role is not previous.role or raft.leader != previous.leader:
+        soft = raft.prev_soft_state = SoftState(raft.leader, raft.role)
     events: tuple[RaftEvent, ...] = ()
     if raft.events:
         events = tuple(raft.events)
         raft.events.clear()
     reads: tuple[ReadState, ...] = ()
-    lost: tuple[bytes, ...] = ()
+    lost_reads: tuple[bytes, ...] = ()
     if raft.read_states or raft.lost_reads:
-        reads, lost = tuple(raft.read_states), tuple(raft.lost_reads)
+        reads, lost_reads = tuple(raft.read_states), tuple(raft.lost_reads)
         raft.read_states, raft.lost_reads = [], []
     # An incoming snapshot always comes with a write.
-    if persist or direct or committed or events or soft or reads or lost:
-        return Ready(persist, direct, others, snapshot, committed, reads, lost, soft, events)
+    if persist or messages or committed or events or soft or reads or lost_reads:
+        return Ready(persist, messages, messages_after, snapshot, committed, reads, lost_reads, soft, events)
     return None
 
 
 def _split_responses(raft: RaftState) -> tuple[tuple[Message, ...], tuple[Message, ...]]:
     """Take the messages that wait for the disk; return those to this node and those to others."""
-    me, after = raft.id, raft.after
-    if len(after) == 1:
-        response = after.pop()
-        return ((response,), ()) if response.to == me else ((), (response,))
-    own = tuple([message for message in after if message.to == me])
-    others = () if len(own) == len(after) else tuple([message for message in after if message.to != me])
-    after.clear()
-    return own, others
+    to_self, to_others = [], []
+    for response in raft.outbox_after:
+        if response.to == raft.id:
+            to_self.append(response)
+        else:
+            to_others.append(response)
+    raft.outbox_after.clear()
+    return tuple(to_self), tuple(to_others)
 
 
-def _write(raft: RaftState, own: tuple[Message, ...], incoming: Snapshot | None) -> Persist:
+def _write(raft: RaftState, to_self: tuple[Message, ...], incoming: Snapshot | None) -> Persist:
     log = raft.log
-    hard = None
-    state = (raft.term, raft.vote, log.commit)
-    if state != raft.handed_hard:
-        hard = HardState(*state)
-        raft.handed_hard = state
-    entries = log.take_unhanded() if log.handed < log.last else ()
-    write = Write(hard, entries, incoming or raft.pending_snapshot)
+    hard_state = None
+    current = HardState(raft.term, raft.vote, log.commit)
+    if current != raft.prev_hard_state:
+        hard_state = raft.prev_hard_state = current
+    entries = log.take_to_persist() if log.persisting < log.last else ()
+    write = Write(hard_state, entries, incoming or raft.pending_snapshot)
     raft.pending_snapshot = None
-    number = raft.next_write
-    raft.next_write = number + 1
-    last, last_term = (log.last, log.last_term) if log.stable < log.last else (0, 0)
-    installed = incoming.index if incoming is not None else 0
-    raft.writes.append(PendingWrite(number, own, raft.term, last, last_term, installed))
-    return Persist(number, write)
+    write_id = raft.next_write_id
+    raft.next_write_id = write_id + 1
+    last_index = last_term = 0
+    if log.stable < log.last:
+        last_index, last_term = log.last, log.last_term
+    snapshot_index = incoming.index if incoming is not None else 0
+    raft.writes.append(PendingWrite(write_id, to_self, raft.term, last_index, last_term, snapshot_index))
+    return Persist(write_id, write)

@@ -2,7 +2,7 @@
 
 Invariant: a leader never overwrites or deletes entries of its own log. It commits an index only if the
 entry there is from its own term and a quorum has it on disk (Raft paper, 5.4.2). Like a follower, the
-leader counts towards that quorum only once its own write is durable.
+leader counts towards that quorum only once its own write is durable (thesis 10.2.1).
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ def append(raft: RaftState, data: Iterable[bytes], kind: EntryKind = NORMAL) -> 
     """Append entries of one kind to the leader's own log; see `append_entries`."""
     term = raft.term
     return append_entries(
-        raft, tuple([Entry(index, term, each, kind) for index, each in enumerate(data, raft.log.last + 1)])
+        raft,
+        tuple([Entry(index, term, command, kind) for index, command in enumerate(data, raft.log.last + 1)]),
     )
 
 
@@ -40,7 +41,7 @@ def append_entries(raft: RaftState, entries: tuple[Entry, ...]) -> bool:
     if limit is not None and not _reserve(raft, payload_size(entries), limit):
         return False
     raft.log.append(entries)
-    raft.after.append(Message(APP_RESP, raft.id, raft.id, raft.term, index=raft.log.last))
+    raft.outbox_after.append(Message(APP_RESP, raft.id, raft.id, raft.term, index=raft.log.last))
     return True
 
 
@@ -61,25 +62,25 @@ def _reserve(raft: RaftState, size: int, limit: int) -> bool:
 
 def broadcast(raft: RaftState) -> None:
     """Send every member its missing entries, or at least the commit index."""
-    me = raft.id
+    leader = raft.id
     raft.notice_due = math.inf
-    found: dict[Index, tuple[Entry, ...]] = {}
+    batches: dict[Index, tuple[Entry, ...]] = {}
     for node, progress in raft.tracker.progress.items():
-        if node != me:
-            send_append(raft, node, progress, found=found)
+        if node != leader:
+            send_append(raft, node, progress, batches=batches)
 
 
 def send_entries(raft: RaftState) -> None:
     """Send new entries to all members. A thrifty leader sends them to the fastest quorum first."""
     tracker = raft.tracker
-    progress, first = tracker.progress, tracker.quickest
-    if not first or any(progress[each].state is not REPLICATE for each in first):
-        broadcast(raft)  # `quickest` is always empty without `thrifty`
+    progress, fastest = tracker.progress, tracker.fastest_quorum
+    if not fastest or any(progress[node].state is not REPLICATE for node in fastest):
+        broadcast(raft)  # `fastest_quorum` is always empty without `thrifty`
         return
-    found: dict[Index, tuple[Entry, ...]] = {}
-    for node in first:
+    batches: dict[Index, tuple[Entry, ...]] = {}
+    for node in fastest:
         if node != raft.id:
-            send_append(raft, node, progress[node], found=found)
+            send_append(raft, node, progress[node], batches=batches)
     _schedule_notice(raft)
 
 
@@ -95,7 +96,7 @@ def send_append(
     progress: Progress,
     *,
     if_empty: bool = True,
-    found: dict[Index, tuple[Entry, ...]] | None = None,
+    batches: dict[Index, tuple[Entry, ...]] | None = None,
 ) -> bool:
     """Send one append to a member unless it is paused. Return whether a message was sent.
 
@@ -103,28 +104,30 @@ def send_append(
     ----------
     if_empty : bool
         Whether to send a message without entries, which only carries the commit index.
-    found : dict, optional
+    batches : dict, optional
         A cache of batches by their first index. Most members need the same batch, and sizing one is slow.
     """
     if progress.is_paused_flow or progress.state is SNAPSHOT:
         return False
     log = raft.log
     start = progress.next
-    prev_term = log.term(start - 1)
+    prev_index = start - 1
+    prev_term = log.term(prev_index)
     if prev_term is None:
         return send_snapshot(raft, to, progress)
     entries: tuple[Entry, ...] = ()
     # With a full window, send an empty append: if all those in flight were lost, its rejection shows that.
-    if start <= log.last and (progress.state is not REPLICATE or not progress.inflights.is_full):
-        if found is None:
-            found = {}
-        if start not in found:
-            found[start] = log.entries(start, None, raft.config.max_size_per_message)
-        entries = found[start]
+    is_window_full = progress.state is REPLICATE and progress.inflights.is_full
+    if start <= log.last and not is_window_full:
+        if batches is None:
+            batches = {}
+        if start not in batches:
+            batches[start] = log.entries(start, None, raft.config.max_size_per_message)
+        entries = batches[start]
     elif not if_empty:
         return False
     commit = log.commit
-    raft.outbox.append(Message(APP, to, raft.id, raft.term, prev_term, start - 1, entries, commit))
+    raft.outbox.append(Message(APP, to, raft.id, raft.term, prev_term, prev_index, entries, commit))
     counts_bytes = entries and raft.config.max_inflight_bytes is not None
     progress.sent_entries(len(entries), payload_size(entries) if counts_bytes else 0)
     progress.sent_commit = commit
@@ -132,12 +135,12 @@ def send_append(
 
 
 def send_snapshot(raft: RaftState, to: NodeId, progress: Progress) -> bool:
-    """Send the newest snapshot to a member whose next entry has been compacted."""
+    """Send the newest snapshot to a member whose next entry has been compacted (Raft paper, 7)."""
     snapshot = raft.log.incoming or raft.log.snapshot
     if not progress.is_active or snapshot.index == 0:
         # Emitted only once, because a member that is down gets here at every append.
-        if not progress.is_withheld:
-            progress.is_withheld = True
+        if not progress.is_snapshot_withheld:
+            progress.is_snapshot_withheld = True
             reason = "unavailable" if progress.is_active else "inactive"
             raft.events.append(SnapshotWithheld(to, reason))
         return False
@@ -163,8 +166,9 @@ def handle_append_response(raft: RaftState, message: Message) -> None:
         return
     source, index = message.source, message.index
     # A response to a probe may repeat `match`; it still shows where the logs match.
-    if not (progress.acked(index) or (progress.match == index and progress.state is PROBE)):
-        return
+    answers_probe = progress.state is PROBE and progress.match == index
+    if not progress.acked(index) and not answers_probe:
+        return  # the response is stale
     if progress.state is REPLICATE:
         progress.inflights.free(index)
     elif progress.state is PROBE:
@@ -174,22 +178,24 @@ def handle_append_response(raft: RaftState, message: Message) -> None:
         raft.events.append(SnapshotSettled(source, "acked", peer_status(progress)))
         progress.become_probe()
         progress.become_replicate()
-    is_other = source != raft.id
+    is_follower = source != raft.id
     # Only an acknowledgement beyond the commit index can move it.
     if progress.match > raft.log.commit and advance_commit(raft):
-        reads.serve_early(raft)
+        reads.serve_postponed(raft)
         _announce_commit(raft)
-    elif is_other and raft.notice_due == math.inf and progress.can_bump_commit(raft.log.commit):
-        send_append(raft, source, progress)
-    first = raft.tracker.quickest
-    if is_other and first and source not in first and source != raft.transferee:
+    elif is_follower and raft.notice_due == math.inf and progress.can_bump_commit(raft.log.commit):
+        send_append(raft, source, progress)  # it lacks the commit index, and no delayed notice will bring it
+    fastest = raft.tracker.fastest_quorum
+    is_served_later = fastest and source not in fastest and source != raft.transferee  # see `thrifty`
+    if is_follower and is_served_later:
         if progress.next <= raft.log.last:
             _schedule_notice(raft)
-    elif is_other:
+    elif is_follower:
         # The window has advanced, so several messages may fit.
         while send_append(raft, source, progress, if_empty=False):
             pass
     if source == raft.transferee and progress.match == raft.log.last:
+        # The transferee has caught up, so it can win an election (thesis 3.10).
         raft.events.append(TimeoutNowSent(source, immediately=False))
         send_timeout_now(raft, source)
 
@@ -203,9 +209,9 @@ def _handle_rejection(raft: RaftState, message: Message, progress: Progress) -> 
     hint = message.reject_hint
     if message.log_term > 0:
         hint, _ = raft.log.conflict_by_term(hint, message.log_term)
-    moved = progress.rejected(message.index, hint)
-    trace.rejection_received(raft, message, progress if moved else None)
-    if moved:
+    has_moved_back = progress.rejected(message.index, hint)
+    trace.rejection_received(raft, message, progress if has_moved_back else None)
+    if has_moved_back:
         if progress.state is REPLICATE:
             progress.become_probe()
         send_append(raft, message.source, progress)
@@ -219,7 +225,7 @@ def advance_commit(raft: RaftState) -> bool:
     if index > log.commit and log.term(index) == raft.term:
         raft.commit_to(index)
         if raft.config.thrifty:
-            raft.tracker.note_quickest(index)
+            raft.tracker.record_fastest_quorum(index)
         return True
     return False
 
@@ -229,8 +235,8 @@ def _announce_commit(raft: RaftState) -> None:
 
     During a membership change it is sent now, so that a removed member receives it while it is still a member.
     """
-    notice = raft.config.commit_notice
-    if not notice or raft.pending_config_index > raft.log.applied:
+    is_changing_members = raft.pending_config_index > raft.log.applied
+    if not raft.config.commit_notice or is_changing_members:
         broadcast(raft)
     else:
         _schedule_notice(raft)
@@ -239,11 +245,12 @@ def _announce_commit(raft: RaftState) -> None:
 def send_notice(raft: RaftState) -> None:
     """Send the delayed commit index, and the entries that a thrifty leader held back."""
     raft.notice_due = math.inf
-    log, is_thrifty = raft.log, bool(raft.tracker.quickest)
+    log, is_thrifty = raft.log, bool(raft.tracker.fastest_quorum)
     for node, progress in raft.tracker.progress.items():
         if node == raft.id:
             continue
-        if progress.can_bump_commit(log.commit) or (is_thrifty and progress.next <= log.last):
+        has_delayed_entries = is_thrifty and progress.next <= log.last
+        if progress.can_bump_commit(log.commit) or has_delayed_entries:
             send_append(raft, node, progress)
 
 
@@ -252,10 +259,10 @@ def handle_heartbeat_response(raft: RaftState, message: Message) -> None:
     source = message.source
     progress = raft.tracker.progress[source]
     progress.is_active = True
-    if progress.state is SNAPSHOT and raft.now >= progress.waiting_since + raft.config.snapshot_timeout:
+    if progress.state is SNAPSHOT and raft.now >= progress.snapshot_sent_at + raft.config.snapshot_timeout:
         # The follower is up but has not acknowledged the snapshot, so assume that it was lost.
         handle_snapshot_report(raft, SnapshotReported(source, ok=False))
-    progress.is_paused_flow = False
+    progress.is_paused_flow = False  # the append that it waited for may have been lost
     if progress.match < raft.log.last or progress.state is PROBE:
         send_append(raft, source, progress)
     reads.acknowledge(raft, source, message.context)

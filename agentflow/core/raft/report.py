@@ -58,36 +58,36 @@ def report_of(raft: RaftMachine) -> RaftReport:
     log, tracker = raft.log, raft.tracker
     peers = {
         node: PeerReport(
-            known.match,
-            known.next,
-            known.state,
-            known.is_active,
-            known.is_learner,
-            known.is_paused_flow,
-            known.pending_snapshot,
+            match=progress.match,
+            next=progress.next,
+            state=progress.state,
+            is_active=progress.is_active,
+            is_learner=progress.is_learner,
+            is_paused_flow=progress.is_paused_flow,
+            pending_snapshot=progress.pending_snapshot,
         )
-        for node, known in tracker.progress.items()
+        for node, progress in tracker.progress.items()
     }
     return RaftReport(
-        raft.id,
-        raft.term,
-        raft.vote,
-        raft.role,
-        raft.leader,
-        raft.transferee,
-        raft.election_base,
-        raft.election_timeout,
-        log.base,
-        log.base_term,
-        log.commit,
-        log.applied,
-        tracker.conf,
-        raft.conf_history[-1][0],
-        raft.pending_config_index,
-        raft.seal,
-        dict(tracker.votes),
-        peers,
-        raft.failure,
+        id=raft.id,
+        term=raft.term,
+        vote=raft.vote,
+        role=raft.role,
+        leader=raft.leader,
+        transferee=raft.transferee,
+        election_base=raft.election_base,
+        election_timeout=raft.election_timeout,
+        base=log.base,
+        base_term=log.base_term,
+        commit=log.commit,
+        applied=log.applied,
+        conf=tracker.conf,
+        conf_since=raft.conf_index,
+        pending_config_index=raft.pending_config_index,
+        seal=raft.seal,
+        votes=dict(tracker.votes),
+        peers=peers,
+        failure=raft.failure,
     )
 
 
@@ -101,8 +101,8 @@ def copy_of(report: RaftReport, entries: tuple[Entry, ...], config: RaftConfig) 
     True
     """
     snapshot = Snapshot(report.base, report.base_term, report.conf)
-    hard = HardState(report.term, report.vote, report.base)
-    copy = RaftMachine(report.id, config, stored=Stored(hard, snapshot))
+    hard_state = HardState(report.term, report.vote, report.base)
+    copy = RaftMachine(report.id, config, stored=Stored(hard_state, snapshot))
     log = copy.log = RaftLog(snapshot, entries)
     log.commit = min(report.commit, log.last)
     log.applied = log.applying = min(report.applied, log.last)
@@ -112,18 +112,18 @@ def copy_of(report: RaftReport, entries: tuple[Entry, ...], config: RaftConfig) 
     copy.conf_history = [(report.conf_since, report.conf)]
     copy.failure = report.failure
     copy.tracker.votes = report.votes
-    copy.tracker.progress = {node: _progress(copy, known) for node, known in report.peers.items()}
+    copy.tracker.progress = {node: _progress(copy, peer) for node, peer in report.peers.items()}
     return copy
 
 
-def _progress(raft: RaftMachine, known: PeerReport) -> Progress:
-    made = Progress(
-        match=known.match,
-        next=known.next,
+def _progress(raft: RaftMachine, peer: PeerReport) -> Progress:
+    return Progress(
+        match=peer.match,
+        next=peer.next,
         inflights=Inflights(raft.config.max_inflight_messages, raft.config.max_inflight_bytes),
-        is_learner=known.is_learner,
-        is_active=known.is_active,
+        is_learner=peer.is_learner,
+        is_active=peer.is_active,
+        state=peer.state,
+        is_paused_flow=peer.is_paused_flow,
+        pending_snapshot=peer.pending_snapshot,
     )
-    made.state, made.is_paused_flow = known.state, known.is_paused_flow
-    made.pending_snapshot = known.pending_snapshot
-    return made

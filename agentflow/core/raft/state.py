@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import random
 from collections import deque
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -19,7 +20,7 @@ import msgspec
 from agentflow.core.raft.config import RaftConfig
 from agentflow.core.raft.events import LEADER, CommitAdvanced, PeerStatus, RaftEvent, Role
 from agentflow.core.raft.log import RaftLog
-from agentflow.core.raft.messages import ConfState, Message, RaftMessageType, Snapshot
+from agentflow.core.raft.messages import ConfState, HardState, Message, RaftMessageType, Snapshot
 from agentflow.core.raft.progress import Progress
 from agentflow.core.raft.readqueue import ReadQueue
 from agentflow.core.raft.tracker import Tracker
@@ -70,45 +71,9 @@ class PendingWrite(msgspec.Struct, frozen=True, gc=False):
     snapshot: Index
 
 
+@dataclass(slots=True, init=False, repr=False, eq=False)
 class RaftState:
     """All state of one node. It is plain data that can be copied, compared and stored."""
-
-    __slots__ = (
-        "after",
-        "conf_history",
-        "config",
-        "election_base",
-        "election_timeout",
-        "events",
-        "failure",
-        "handed_hard",
-        "handed_soft",
-        "heard_at",
-        "heartbeat_due",
-        "id",
-        "leader",
-        "lease_forfeited",
-        "log",
-        "lost_reads",
-        "next_write",
-        "notice_due",
-        "now",
-        "outbox",
-        "pending_config_index",
-        "pending_snapshot",
-        "random",
-        "read_states",
-        "reads",
-        "role",
-        "seal",
-        "term",
-        "touched",
-        "tracker",
-        "transferee",
-        "uncommitted_bytes",
-        "vote",
-        "writes",
-    )
 
     id: NodeId
     config: RaftConfig
@@ -121,6 +86,7 @@ class RaftState:
 
     term: Term
     vote: NodeId | None
+    """`term` and `vote` are currentTerm and votedFor in the Raft paper, figure 2. They survive a restart."""
     role: Role
     leader: NodeId | None
     transferee: NodeId | None
@@ -150,16 +116,17 @@ class RaftState:
 
     outbox: list[Message]
     """Messages that may be sent immediately."""
-    after: list[Message]
+    outbox_after: list[Message]
     """Messages that wait for the next write, including those to the node itself."""
     read_states: list[ReadState]
     lost_reads: list[bytes]
     writes: deque[PendingWrite]
     """The writes in progress, oldest first."""
-    next_write: int
-    handed_hard: tuple[Term, NodeId | None, Index]
+    next_write_id: int
+    prev_hard_state: HardState
     """The term, vote and commit index in the last write."""
-    handed_soft: SoftState
+    prev_soft_state: SoftState
+    """The role and the leader as `ready` last reported them."""
     touched: bool
     """Whether an event has arrived since the last call of `ready`; if not, there is no new work."""
     failure: str | None
@@ -170,7 +137,7 @@ class RaftState:
     def post(self, message: Message) -> None:
         """Queue a message for sending, after the next write if its type requires that."""
         if message.type in AFTER_PERSIST:
-            self.after.append(message)
+            self.outbox_after.append(message)
         else:
             assert message.to != self.id, f"{message.type} is addressed to its sender"
             self.outbox.append(message)
@@ -179,6 +146,11 @@ class RaftState:
         """Advance the commit index to `index`, unless it is already there."""
         if self.log.commit_to(index):
             self.events.append(CommitAdvanced(index, self.term))
+
+    @property
+    def conf_index(self) -> Index:
+        """The index at which the current configuration took effect."""
+        return self.conf_history[-1][0]
 
     @property
     def is_leader(self) -> bool:
@@ -217,15 +189,12 @@ def copy_state(source: RaftState, clone: RaftState) -> None:
     clone.reads = source.reads.copy()
     clone.random = random.Random()
     clone.random.setstate(source.random.getstate())
-    for name in ("outbox", "after", "read_states", "lost_reads", "writes", "conf_history"):
+    for name in ("outbox", "outbox_after", "read_states", "lost_reads", "writes", "conf_history"):
         setattr(clone, name, getattr(source, name).copy())
 
 
 def comparable(state: RaftState) -> dict[str, Any]:
     """Return the fields that determine whether two nodes are equal."""
-    plain = {name: getattr(state, name) for name in RaftState.__slots__}
-    plain["random"] = state.random.getstate()
-    plain["log"] = state.log.state()
-    plain["tracker"] = state.tracker.state()
-    plain["reads"] = state.reads.state()
-    return plain
+    fields = {name: getattr(state, name) for name in RaftState.__slots__}
+    fields["random"] = state.random.getstate()
+    return fields

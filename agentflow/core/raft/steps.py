@@ -1,6 +1,6 @@
 """Dispatches a message to its handler, by term, role and type (etcd's `Step`).
 
-The terms are compared before anything else. A higher term makes the node a follower in that term, with
+The terms are compared first (Raft paper, 5.1). A higher term makes the node a follower in that term, with
 two exceptions: vote requests that are ignored because the node has recently heard from a leader, and
 pre-votes, whose term has not begun yet. A message with a lower term gets a response only if its sender
 could otherwise be stuck.
@@ -50,7 +50,8 @@ def receive(raft: RaftState, message: Message, now: float) -> None:
 def step(raft: RaftState, message: Message) -> None:
     """Update the term, then call the handler for this role and message type."""
     kind, term = message.type, message.term
-    if term != raft.term and (term or kind not in TERMLESS):
+    is_valid_in_any_term = term == 0 and kind in TERMLESS
+    if term != raft.term and not is_valid_in_any_term:
         if term < raft.term:
             _handle_lower_term(raft, message)
             return
@@ -68,7 +69,7 @@ def _handle_higher_term(raft: RaftState, message: Message) -> bool:
         if elections.ignores_candidate(raft, message):
             return False
         if kind is PRE_VOTE:
-            return True
+            return True  # a pre-vote never changes the voter's term (thesis 9.6)
     elif kind is PRE_VOTE_RESP and not message.reject:
         # The pre-vote was granted for a future term, which begins only when a quorum has granted it.
         return True
@@ -82,7 +83,8 @@ def _handle_higher_term(raft: RaftState, message: Message) -> bool:
 
 def _handle_lower_term(raft: RaftState, message: Message) -> None:
     kind = message.type
-    if (kind is HEARTBEAT or kind is APP) and (raft.config.check_quorum or raft.config.pre_vote):
+    is_from_old_leader = kind is HEARTBEAT or kind is APP
+    if is_from_old_leader and (raft.config.check_quorum or raft.config.pre_vote):
         # With pre-vote or check-quorum, the old leader never learns of our term from a vote request. Without
         # this response the node could neither follow that leader nor replace it.
         raft.post(Message(APP_RESP, message.source, raft.id, raft.term))

@@ -5,6 +5,8 @@ The events are documented in `events` and `log_events`. Short ones are built whe
 
 from __future__ import annotations
 
+from typing import Any
+
 from agentflow.core.raft.events import (
     HigherTermSeen,
     MessageIgnored,
@@ -35,25 +37,40 @@ def message_ignored(raft: RaftState, message: Message, reason: str) -> None:
 
 def voted(raft: RaftState, message: Message, granted: bool) -> None:
     """Record the node's response to a vote request."""
-    log, pre_vote = raft.log, message.type is RaftMessageType.PRE_VOTE
-    ends = log.last_term, log.last, message.log_term, message.index
-    raft.events.append(Voted(raft.term, message.source, granted, pre_vote, raft.vote, *ends))
+    raft.events.append(Voted(granted=granted, **_vote_fields(raft, message)))
 
 
 def vote_ignored(raft: RaftState, message: Message) -> None:
     """Record that the node ignores a vote request because it has recently heard from a leader."""
-    log, pre_vote = raft.log, message.type is RaftMessageType.PRE_VOTE
-    ends = log.last_term, log.last, message.log_term, message.index
     remaining = raft.election_base + raft.config.shortest_election_timeout - raft.now
-    raft.events.append(VoteIgnored(raft.term, message.source, pre_vote, remaining, raft.vote, *ends))
+    raft.events.append(VoteIgnored(remaining=remaining, **_vote_fields(raft, message)))
+
+
+def _vote_fields(raft: RaftState, request: Message) -> dict[str, Any]:
+    return {
+        "term": raft.term,
+        "candidate": request.source,
+        "pre_vote": request.type is RaftMessageType.PRE_VOTE,
+        "vote": raft.vote,
+        "log_term": raft.log.last_term,
+        "index": raft.log.last,
+        "candidate_log_term": request.log_term,
+        "candidate_index": request.index,
+    }
 
 
 def vote_counted(raft: RaftState, message: Message, granted: int, rejected: int) -> None:
     """Record a counted vote; `granted` and `rejected` are the totals so far."""
-    pre_vote, voters = message.type is RaftMessageType.PRE_VOTE_RESP, len(raft.tracker.voters)
-    raft.events.append(
-        VoteCounted(raft.term, message.source, not message.reject, granted, voters, pre_vote, rejected)
+    event = VoteCounted(
+        term=raft.term,
+        voter=message.source,
+        granted=not message.reject,
+        pre_vote=message.type is RaftMessageType.PRE_VOTE_RESP,
+        votes=granted,
+        rejections=rejected,
+        voters=len(raft.tracker.voters),
     )
+    raft.events.append(event)
 
 
 def rejection_received(raft: RaftState, message: Message, progress: Progress | None) -> None:
@@ -74,13 +91,20 @@ def snapshot_sent(
 
 def snapshot_received(raft: RaftState, snapshot: Snapshot) -> None:
     """Record that a follower is about to replace its log with a snapshot."""
-    log, index, term = raft.log, snapshot.index, snapshot.term
-    numbers = log.commit, log.applied, log.applying, log.stable, log.handed, log.last - log.stable
-    raft.events.append(SnapshotReceived(index, term, *numbers))
+    event = SnapshotReceived(
+        index=snapshot.index,
+        term=snapshot.term,
+        commit=raft.log.commit,
+        applied=raft.log.applied,
+        applying=raft.log.applying,
+        stable=raft.log.stable,
+        handed=raft.log.persisting,
+        unstable=raft.log.last - raft.log.stable,
+    )
+    raft.events.append(event)
 
 
 def snapshot_ignored(raft: RaftState, snapshot: Snapshot, reason: str, own_commit: Index) -> None:
     """Record that a follower does not install a snapshot."""
     log, index, term = raft.log, snapshot.index, snapshot.term
-    numbers = own_commit, log.commit, log.last, log.last_term
-    raft.events.append(SnapshotIgnored(index, term, reason, *numbers))
+    raft.events.append(SnapshotIgnored(index, term, reason, own_commit, log.commit, log.last, log.last_term))

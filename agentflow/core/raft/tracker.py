@@ -5,7 +5,7 @@ Invariant: exactly the members of the configuration have a `Progress`, and they 
 
 from __future__ import annotations
 
-from typing import Any
+from dataclasses import dataclass, field, replace
 
 from agentflow.core.raft import quorum
 from agentflow.core.raft.confchange import NewConfig, members
@@ -15,31 +15,21 @@ from agentflow.core.raft.quorum import WON, VoteResult
 from agentflow.ids import Index, NodeId
 
 
+@dataclass(slots=True)
 class Tracker:
-    """The current configuration and the progress of its members.
+    """The current configuration and the progress of its members."""
 
-    Parameters
-    ----------
-    max_messages, max_bytes
-        The limits of each member's in-flight window.
-    """
-
-    __slots__ = ("_all_voters", "conf", "max_bytes", "max_messages", "progress", "quickest", "votes")
-
-    def __init__(self, max_messages: int, max_bytes: int | None) -> None:
-        self.max_messages = max_messages
-        self.max_bytes = max_bytes
-        self.conf = ConfState()
-        self.progress: dict[NodeId, Progress] = {}
-        self.votes: dict[NodeId, bool] = {}
-        self.quickest: tuple[NodeId, ...] = ()
-        """The quorum that first stored the newest committed entry; empty if there is none yet."""
-        self._all_voters: tuple[NodeId, ...] = ()
-
-    @property
-    def voters(self) -> tuple[NodeId, ...]:
-        """All incoming and outgoing voters, sorted."""
-        return self._all_voters
+    max_messages: int
+    max_bytes: int | None
+    """With `max_messages`, the limits of each member's in-flight window."""
+    conf: ConfState = field(default_factory=ConfState)
+    voters: tuple[NodeId, ...] = ()
+    """All incoming and outgoing voters, sorted."""
+    progress: dict[NodeId, Progress] = field(default_factory=dict)
+    votes: dict[NodeId, bool] = field(default_factory=dict)
+    """For each node that has responded in this election, whether it granted its vote."""
+    fastest_quorum: tuple[NodeId, ...] = ()
+    """The quorum that first stored the newest committed entry; empty if there is none yet."""
 
     @property
     def is_singleton(self) -> bool:
@@ -52,27 +42,27 @@ class Tracker:
         learners = set(conf.learners)
         progress: dict[NodeId, Progress] = {}
         for node in members(conf):
-            known = self.progress.get(node)
-            if known is None or node in new.fresh:
+            member = self.progress.get(node)
+            if member is None or node in new.added:
                 # Active at first, so that a quorum check does not depose the leader before it can respond.
-                known = Progress(match=0, next=max(last, 1), inflights=self._window(), is_active=True)
-            known.is_learner = node in learners
-            progress[node] = known
+                member = Progress(match=0, next=max(last, 1), inflights=self._window(), is_active=True)
+            member.is_learner = node in learners
+            progress[node] = member
         self.conf = conf
         self.progress = progress
-        self.quickest = ()
-        self._all_voters = tuple(sorted({*conf.voters, *conf.voters_outgoing}))
+        self.fastest_quorum = ()
+        self.voters = tuple(sorted({*conf.voters, *conf.voters_outgoing}))
 
-    def restart(self, me: NodeId, last: Index) -> None:
+    def restart(self, own_id: NodeId, last: Index) -> None:
         """Reset the votes and the progress of all members, after a change of term or role."""
         self.votes = {}
-        self.quickest = ()
-        for node, known in self.progress.items():
+        self.fastest_quorum = ()
+        for node, member in self.progress.items():
             self.progress[node] = Progress(
-                match=last if node == me else 0,
+                match=last if node == own_id else 0,
                 next=last + 1,
                 inflights=self._window(),
-                is_learner=known.is_learner,
+                is_learner=member.is_learner,
             )
 
     def _window(self) -> Inflights:
@@ -84,28 +74,33 @@ class Tracker:
         """Return the highest index that a quorum has stored durably."""
         progress, conf = self.progress, self.conf
         index = quorum.majority_index([progress[voter].match for voter in conf.voters])
+        # A joint configuration needs a majority of both sets of voters (thesis 4.3).
         if conf.voters_outgoing:
-            index = min(index, quorum.majority_index([progress[v].match for v in conf.voters_outgoing]))
+            index = min(index, quorum.majority_index([progress[node].match for node in conf.voters_outgoing]))
         return index
 
-    def note_quickest(self, index: Index) -> None:
+    def record_fastest_quorum(self, index: Index) -> None:
         """Remember which voters have stored the entry that was just committed."""
-        self.quickest = tuple(
-            [node for node, known in self.progress.items() if known.match >= index and not known.is_learner]
+        self.fastest_quorum = tuple(
+            [
+                node
+                for node, member in self.progress.items()
+                if member.match >= index and not member.is_learner
+            ]
         )
 
-    def heard_since(self, times: dict[NodeId, float]) -> float:
+    def quorum_time(self, times: dict[NodeId, float]) -> float:
         """Return the latest time t such that a quorum has a time of at least t in `times`."""
-        since = quorum.agreed_since(self.conf.voters, times)
+        since = quorum.quorum_time(self.conf.voters, times)
         outgoing = self.conf.voters_outgoing
-        return min(since, quorum.agreed_since(outgoing, times)) if outgoing else since
+        return min(since, quorum.quorum_time(outgoing, times)) if outgoing else since
 
     def is_quorum_active(self) -> bool:
         """Return whether a quorum has responded since the last check."""
-        active = {node: p.is_active for node, p in self.progress.items() if not p.is_learner}
-        return self.decides(active) is WON
+        active = {node: member.is_active for node, member in self.progress.items() if not member.is_learner}
+        return self.vote_result(active) is WON
 
-    def decides(self, votes: dict[NodeId, bool]) -> VoteResult:
+    def vote_result(self, votes: dict[NodeId, bool]) -> VoteResult:
         """Return the result of a vote in the current configuration."""
         return quorum.joint_vote_result(self.conf.voters, self.conf.voters_outgoing, votes)
 
@@ -123,20 +118,12 @@ class Tracker:
                 granted += 1
             else:
                 rejected += 1
-        return granted, rejected, self.decides(self.votes)
+        return granted, rejected, self.vote_result(self.votes)
 
     def copy(self) -> Tracker:
         """Return an independent copy."""
-        clone = Tracker(self.max_messages, self.max_bytes)
-        clone.conf, clone._all_voters, clone.votes = self.conf, self._all_voters, self.votes.copy()
-        clone.quickest = self.quickest
-        clone.progress = {node: progress.copy() for node, progress in self.progress.items()}
-        return clone
-
-    def state(self) -> tuple[Any, ...]:
-        """Return the fields that determine equality."""
-        progress = {node: progress.state_tuple() for node, progress in self.progress.items()}
-        return self.conf, self.votes, self.quickest, self.max_messages, self.max_bytes, progress
+        progress = {node: member.copy() for node, member in self.progress.items()}
+        return replace(self, progress=progress, votes=self.votes.copy())
 
     def check_invariants(self) -> None:
         """Assert the invariants of the tracker and of each `Progress`."""

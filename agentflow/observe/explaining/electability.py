@@ -48,7 +48,7 @@ def voter_of(raft: RaftMachine) -> Voter:
     for entry in raft.log.entries(max(raft.applied, raft.log.base) + 1):
         if entry.kind is not NORMAL:
             coming = apply_change(coming, decode_change(entry.data)).conf
-    return Voter(raft.id, raft.conf, raft.conf_history[-1][0], coming, (raft.last_term, raft.last_index))
+    return Voter(raft.id, raft.conf, raft.conf_index, coming, (raft.last_term, raft.last_index))
 
 
 def can_lead(available: Collection[Voter], can_reach: CanReach) -> NodeId | None:

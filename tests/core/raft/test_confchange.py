@@ -104,7 +104,7 @@ def test_fresh_members_are_those_nothing_is_known_of(conf, made):
     except InvalidConfig:
         return
     new = set(members(outcome.conf)) - set(members(conf))
-    assert new <= outcome.fresh
+    assert new <= outcome.added
 
 
 @given(confs, st.lists(st.tuples(changes, st.sampled_from(Transition)), max_size=8))

@@ -163,10 +163,10 @@ def unstable() -> RaftLog:
 
 def test_entries_are_handed_out_once():
     log = unstable()
-    assert [entry.index for entry in log.take_unhanded()] == [2, 3]
-    assert log.take_unhanded() == ()
+    assert [entry.index for entry in log.take_to_persist()] == [2, 3]
+    assert log.take_to_persist() == ()
     log.append((Entry(4, 1),))
-    assert [entry.index for entry in log.take_unhanded()] == [4]
+    assert [entry.index for entry in log.take_to_persist()] == [4]
 
 
 @pytest.mark.parametrize(
@@ -175,7 +175,7 @@ def test_entries_are_handed_out_once():
 )
 def test_stable_to(index, term, stable, reason):
     log = unstable()
-    log.take_unhanded()
+    log.take_to_persist()
     log.stable_to(index, term)
     assert log.stable == stable
     reasons = [event.reason for event in log.events if isinstance(event, WriteOvertaken)]
@@ -184,13 +184,13 @@ def test_stable_to(index, term, stable, reason):
 
 def test_a_truncation_within_what_is_only_in_memory_is_told_from_one_on_disk():
     log = unstable()
-    log.take_unhanded()
+    log.take_to_persist()
     log.append((Entry(3, 2),))
     assert log.events == [TailTruncated(3)]
-    assert (log.stable, log.handed) == (1, 2)
+    assert (log.stable, log.persisting) == (1, 2)
     log.append((Entry(2, 3),))
     assert log.events[1:] == [TailReplaced(2)]
-    assert (log.stable, log.handed) == (1, 1)
+    assert (log.stable, log.persisting) == (1, 1)
 
 
 def test_a_conflict_is_told():
@@ -207,7 +207,7 @@ def test_a_conflict_is_told():
 )
 def test_only_what_is_on_disk_is_applied_unless_told_otherwise(stable, may_be_unstable, handed):
     log = log_with(1, 1, 1, 1, 1)
-    log.stable = log.handed = stable
+    log.stable = log.persisting = stable
     log.commit = 5
     log.applied = log.applying = 1
     found = log.take_appliable(may_be_unstable)
@@ -313,12 +313,12 @@ class AgainstAList(RuleBasedStateMachine):
 
     @rule()
     def write(self) -> None:
-        self.log.take_unhanded()
+        self.log.take_to_persist()
 
-    @precondition(lambda self: self.log.handed > self.log.stable)
+    @precondition(lambda self: self.log.persisting > self.log.stable)
     @rule()
     def written(self) -> None:
-        index = self.log.handed
+        index = self.log.persisting
         self.log.stable_to(index, self.model[index - 1])
         assert self.log.stable == index
 
@@ -342,7 +342,7 @@ class AgainstAList(RuleBasedStateMachine):
             slow = 0 if index == 0 else self.model[index - 1] if index <= len(self.model) else None
             assert self.log.term(index) == slow
         copy = self.log.copy([])
-        assert copy.state() == self.log.state()
+        assert copy == self.log
 
 
 TestAgainstAList = AgainstAList.TestCase

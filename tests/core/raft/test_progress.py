@@ -168,4 +168,4 @@ def test_whatever_happens_match_only_grows_and_stays_below_next(history):
         elif kind == "snapshot":
             one.become_snapshot(max(arguments[0], one.match))
         assert match <= one.match < one.next
-        assert one.copy().state_tuple() == one.state_tuple()
+        assert one.copy() == one

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from agentflow.core.raft.quorum import (
     EVERYTHING,
     VoteResult,
-    agreed_since,
     joint_vote_result,
     majority,
+    quorum_time,
     vote_result,
 )
 
@@ -90,4 +90,4 @@ def test_majorities_one_voter_apart_share_a_voter(left, right):
 @given(voters.filter(bool), st.dictionaries(st.sampled_from(NAMES), st.floats(0, 100)))
 def test_a_quorum_was_heard_since_the_earliest_of_its_best_members(members, times):
     slow = max(min(times.get(voter, float("-inf")) for voter in quorum) for quorum in quorums(members))
-    assert agreed_since(members, times) == slow
+    assert quorum_time(members, times) == slow

@@ -317,11 +317,11 @@ def test_rounds_that_are_long_past_prove_nothing():
     old = queue.stamp(b"")
     queue.begin_round(20.0, 10.0)
     queue.unstamp("2", old)
-    assert queue.heard == {}
+    assert queue.acked_sent_at == {}
     queue.unstamp("2", queue.stamp(b""))
-    assert queue.heard == {"2": 20.0}
+    assert queue.acked_sent_at == {"2": 20.0}
     queue.unstamp("3", b"junk")
-    assert "3" not in queue.heard
+    assert "3" not in queue.acked_sent_at
 
 
 def test_a_stale_heartbeat_response_answers_no_read(solo):

@@ -151,7 +151,7 @@ class Node:
                 self.env.output.log(level, text)
         for progress in self.machine.tracker.progress.values():
             # etcd says at every append that a snapshot is not sent, not once.
-            progress.is_withheld = False
+            progress.is_snapshot_withheld = False
 
     # --- Ready --------------------------------------------------------------------------------------------
 
@@ -166,10 +166,10 @@ class Node:
         return bool(
             self.soft != self.prev_soft
             or (hard != HardState() and hard != self.prev_hard)
-            or (log.incoming is not None and not log.incoming_handed)
+            or (log.incoming is not None and not log.is_persisting_incoming)
             or machine.outbox
-            or machine.after
-            or log.handed < log.last
+            or machine.outbox_after
+            or log.persisting < log.last
             or log.has_appliable(machine.config.apply_before_durable)
             or machine.read_states
         )
@@ -177,7 +177,7 @@ class Node:
     def process_ready(self) -> None:
         """Take one Ready, show it, and do what it asks, at once or by way of the storage threads."""
         machine = self.machine
-        soft, hard, promises = self.soft, hard_state_of(machine), tuple(machine.after)
+        soft, hard, promises = self.soft, hard_state_of(machine), tuple(machine.outbox_after)
         machine.touched = True
         ready = machine.ready() or Ready()
         write = ready.persist.write if ready.persist else None
