@@ -279,7 +279,7 @@ def handle_vote_request(raft: RaftState, message: Message) -> None:
     response = PRE_VOTE_RESP if pre_vote else VOTE_RESP
     # A granted pre-vote carries the requested term; a rejection carries the node's own.
     term = message.term if granted else raft.term
-    _send_vote_response(raft, response, message.source, term, granted)
+    _answer_vote(raft, response, message.source, term, granted)
     # Only a granted vote resets the timer (Raft paper, figure 2). A pre-vote promises nothing.
     if granted and not pre_vote:
         raft.election_base = raft.now
@@ -290,12 +290,10 @@ def reject_stale_pre_vote(raft: RaftState, message: Message) -> None:
     """Reject a pre-vote for a lower term. Without this response the two nodes could deadlock."""
     _learn_commit(raft, message)
     trace.voted(raft, message, granted=False)
-    _send_vote_response(raft, PRE_VOTE_RESP, message.source, raft.term, granted=False)
+    _answer_vote(raft, PRE_VOTE_RESP, message.source, raft.term, granted=False)
 
 
-def _send_vote_response(
-    raft: RaftState, kind: RaftMessageType, to: NodeId, term: Term, granted: bool
-) -> None:
+def _answer_vote(raft: RaftState, kind: RaftMessageType, to: NodeId, term: Term, granted: bool) -> None:
     commit, commit_term = _known_commit(raft)
     raft.post(Message(kind, to, raft.id, term, commit=commit, reject=not granted, commit_term=commit_term))
 

@@ -38,9 +38,8 @@ def handle_append(raft: RaftState, message: Message) -> None:
         if log.commit != committed:
             raft.events.append(CommitAdvanced(log.commit, raft.term))
         return
-    raft.events.append(
-        AppendRejected(leader, prev_index, message.log_term, own_term=log.term(prev_index) or 0)
-    )
+    own_term = log.term(prev_index) or 0
+    raft.events.append(AppendRejected(leader, prev_index, message.log_term, own_term))
     # The leader's entries up to `prev_index` have at most this term, so ours with a higher one cannot match.
     hint, hint_term = log.conflict_by_term(min(prev_index, log.last), message.log_term)
     rejection = Message(

@@ -351,10 +351,7 @@ class RaftLog:
         assert self.base <= self.commit <= self.last, "base <= commit <= last"
         assert self.applied <= self.applying or self.incoming is not None, "applied <= applying"
         assert self.applying <= self.commit, "applying <= commit"
-        assert self.base <= self.stable <= self.persisting <= self.last, (
-            "base <= stable <= persisting <= last"
-        )
-        tail = self._entries[-1] if self._entries else None
-        assert tail is None or (tail.index, tail.term) == (self.last, self.last_term), (
-            "last matches the entries"
-        )
+        assert self.base <= self.stable <= self.persisting <= self.last, "entries are stored in order"
+        if self._entries:
+            tail = self._entries[-1]
+            assert (tail.index, tail.term) == (self.last, self.last_term), "last matches the entries"

@@ -249,8 +249,7 @@ class RaftMachine(RaftState):
         copy_state(self, clone)
         return clone
 
-    def __copy__(self) -> RaftMachine:
-        return self.copy()
+    __copy__ = copy
 
     def __deepcopy__(self, memo: dict[int, Any]) -> RaftMachine:
         return self.copy()
@@ -276,10 +275,8 @@ class RaftMachine(RaftState):
         assert self.prev_hard_state.commit <= log.commit, "the commit index never decreases"
         ids = [write.id for write in self.writes]
         assert ids == sorted(ids), "writes keep their order"
-        own_progress = self.tracker.progress.get(self.id)
-        assert role is not LEADER or own_progress is None or own_progress.match <= log.last, (
-            "a leader acks what its log holds"
-        )
+        if role is LEADER and self.id in self.tracker.progress:
+            assert self.tracker.progress[self.id].match <= log.last, "a leader acks what its log holds"
 
 
 def _refuse(raft: RaftState, event: RaftInput) -> None:

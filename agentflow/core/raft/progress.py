@@ -11,7 +11,6 @@ compacted, and the leader waits for it to install a snapshot.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
@@ -59,9 +58,6 @@ class Inflights:
 
     def __len__(self) -> int:
         return len(self._sent)
-
-    def __iter__(self) -> Iterator[tuple[Index, int]]:
-        return iter(self._sent)
 
     def add(self, last: Index, size: int) -> None:
         """Record a message whose last entry is `last`. Indexes must not decrease."""

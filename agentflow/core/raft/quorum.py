@@ -70,7 +70,7 @@ def quorum_time(voters: Collection[NodeId], times: Mapping[NodeId, float]) -> fl
     if not voters:
         return math.inf
     instants = sorted([times.get(voter, -math.inf) for voter in voters])
-    return instants[len(instants) - majority(voters)]
+    return instants[-majority(voters)]
 
 
 def vote_result(voters: Collection[NodeId], votes: Mapping[NodeId, bool]) -> VoteResult:

@@ -48,14 +48,9 @@ class ReadQueue:
 
     # --- ReadIndex ----------------------------------------------------------------------------------------
 
-    @staticmethod
-    def key(source: NodeId, context: bytes) -> bytes:
-        """Return a key that distinguishes the reads of members that chose the same context."""
-        return source.encode() + b"/" + context
-
     def add(self, source: NodeId, context: bytes, index: Index) -> bytes:
         """Queue a read and return its key. Adding the same read again does nothing."""
-        key = self.key(source, context)
+        key = source.encode() + b"/" + context  # several members may choose the same context
         if key not in self._pending:
             self._pending[key] = PendingRead(source, context, index)
             self._acks[key] = {}
@@ -86,9 +81,8 @@ class ReadQueue:
     def lost(self, node: NodeId) -> list[bytes]:
         """Return the contexts of this node's own pending reads, which are lost if the queue is dropped."""
         pending = [read.context for read in self._pending.values() if read.source == node]
-        return (
-            pending + [context for source, context in self.postponed if source == node] + list(self.forwarded)
-        )
+        postponed = [context for source, context in self.postponed if source == node]
+        return [*pending, *postponed, *self.forwarded]
 
     # --- the lease ----------------------------------------------------------------------------------------
 

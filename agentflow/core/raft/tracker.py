@@ -110,15 +110,8 @@ class Tracker:
 
     def tally(self) -> tuple[int, int, VoteResult]:
         """Return the number of granted and of rejected votes, and the result."""
-        granted = rejected = 0
-        for node, progress in self.progress.items():
-            if progress.is_learner or node not in self.votes:
-                continue
-            if self.votes[node]:
-                granted += 1
-            else:
-                rejected += 1
-        return granted, rejected, self.vote_result(self.votes)
+        votes = [granted for node, granted in self.votes.items() if node in self.voters]
+        return votes.count(True), votes.count(False), self.vote_result(self.votes)
 
     def copy(self) -> Tracker:
         """Return an independent copy."""
