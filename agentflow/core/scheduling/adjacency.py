@@ -180,8 +180,8 @@ class Links:
             if rank == len(found):
                 found.append([])
             found[rank].append(task)
-        for each in found:
-            each.sort()
+        for level in found:
+            level.sort()
         return cast("list[Sequence[int]]", found)
 
     def _ranks(self) -> list[Ints] | None:
@@ -297,7 +297,7 @@ class Links:
             for other in self.before(task):
                 behind[other].append(task)
         self._after_start = array("i", [0, *accumulate(map(len, behind))])
-        self._after = array("i", [task for each in behind for task in each])
+        self._after = array("i", [task for dependents in behind for task in dependents])
 
 
 def positions_of(ids: Sequence[str], names: Iterable[str], count: int) -> Ints | None:

@@ -20,7 +20,7 @@ from agentflow.core.scheduling.critical_path import CriticalPath
 from agentflow.core.scheduling.graph_states import (
     ALLOWED,
     CODE,
-    ENDS,
+    FINAL,
     PENDING,
     RUNNING,
     STATES,
@@ -137,8 +137,8 @@ class TaskDependencyGraph:
         check_acyclic(links, ids)
         self._start(list(ids), links, clock)
         if len(self._position) < size:
-            twice = next(task for at, task in enumerate(ids) if self._position[task] != at)
-            raise DuplicateTask(f"there are two tasks {twice!r}", task=twice)
+            duplicate = next(task for position, task in enumerate(ids) if self._position[task] != position)
+            raise DuplicateTask(f"there are two tasks {duplicate!r}", task=duplicate)
         if durations is not None:
             try:
                 self._durations = array("d", durations)
@@ -151,23 +151,23 @@ class TaskDependencyGraph:
                     f"{size} tasks need {size} durations, not {len(self._durations)}", field="durations"
                 )
             if size and not (min(self._durations) >= 0 and math.isfinite(sum(self._durations))):
-                at = next(at for at, secs in enumerate(self._durations) if not 0 <= secs < math.inf)
+                position = next(i for i, secs in enumerate(self._durations) if not 0 <= secs < math.inf)
                 raise InvalidConfig(
-                    f"the duration of {ids[at]!r} is {self._durations[at]}; it must be a finite number ≥ 0",
+                    f"the duration of {ids[position]!r} is {self._durations[position]}; it must be a finite number ≥ 0",
                     field="durations",
-                    task=ids[at],
+                    task=ids[position],
                 )
         return self
 
     def _build(self, workflow: Workflow, clock: Clock | None) -> None:
         ids, dependencies, nodes = workflow.parts()
         self._start(ids, link(ids, dependencies), clock)
-        for at, node in nodes:
-            self._durations[at] = node.estimated_duration_secs
+        for position, node in nodes:
+            self._durations[position] = node.estimated_duration_secs
             if node.when is not TriggerRule.ALL_SUCCESS:
-                self._rules[at] = node.when
+                self._rules[position] = node.when
             if node.state.is_final:
-                self._ended.append((at, CODE[node.state]))
+                self._ended.append((position, CODE[node.state]))
 
     def _start(self, ids: list[TaskId], links: Links, clock: Clock | None) -> None:
         self._ids = ids
@@ -202,7 +202,7 @@ class TaskDependencyGraph:
         >>> graph.can_execute_task("a"), graph.can_execute_task("b")
         (True, False)
         """
-        return self._at(task) in self._states.ready
+        return self._position_of(task) in self._states.ready
 
     def is_workflow_completed(self) -> bool:
         """Return whether every task has finished, successfully or not. See `progress` for the outcomes.
@@ -214,7 +214,7 @@ class TaskDependencyGraph:
         >>> graph.is_workflow_completed()
         True
         """
-        return sum(self._states.counts[code] for code in ENDS) == len(self._ids)
+        return sum(self._states.counts[code] for code in FINAL) == len(self._ids)
 
     def progress(self) -> Progress:
         """Count the tasks in each state.
@@ -234,7 +234,7 @@ class TaskDependencyGraph:
         >>> TaskDependencyGraph(["a", ("b", ["a"])]).state("b").name
         'PENDING'
         """
-        return STATES[self._states.codes[self._at(task)]]
+        return STATES[self._states.codes[self._position_of(task)]]
 
     def root_cause(self, task: TaskId) -> TaskId | None:
         """Return the failed or cancelled task, at any distance upstream, that caused a task to be skipped.
@@ -246,7 +246,7 @@ class TaskDependencyGraph:
         >>> graph.root_cause("c"), graph.root_cause("a")
         ('a', None)
         """
-        root = self._states.roots.get(self._at(task))
+        root = self._states.roots.get(self._position_of(task))
         return None if root is None else self._ids[root]
 
     def get_execution_order(self) -> list[TaskId]:
@@ -269,7 +269,7 @@ class TaskDependencyGraph:
         [['a', 'b'], ['c'], ['d']]
         """
         ids = self._ids
-        return [[ids[task] for task in rank] for rank in self._links.levels()]
+        return [[ids[task] for task in level] for level in self._links.levels()]
 
     def dependencies(self, task: TaskId) -> list[TaskId]:
         """Return the direct dependencies of a task.
@@ -279,7 +279,7 @@ class TaskDependencyGraph:
         >>> TaskDependencyGraph(["a", ("b", ["a"]), ("c", ["b"])]).dependencies("c")
         ['b']
         """
-        return [self._ids[other] for other in self._links.before(self._at(task))]
+        return [self._ids[other] for other in self._links.before(self._position_of(task))]
 
     def dependents(self, task: TaskId) -> list[TaskId]:
         """Return the direct dependents of a task, in order of submission.
@@ -289,7 +289,7 @@ class TaskDependencyGraph:
         >>> TaskDependencyGraph(["a", ("b", ["a"]), ("c", ["b"])]).dependents("a")
         ['b']
         """
-        return [self._ids[other] for other in self._links.after(self._at(task))]
+        return [self._ids[other] for other in self._links.after(self._position_of(task))]
 
     def ancestors(self, task: TaskId) -> list[TaskId]:
         """Return the direct and indirect dependencies of a task, in order of submission.
@@ -299,7 +299,7 @@ class TaskDependencyGraph:
         >>> TaskDependencyGraph(["a", ("b", ["a"]), ("c", ["b"])]).ancestors("c")
         ['a', 'b']
         """
-        return [self._ids[other] for other in self._links.reach(self._at(task), self._links.before)]
+        return [self._ids[other] for other in self._links.reach(self._position_of(task), self._links.before)]
 
     def descendants(self, task: TaskId) -> list[TaskId]:
         """Return the direct and indirect dependents of a task, in order of submission.
@@ -309,7 +309,7 @@ class TaskDependencyGraph:
         >>> TaskDependencyGraph(["a", ("b", ["a"]), ("c", ["b"])]).descendants("a")
         ['b', 'c']
         """
-        return [self._ids[other] for other in self._links.reach(self._at(task), self._links.after)]
+        return [self._ids[other] for other in self._links.reach(self._position_of(task), self._links.after)]
 
     # --- time ---------------------------------------------------------------------------------------------
 
@@ -341,7 +341,7 @@ class TaskDependencyGraph:
         >>> graph.critical_path(slots=2)
         <CriticalPath 2 s: a -> end; on 2 slots at least 2 s, list schedule 2 s>
         """
-        return critical_path.critical_path(self._links, self._ids, self._times(measured), slots)
+        return critical_path.critical_path(self._links, self._ids, self._task_durations(measured), slots)
 
     def schedule(self, slots: int, *, policy: str = "longest", measured: bool = False) -> dict[TaskId, float]:
         """Simulate a list schedule and return the start time of each task.
@@ -362,7 +362,7 @@ class TaskDependencyGraph:
         >>> TaskDependencyGraph(["a", "b", ("c", ["b"])]).schedule(slots=1)
         {'a': 1.0, 'b': 0.0, 'c': 2.0}
         """
-        starts, _ = critical_path.list_schedule(self._links, self._times(measured), slots, policy)
+        starts, _ = critical_path.list_schedule(self._links, self._task_durations(measured), slots, policy)
         return dict(zip(self._ids, starts, strict=True))
 
     def duration(self, task: TaskId) -> float | None:
@@ -376,15 +376,15 @@ class TaskDependencyGraph:
         >>> graph.duration("a")
         2.5
         """
-        return self._measured.get(self._at(task))
+        return self._measured.get(self._position_of(task))
 
-    def _times(self, measured: bool) -> Sequence[float]:
+    def _task_durations(self, measured: bool) -> Sequence[float]:
         if not (measured and self._measured):
             return self._durations
-        found = self._durations[:]
+        durations = self._durations[:]
         for task, secs in self._measured.items():
-            found[task] = secs
-        return found
+            durations[task] = secs
+        return durations
 
     # --- changes ------------------------------------------------------------------------------------------
 
@@ -422,15 +422,15 @@ class TaskDependencyGraph:
         >>> graph.state("c").name, graph.root_cause("c")
         ('SKIPPED', 'a')
         """
-        at = self._at(task)
+        position = self._position_of(task)
         code = CODE[TaskState.of(state)]
-        before = self._states.codes[at]
-        if code == before:
+        old_code = self._states.codes[position]
+        if code == old_code:
             return []
-        if code not in ALLOWED[before]:
-            raise self._cannot(at, before, code)
-        self._measure(at, code, now)
-        return [self._ids[other] for other in self._states.change(at, code)]
+        if code not in ALLOWED[old_code]:
+            raise self._invalid_transition(position, old_code, code)
+        self._measure(position, code, now)
+        return [self._ids[other] for other in self._states.change(position, code)]
 
     def add_task(self, task: TaskNode | TaskId, dependencies: Iterable[TaskId] = ()) -> bool:
         """Add a task, possibly while others are running, and return whether it is READY at once.
@@ -467,12 +467,12 @@ class TaskDependencyGraph:
                 )
         states = self._states
         before = [self._position[name] for name in node.dependencies]
-        at = self._links.append(before)
+        position = self._links.append(before)
         self._ids.append(node.id)
-        self._position[node.id] = at
+        self._position[node.id] = position
         self._durations.append(node.estimated_duration_secs)
         states.append(before, node.when)
-        return at in states.ready
+        return position in states.ready
 
     @property
     def _states(self) -> GraphStates:
@@ -481,26 +481,29 @@ class TaskDependencyGraph:
             self._known_states = GraphStates(self._links, self._rules, self._ended)
         return self._known_states
 
-    def _measure(self, at: int, code: int, now: float | None) -> None:
+    def _measure(self, position: int, code: int, now: float | None) -> None:
         if code == RUNNING:
-            self._begun[at] = self._clock() if now is None else now
-        elif (begun := self._begun.pop(at, None)) is not None and code in ENDS:
-            self._measured[at] = max(0.0, (self._clock() if now is None else now) - begun)
+            self._begun[position] = self._clock() if now is None else now
+        elif (begun := self._begun.pop(position, None)) is not None and code in FINAL:
+            self._measured[position] = max(0.0, (self._clock() if now is None else now) - begun)
 
-    def _cannot(self, at: int, before: int, code: int) -> InvalidTransition:
-        task = self._ids[at]
-        if before == PENDING:
+    def _invalid_transition(self, position: int, old_code: int, code: int) -> InvalidTransition:
+        task = self._ids[position]
+        if old_code == PENDING:
             codes = self._states.codes
-            others = [self._ids[other] for other in self._links.before(at) if codes[other] not in ENDS]
-            why = f"it still waits for {', '.join(map(repr, others[:5]))}{', ...' if len(others) > 5 else ''}"
-        elif before in ENDS:
-            why = f"it has ended, {STATES[before].name}"
+            dependencies = self._links.before(position)
+            unfinished = [self._ids[other] for other in dependencies if codes[other] not in FINAL]
+            reason = f"it still waits for {', '.join(map(repr, unfinished[:5]))}"
+            if len(unfinished) > 5:
+                reason += ", ..."
+        elif old_code in FINAL:
+            reason = f"it has ended, {STATES[old_code].name}"
         else:
-            why = f"it is {STATES[before].name}"
+            reason = f"it is {STATES[old_code].name}"
         return InvalidTransition(
-            f"{task!r} cannot become {STATES[code].name}: {why}",
+            f"{task!r} cannot become {STATES[code].name}: {reason}",
             task=task,
-            state=STATES[before],
+            state=STATES[old_code],
             wanted=STATES[code],
         )
 
@@ -513,14 +516,14 @@ class TaskDependencyGraph:
     @property
     def _position(self) -> dict[TaskId, int]:
         if self._positions is None:
-            self._positions = {task: at for at, task in enumerate(self._ids)}
+            self._positions = {task: position for position, task in enumerate(self._ids)}
         return self._positions
 
-    def _at(self, task: TaskId) -> int:
-        at = self._position.get(task)
-        if at is None:
+    def _position_of(self, task: TaskId) -> int:
+        position = self._position.get(task)
+        if position is None:
             raise NoSuchTask(f"there is no task {task!r}", task=task)
-        return at
+        return position
 
     def __len__(self) -> int:
         return len(self._ids)

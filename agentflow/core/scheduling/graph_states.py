@@ -36,7 +36,7 @@ NEXT_STATES: Final[Mapping[TaskState, frozenset[TaskState]]] = {
 """The states that a caller may report for a task in each state. Only the graph moves PENDING to READY."""
 
 ALLOWED: Final = tuple(frozenset(CODE[after] for after in NEXT_STATES[state]) for state in STATES)
-ENDS: Final = frozenset({COMPLETED, FAILED, CANCELLED, SKIPPED})
+FINAL: Final = frozenset({COMPLETED, FAILED, CANCELLED, SKIPPED})
 FAILURES: Final = frozenset({FAILED, CANCELLED})
 
 
@@ -124,109 +124,115 @@ class GraphStates:
         self.roots: dict[int, int] = {}
         self._links = links
         self._rules = rules
-        self._settled = {at: SettledCounts() for at in rules}
+        self._settled = {task: SettledCounts() for task in rules}
         self._waiting = array("i", [hi - lo for lo, hi in pairwise(links.start)])
-        for at, code in ended:
-            self._move(at, code)
+        for task, code in ended:
+            self._move(task, code)
         # In topological order, a task's dependencies already have their states.
-        for at in links.order():
-            self._begin(at)
+        for task in links.order():
+            self._set_initial_state(task)
 
-    def append(self, before: Sequence[int], rule: TriggerRule) -> None:
+    def append(self, dependencies: Sequence[int], rule: TriggerRule) -> None:
         """Add the task that was appended to the links."""
-        at = len(self.codes)
+        task = len(self.codes)
         self.codes.append(PENDING)
         self.counts[PENDING] += 1
-        self._waiting.append(len(before))
+        self._waiting.append(len(dependencies))
         if rule is not TriggerRule.ALL_SUCCESS:
-            self._rules[at], self._settled[at] = rule, SettledCounts()
-        self._begin(at)
+            self._rules[task], self._settled[task] = rule, SettledCounts()
+        self._set_initial_state(task)
 
-    def change(self, at: int, code: int) -> list[int]:
+    def change(self, task: int, code: int) -> list[int]:
         """Set the state of a task, and return the tasks that become READY as a result, in order of submission."""
-        self._move(at, code)
-        if code not in ENDS:
+        self._move(task, code)
+        if code not in FINAL:
             return []
-        stack, found = [at], []
+        stack, ready = [task], []
         while stack:
             settled = stack.pop()
-            for other in self._links.after(settled):
-                self._waiting[other] -= 1
-                if self.codes[other] != PENDING:
+            for dependent in self._links.after(settled):
+                self._waiting[dependent] -= 1
+                if self.codes[dependent] != PENDING:
                     continue
-                self._decide(other, settled)
-                if self.codes[other] == READY:
-                    found.append(other)
-                elif self.codes[other] == SKIPPED:
-                    stack.append(other)
-        return sorted(found)
+                self._decide(dependent, settled)
+                if self.codes[dependent] == READY:
+                    ready.append(dependent)
+                elif self.codes[dependent] == SKIPPED:
+                    stack.append(dependent)
+        return sorted(ready)
 
-    def _begin(self, at: int) -> None:
+    def _set_initial_state(self, task: int) -> None:
         """Set the initial state of a task from the dependencies that have already finished."""
-        before = self._links.before(at)
-        if self.codes[at] == PENDING and (not before or self._rules.get(at) is TriggerRule.ALWAYS):
-            self._move(at, READY)
-        for other in before:
-            if self.codes[other] in ENDS:
-                self._waiting[at] -= 1
-                if self.codes[at] == PENDING:
-                    self._decide(at, other)
+        dependencies = self._links.before(task)
+        if self.codes[task] == PENDING and (not dependencies or self._rules.get(task) is TriggerRule.ALWAYS):
+            self._move(task, READY)
+        for dependency in dependencies:
+            if self.codes[dependency] in FINAL:
+                self._waiting[task] -= 1
+                if self.codes[task] == PENDING:
+                    self._decide(task, dependency)
 
-    def _decide(self, at: int, settled: int) -> None:
+    def _decide(self, task: int, settled: int) -> None:
         """Apply a pending task's rule after one of its dependencies has ended."""
         code = self.codes[settled]
-        counts = self._settled.get(at)
-        failed = code in FAILURES or settled in self.roots
-        if counts is None:
-            if failed:
+        counts = self._settled.get(task)
+        has_failed = code in FAILURES or settled in self.roots
+        if counts is None:  # the default rule, ALL_SUCCESS, needs no counts
+            if has_failed:
                 decision = Decision.SKIP
-            elif self._waiting[at]:
-                return
-            elif self.counts[SKIPPED] and any(self.codes[each] == SKIPPED for each in self._links.before(at)):
+            elif self._waiting[task]:
+                return  # even after a skip, because another dependency may still fail
+            elif self.counts[SKIPPED] and self._has_skipped_dependency(task):
                 decision = Decision.SKIP
             else:
                 decision = Decision.RUN
         else:
-            counts.succeeded += code == COMPLETED
-            counts.failed += failed
-            counts.skipped += code == SKIPPED and not failed
-            total = self._links.start[at + 1] - self._links.start[at]
-            decision = decide(self._rules[at], total, counts.succeeded, counts.failed, counts.skipped)
+            if code == COMPLETED:
+                counts.succeeded += 1
+            elif has_failed:
+                counts.failed += 1
+            else:
+                counts.skipped += 1
+            total = self._links.start[task + 1] - self._links.start[task]
+            decision = decide(self._rules[task], total, counts.succeeded, counts.failed, counts.skipped)
         if decision is Decision.RUN:
-            self._move(at, READY)
+            self._move(task, READY)
         elif decision is Decision.SKIP:
-            self._move(at, SKIPPED)
-            self._record_root_cause(at, settled)
+            self._move(task, SKIPPED)
+            self._record_root_cause(task, settled)
 
-    def _record_root_cause(self, at: int, settled: int) -> None:
+    def _has_skipped_dependency(self, task: int) -> bool:
+        return any(self.codes[dependency] == SKIPPED for dependency in self._links.before(task))
+
+    def _record_root_cause(self, task: int, settled: int) -> None:
         """Record the root cause of a skip. ALL_FAILED skips because a dependency did not fail, so it has none."""
-        if self._rules.get(at) is TriggerRule.ALL_FAILED:
+        if self._rules.get(task) is TriggerRule.ALL_FAILED:
             return
-        for other in (settled, *self._links.before(at)):
-            if self.codes[other] in FAILURES:
-                self.roots[at] = other
+        for dependency in (settled, *self._links.before(task)):
+            if self.codes[dependency] in FAILURES:
+                self.roots[task] = dependency
                 return
-            if other in self.roots:
-                self.roots[at] = self.roots[other]
+            if dependency in self.roots:
+                self.roots[task] = self.roots[dependency]
                 return
 
-    def _move(self, at: int, code: int) -> None:
-        self.counts[self.codes[at]] -= 1
+    def _move(self, task: int, code: int) -> None:
+        self.counts[self.codes[task]] -= 1
         self.counts[code] += 1
-        self.codes[at] = code
+        self.codes[task] = code
         if code == READY:
-            self.ready.add(at)
+            self.ready.add(task)
         else:
-            self.ready.discard(at)
+            self.ready.discard(task)
 
     def check_invariants(self) -> None:
         """Assert the invariants that hold between any two changes."""
         for code, state in enumerate(STATES):
             assert self.counts[code] == self.codes.count(code), f"the count of {state.name} is correct"
-        assert self.ready == {at for at, code in enumerate(self.codes) if code == READY}, (
+        assert self.ready == {task for task, code in enumerate(self.codes) if code == READY}, (
             "`ready` holds the READY tasks"
         )
-        for at, code in enumerate(self.codes):
-            unsettled = sum(self.codes[other] not in ENDS for other in self._links.before(at))
-            assert self._waiting[at] == unsettled, "a task waits for its unsettled dependencies"
-            assert code == SKIPPED or at not in self.roots, "only a skipped task has a root"
+        for task, code in enumerate(self.codes):
+            unsettled = sum(self.codes[other] not in FINAL for other in self._links.before(task))
+            assert self._waiting[task] == unsettled, "a task waits for its unsettled dependencies"
+            assert code == SKIPPED or task not in self.roots, "only a skipped task has a root"

@@ -154,21 +154,21 @@ class Ordered(_Placeholder):
 def _put_in_order(earlier: Iterable[Any], later: Iterable[Any]) -> None:
     """Make every task in `later` depend on every task in `earlier`."""
     first, then = list(earlier), list(later)
-    for each in (several := (*first, *then)):
-        if not isinstance(each, Ordered):
+    for handle in (several := (*first, *then)):
+        if not isinstance(handle, Ordered):
             raise InvalidConfig(
-                f">> takes tasks of a workflow and lists of them, not {brief(each)}", field="after"
+                f">> takes tasks of a workflow and lists of them, not {brief(handle)}", field="after"
             )
-        if each.flow is not several[0].flow:
+        if handle.flow is not several[0].flow:
             raise InvalidConfig(
-                f"{each!r} and {several[0]!r} belong to two workflows; a task can only wait for tasks of the "
+                f"{handle!r} and {several[0]!r} belong to two workflows; a task can only wait for tasks of the "
                 "same workflow",
                 field="after",
             )
-    before = [task for each in first for task in each._order_ids]
-    for each in then:
-        for task in each._order_ids:
-            node = each.flow.tasks[task]
+    before = [task for handle in first for task in handle._order_ids]
+    for handle in then:
+        for task in handle._order_ids:
+            node = handle.flow.tasks[task]
             node.dependencies = tuple(dict.fromkeys((*node.dependencies, *before)))
 
 
@@ -380,7 +380,9 @@ def item_position(task: TaskId) -> int:
 def item_ids(handle: MapHandle) -> tuple[TaskId, ...]:
     """Return the ids of a map's tasks; none unless it is static."""
     items = handle._items
-    return items if not items or isinstance(items[0], str) else tuple([each.id for each in items])
+    if not items or isinstance(items[0], str):
+        return items
+    return tuple([item.id for item in items])
 
 
 class RunOutput:
@@ -495,7 +497,7 @@ def find_handles(value: Any, search: ArgumentSearch | None = None) -> list[Handl
     places = (search or ArgumentSearch(HANDLE_TYPES)).find(value)
     if not places:
         return []
-    found = [each for each, inside in places if inside is None or _check_nested(each, inside)]
+    found = [handle for handle, inside in places if inside is None or _check_nested(handle, inside)]
     return list(dict.fromkeys(found)) if len(found) > 1 else found
 
 
@@ -513,11 +515,9 @@ def _check_nested(handle: Any, inside: Any) -> bool:
         # functions may call it.
         if any(value is handle.flow for _, value in used) or (names and set(names) == {own}):
             return False
-        what = (
-            f"uses {names[0]!r}, which" if names else f"uses a list or dict that holds {handle.id!r}, which"
-        )
+        what = repr(names[0]) if names else f"a list or dict that holds {handle.id!r}"
         raise InvalidConfig(
-            f"{inside.__name__} {what} is the handle of a task and not its value; make it a parameter, and give "
+            f"{inside.__name__} uses {what}, which is the handle of a task and not its value; make it a parameter, and give "
             f"the handle as an argument",
             field="args",
             task=handle.id,
@@ -534,7 +534,7 @@ def _check_nested(handle: Any, inside: Any) -> bool:
 
 def replace_outputs(value: Any, handle_of: Callable[[RunOutput], Handle]) -> Any:
     """Replace references to other runs' results in an argument with handles."""
-    if any(isinstance(each, RunOutput | HasOutput) for each in find_handles(value)):
+    if any(isinstance(handle, RunOutput | HasOutput) for handle in find_handles(value)):
         return _replace_outputs(value, handle_of)
     return value
 

@@ -42,11 +42,11 @@ def memory_order(dependencies: Sequence[Sequence[int]]) -> list[int]:
     size = len(dependencies)
     readers: list[list[int]] = [[] for _ in dependencies]
     for task in reversed(range(size)):  # the stack `urgent` reverses them again
-        for each in dependencies[task]:
-            readers[each].append(task)
+        for dependency in dependencies[task]:
+            readers[dependency].append(task)
     missing = [len(inputs) for inputs in dependencies]
     work, work_left = _work(readers, missing.copy())
-    readers_left = [len(each) for each in readers]
+    readers_left = list(map(len, readers))
     unvisited: dict[int, list[int]] = {}
     is_done = bytearray(size)
     order: list[int] = []
@@ -72,10 +72,10 @@ def memory_order(dependencies: Sequence[Sequence[int]]) -> list[int]:
                     inputs.pop()
         is_done[task] = 1
         order.append(task)
-        for each in dependencies[task]:
-            readers_left[each] -= 1
-            if readers_left[each] == 1:
-                urgent += [last for last in readers[each] if not is_done[last] and not missing[last]]
+        for dependency in dependencies[task]:
+            readers_left[dependency] -= 1
+            if readers_left[dependency] == 1:
+                urgent += [last for last in readers[dependency] if not is_done[last] and not missing[last]]
         count = readers_left[task]
         for reader in readers[task]:
             missing[reader] -= 1
@@ -85,7 +85,7 @@ def memory_order(dependencies: Sequence[Sequence[int]]) -> list[int]:
             elif (
                 count <= FEW_READERS
                 or not readers[reader]
-                or any(readers_left[each] == 1 for each in dependencies[reader])
+                or any(readers_left[dependency] == 1 for dependency in dependencies[reader])
             ):
                 urgent.append(reader)
             else:
@@ -105,9 +105,9 @@ def _work(readers: Sequence[Sequence[int]], missing: list[int]) -> tuple[list[in
     work, total = [1] * size, [1] * size
     ready = [task for task in range(size) if not missing[task]]
     for task in ready:
-        mine = work[task] = total[task] if total[task] < size else size
+        capped = work[task] = total[task] if total[task] < size else size
         for reader in readers[task]:
-            total[reader] += mine
+            total[reader] += capped
             missing[reader] -= 1
             if not missing[reader]:
                 ready.append(reader)

@@ -10,7 +10,7 @@ Tasks with the same priority and retries wait in one FIFO lane, and a small heap
 the lanes. Operations therefore take constant time in the number of tasks, except `reprioritize`, which is
 logarithmic.
 
-A cluster serves tasks in the same order from its own queue, `core.control.placement.ReadyQueue`.
+A cluster serves tasks in the same order from its own queue, `core.control.ready_queue.ReadyQueue`.
 """
 
 from __future__ import annotations
@@ -117,16 +117,16 @@ class TaskQueue(Viewable):
         """
         if not isinstance(task, TaskNode):
             raise InvalidConfig(f"a queue holds TaskNodes, not {task!r}", field="task")
-        name = task.id
-        if name in self._entries or name in self._failed.delayed:
-            raise DuplicateTask(f"{name!r} is in the queue already", task=name)
+        task_id = task.id
+        if task_id in self._entries or task_id in self._failed.delayed:
+            raise DuplicateTask(f"{task_id!r} is in the queue already", task=task_id)
         limit = self.limit
         if limit is not None and len(self) >= limit:
             raise QueueFull(
-                f"{limit} task{'s wait' if limit > 1 else ' waits'} already, and that is the limit; {name!r} "
+                f"{limit} task{'s wait' if limit > 1 else ' waits'} already, and that is the limit; {task_id!r} "
                 f"was not added, try again when one has been taken",
                 limit=limit,
-                task=name,
+                task=task_id,
             )
         at = self._clock() if now is None else now
         meter = self._meter
@@ -135,7 +135,7 @@ class TaskQueue(Viewable):
         meter.enqueued += 1
         task.state = READY
         self._order += 1
-        self._place(task, at, self._order, task.priority, task.retry_count)
+        self._add_entry(task, at, self._order, task.priority, task.retry_count)
 
     def dequeue(self, *, now: float | None = None) -> TaskNode | None:
         """Remove and return the task with the highest score, or None if there is none.
@@ -153,7 +153,7 @@ class TaskQueue(Viewable):
         at = self._clock() if now is None else now
         if self._failed.delayed:
             self._enter_due(at)
-        lane = self._best()
+        lane = self._next_lane()
         if lane is None:
             return None
         entry = lane.first
@@ -187,7 +187,7 @@ class TaskQueue(Viewable):
         """
         if self._failed.delayed:
             self._enter_due(self._clock() if now is None else now)
-        lane = self._best()
+        lane = self._next_lane()
         return None if lane is None or lane.first is None else lane.first.task
 
     def remove(self, task_id: TaskId) -> TaskNode:
@@ -224,8 +224,8 @@ class TaskQueue(Viewable):
         >>> queue.calculate_priority_score(task, now=12.9)
         820
         """
-        name = task if isinstance(task, str) else task.id
-        entry = self._entries.get(name)
+        task_id = task if isinstance(task, str) else task.id
+        entry = self._entries.get(task_id)
         if entry is not None:
             at = self._clock() if now is None else now
             return priority_score(entry.priority, max(0.0, at - entry.at), entry.retries)
@@ -265,7 +265,7 @@ class TaskQueue(Viewable):
             return
         self._take(task_id)
         task.priority = priority
-        self._place(task, entry.at, entry.order, priority, entry.retries)
+        self._add_entry(task, entry.at, entry.order, priority, entry.retries)
 
     # --- failures -----------------------------------------------------------------------------------------
 
@@ -403,7 +403,7 @@ class TaskQueue(Viewable):
         return self._meter.stats(
             at,
             depth=len(self._entries),
-            by_priority={each.name: self._by_priority[each] for each in TaskPriority},
+            by_priority={priority.name: self._by_priority[priority] for priority in TaskPriority},
             by_group={group: count for group, count in self._by_group.items() if count},
             dead_letters=len(self._failed.dead),
             delayed=len(self._failed.delayed),
@@ -423,9 +423,11 @@ class TaskQueue(Viewable):
         """
         self._enter_due(self._clock() if now is None else now)
         entries = [
-            (lane.handicap - AGEING_PER_SECOND * e.at, e) for lane in self._lanes.values() for e in lane
+            (lane.handicap - AGEING_PER_SECOND * entry.at, entry)
+            for lane in self._lanes.values()
+            for entry in lane
         ]
-        entries.sort(key=lambda pair: (-pair[0], pair[1].order))
+        entries.sort(key=lambda scored: (-scored[0], scored[1].order))
         return [entry.task for _, entry in entries if entry.task is not None]
 
     def __len__(self) -> int:
@@ -435,8 +437,8 @@ class TaskQueue(Viewable):
         return True
 
     def __contains__(self, task: object) -> bool:
-        name = task.id if isinstance(task, TaskNode) else task
-        return name in self._entries or name in self._failed.delayed
+        task_id = task.id if isinstance(task, TaskNode) else task
+        return task_id in self._entries or task_id in self._failed.delayed
 
     def __repr__(self) -> str:
         delayed = f", {len(self._failed.delayed)} backing off" if self._failed.delayed else ""
@@ -448,9 +450,9 @@ class TaskQueue(Viewable):
     def _enter(self, task: TaskNode, at: float) -> None:
         task.state = READY
         self._order += 1
-        self._place(task, at, self._order, task.priority, task.retry_count)
+        self._add_entry(task, at, self._order, task.priority, task.retry_count)
 
-    def _place(self, task: TaskNode, at: float, order: int, priority: TaskPriority, retries: int) -> None:
+    def _add_entry(self, task: TaskNode, at: float, order: int, priority: TaskPriority, retries: int) -> None:
         lane = self._lanes.get((priority, retries))
         if lane is None:
             lane = self._lanes[priority, retries] = QueueLane(priority, retries)
@@ -470,16 +472,15 @@ class TaskQueue(Viewable):
             heappush(self._heads, (key, head.order, head.place, head, lane))
             if len(self._heads) > 64 + 4 * len(self._lanes):
                 self._heads = []
-                for each in self._lanes.values():
-                    self._push_head(each)
+                for other in self._lanes.values():
+                    self._push_head(other)
 
-    def _best(self) -> QueueLane | None:
+    def _next_lane(self) -> QueueLane | None:
         """Return the lane that is served next, dropping stale heads on the way."""
         heads = self._heads
         while heads:
-            head = heads[0]
-            lane = head[4]
-            if lane.first is head[3]:
+            _, _, _, entry, lane = heads[0]
+            if lane.first is entry:
                 return lane
             heappop(heads)
         return None
@@ -492,11 +493,11 @@ class TaskQueue(Viewable):
         task = entry.task
         assert task is not None, "an entry that is listed waits"
         lane = self._lanes[entry.priority, entry.retries]
-        led = lane.first is entry
+        was_first = lane.first is entry
         self._by_priority[entry.priority] -= 1
         self._by_group[entry.group] -= 1
         lane.vacate(entry)
-        if led:
+        if was_first:
             self._push_head(lane)
         return task
 
@@ -511,10 +512,10 @@ class TaskQueue(Viewable):
 
     def check_invariants(self) -> None:
         """Assert the invariants that hold between any two operations."""
-        standing = {
+        in_lanes = {
             entry.task.id for lane in self._lanes.values() for entry in lane if entry.task is not None
         }
-        assert standing == set(self._entries), "every waiting task is in a lane"
+        assert in_lanes == set(self._entries), "every waiting task is in a lane"
         assert sum(self._by_priority) == len(self._entries), "the depth by priority is correct"
         assert sum(self._by_group.values()) == len(self._entries), "the depth by group is correct"
         assert not self._entries.keys() & self._failed.delayed.keys(), "a task waits once"
@@ -533,7 +534,7 @@ PriorityTaskQueue = TaskQueue
 def waiting_times(queue: TaskQueue) -> list[tuple[int, int, float]]:
     """Return the priority, the number of retries and the seconds waited of each task in a queue, for its display."""
     now = queue._clock()
-    return [(int(each.priority), each.retries, now - each.at) for each in list(queue._entries.values())]
+    return [(int(entry.priority), entry.retries, now - entry.at) for entry in list(queue._entries.values())]
 
 
 def priority_score(priority: TaskPriority, waited_secs: float, retry_count: int) -> int:
@@ -588,7 +589,8 @@ class QueueLane:
     def put(self, entry: QueueEntry) -> bool:
         """Add an entry, and return whether it is now the first."""
         row, first = self._row, self.first
-        if not row or (entry.at >= row[-1].at and entry.order > row[-1].order):
+        is_in_order = not row or (entry.at >= row[-1].at and entry.order > row[-1].order)
+        if is_in_order:
             row.append(entry)
         else:
             heappush(self._moved, (entry.at, entry.order, entry.place, entry))
@@ -607,7 +609,7 @@ class QueueLane:
         if row and not self._moved and row[0].task is not None:
             self.first = row[0]
         else:
-            self.first = self._find()
+            self.first = self._find_first()
         return self.first
 
     def vacate(self, entry: QueueEntry) -> None:
@@ -615,13 +617,13 @@ class QueueLane:
         entry.task = None
         self._empty += 1
         if self._empty > 64 and 2 * self._empty > len(self._row) + len(self._moved):
-            self._row = deque(each for each in self._row if each.task is not None)
+            self._row = deque(other for other in self._row if other.task is not None)
             self._moved = sorted(item for item in self._moved if item[3].task is not None)
             self._empty = 0
         if self.first is entry:
-            self.first = self._find()
+            self.first = self._find_first()
 
-    def _find(self) -> QueueEntry | None:
+    def _find_first(self) -> QueueEntry | None:
         """Return the first non-empty entry, dropping empty ones on the way."""
         row, moved = self._row, self._moved
         while row and row[0].task is None:
@@ -632,19 +634,18 @@ class QueueLane:
             self._empty -= 1
         if not moved:
             return row[0] if row else None
-        early = moved[0][3]
-        return early if not row or (early.at, early.order) < (row[0].at, row[0].order) else row[0]
+        _, _, _, first_moved = moved[0]
+        if not row or (first_moved.at, first_moved.order) < (row[0].at, row[0].order):
+            return first_moved
+        return row[0]
 
     def __iter__(self) -> Iterator[QueueEntry]:
         for entry in self._row:
             if entry.task is not None:
                 yield entry
-        for item in self._moved:
-            if item[3].task is not None:
-                yield item[3]
-
-    def __len__(self) -> int:
-        return len(self._row) + len(self._moved)
+        for _, _, _, entry in self._moved:
+            if entry.task is not None:
+                yield entry
 
 
 class FailedTasks:
@@ -679,7 +680,7 @@ class FailedTasks:
             self.dead[task.id] = DeadLetter(task, tuple(self._failures.pop(task.id)), at)
             return None
         task.retry_count += 1
-        return at + self._pause(task)
+        return at + self._backoff_secs(task)
 
     def delay(self, task: TaskNode, due: float) -> None:
         """Keep a task until it is due."""
@@ -692,8 +693,8 @@ class FailedTasks:
         """Return when the next delayed task is due, or `inf` if there is none."""
         due = self._due
         while due:
-            at, _, name = due[0]
-            if self.delayed.get(name, (None,))[0] == at:
+            at, _, task_id = due[0]
+            if task_id in self.delayed and self.delayed[task_id][0] == at:
                 return at
             heappop(due)
         return math.inf
@@ -713,7 +714,7 @@ class FailedTasks:
         """Discard the failures of a task that is not a dead letter."""
         self._failures.pop(task_id, None)
 
-    def _pause(self, task: TaskNode) -> float:
+    def _backoff_secs(self, task: TaskNode) -> float:
         if task.backoff is None:
             return 0.0
         if self._rng is not None:

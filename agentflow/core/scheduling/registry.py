@@ -222,14 +222,14 @@ class WorkerRegistry(Viewable):
         if not timeout_secs >= 0:
             raise InvalidConfig(f"timeout_secs={timeout_secs!r}: it must be ≥ 0", field="timeout_secs")
         at = self._now(now)
-        gone = [
+        removed = [
             worker_id
             for worker_id, worker in self._workers.items()
             if worker.is_down(at, self.config) and at - worker.heard_at >= timeout_secs
         ]
-        for worker_id in gone:
+        for worker_id in removed:
             del self._workers[worker_id]
-        return gone
+        return removed
 
     # --- placing tasks ------------------------------------------------------------------------------------
 
@@ -330,10 +330,12 @@ class WorkerRegistry(Viewable):
         ['build']
         """
         worker, at = self._worker(worker_id), self._now(now)
-        name = task.id if isinstance(task, TaskNode) else task
-        wanted = dict(task.resources if isinstance(task, TaskNode) and resources is None else resources or {})
-        if name in worker.running:
-            raise DuplicateTask(f"{worker_id} runs {name!r} already", task=name)
+        task_id = task.id if isinstance(task, TaskNode) else task
+        if resources is None and isinstance(task, TaskNode):
+            resources = task.resources
+        wanted = dict(resources or {})
+        if task_id in worker.running:
+            raise DuplicateTask(f"{worker_id} runs {task_id!r} already", task=task_id)
         if not worker.takes_tasks(at, self.config):
             raise Refused(
                 f"{worker_id} takes no task now: it is {worker.status(at, self.config).name}", node=worker_id
@@ -341,11 +343,11 @@ class WorkerRegistry(Viewable):
         for resource, amount in wanted.items():
             if not 0 <= amount <= worker.free(resource) + TOLERANCE:
                 raise Refused(
-                    f"{worker_id} has {worker.free(resource):g} of {resource!r} free, and {name!r} takes {amount:g}",
+                    f"{worker_id} has {worker.free(resource):g} of {resource!r} free, and {task_id!r} takes {amount:g}",
                     node=worker_id,
                     resource=resource,
                 )
-        worker.running[name] = wanted
+        worker.running[task_id] = wanted
         return worker.describe(at, self.config)
 
     def release(self, worker_id: NodeId, task_id: TaskId, *, now: float | None = None) -> WorkerInfo:
@@ -395,7 +397,7 @@ class WorkerRegistry(Viewable):
         (['w2'], ['default', 'gpu'])
         """
         at = self._now(now)
-        return [worker.describe(at, self.config) for worker in self._of(group_name)]
+        return [worker.describe(at, self.config) for worker in self._in_group(group_name)]
 
     def get_healthy_workers(
         self, group_name: str | None = None, *, now: float | None = None
@@ -413,7 +415,7 @@ class WorkerRegistry(Viewable):
         at = self._now(now)
         return [
             worker.describe(at, self.config)
-            for worker in self._of(group_name)
+            for worker in self._in_group(group_name)
             if worker.is_healthy(at, self.config)
         ]
 
@@ -460,7 +462,7 @@ class WorkerRegistry(Viewable):
             raise NoSuchNode(f"no worker {worker_id!r} is registered", node=worker_id)
         return worker
 
-    def _of(self, group_name: str | None) -> Iterable[RegisteredWorker]:
+    def _in_group(self, group_name: str | None) -> Iterable[RegisteredWorker]:
         return (
             worker
             for worker in self._workers.values()
@@ -523,8 +525,7 @@ class RegisteredWorker(msgspec.Struct):
         """Return its `WorkerInfo` with the current status and number of tasks."""
         info, running = self.info, self.count()
         if running != info.resources.concurrent_tasks:
-            resources = msgspec.structs.replace(info.resources, concurrent_tasks=running)
-            info = msgspec.structs.replace(info, resources=resources)
+            info = self._info_with_tasks(running)
         return msgspec.structs.replace(info, status=self.status(at, config))
 
     # --- tasks and resources --------------------------------------------------------------------------------
@@ -535,15 +536,15 @@ class RegisteredWorker(msgspec.Struct):
 
     def total(self, resource: str) -> float:
         """Return its total amount of a resource."""
-        has = self.info.resources
+        resources = self.info.resources
         match resource:
             case "cpu":
-                return float(has.cpu_cores)
+                return float(resources.cpu_cores)
             case "gpu":
-                return float(has.gpu_count)
+                return float(resources.gpu_count)
             case "memory_mb":
-                return float(has.total_memory_mb)
-        value = has.custom_attributes.get(resource, 0.0)
+                return float(resources.total_memory_mb)
+        value = resources.custom_attributes.get(resource, 0.0)
         return 0.0 if isinstance(value, str | bool) else float(value)
 
     def free(self, resource: str) -> float:
@@ -555,10 +556,11 @@ class RegisteredWorker(msgspec.Struct):
         """Return whether it is in the group and has every required attribute."""
         if group is not None and group != self.info.group_name:
             return False
-        has = self.info.resources.custom_attributes
-        able = self.info.capabilities
+        attributes = self.info.resources.custom_attributes
+        capabilities = self.info.capabilities
         for name, wanted in requires.items():
-            value = has.get(name, name in able)
+            value = attributes.get(name, name in capabilities)
+            # In Python True equals 1, but a flag must not match a number.
             if value != wanted or isinstance(value, bool) != isinstance(wanted, bool):
                 return False
         return True
@@ -566,21 +568,21 @@ class RegisteredWorker(msgspec.Struct):
     def release(self, task: TaskId) -> None:
         """Free a task's resources."""
         del self.running[task]
-        has = self.info.resources
-        if has.concurrent_tasks > len(self.running):
-            # Its last report counted this task too.
-            self._set_resources(msgspec.structs.replace(has, concurrent_tasks=has.concurrent_tasks - 1))
+        reported = self.info.resources.concurrent_tasks
+        if reported > len(self.running):  # its last report counted this task too
+            self.info = self._info_with_tasks(reported - 1)
 
     def give_up(self) -> list[TaskId]:
         """Mark it as offline and return its tasks."""
         tasks = list(self.running)
         self.down = self.given_up = True
         self.running = {}
-        self._set_resources(msgspec.structs.replace(self.info.resources, concurrent_tasks=0))
+        self.info = self._info_with_tasks(0)
         return tasks
 
-    def _set_resources(self, resources: WorkerResources) -> None:
-        self.info = msgspec.structs.replace(self.info, resources=resources)
+    def _info_with_tasks(self, count: int) -> WorkerInfo:
+        resources = msgspec.structs.replace(self.info.resources, concurrent_tasks=count)
+        return msgspec.structs.replace(self.info, resources=resources)
 
 
 def updated(old: WorkerResources, new: WorkerResources | Mapping[str, Any]) -> WorkerResources:

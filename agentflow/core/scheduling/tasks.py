@@ -91,7 +91,7 @@ class TaskPriority(IntEnum):
         return cls(level)
 
 
-_PRIORITIES: Final = {each.name.lower(): each for each in TaskPriority}
+_PRIORITIES: Final = {priority.name.lower(): priority for priority in TaskPriority}
 
 PriorityLike: TypeAlias = TaskPriority | int | str
 """A priority, its number, or its name in any case."""
@@ -503,7 +503,7 @@ class TaskNode(msgspec.Struct):
         wanted = self.retry_on
         types = wanted if isinstance(wanted, tuple) else (wanted,)
         if wanted is not None and not (
-            all(isinstance(each, type) and issubclass(each, BaseException) for each in types)
+            all(isinstance(kind, type) and issubclass(kind, BaseException) for kind in types)
             or (callable(wanted) and not isinstance(wanted, type))
         ):
             refuse("retry_on", wanted, "must be exception types, or a function of the exception")

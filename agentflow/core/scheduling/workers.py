@@ -112,14 +112,9 @@ class WorkerResources(msgspec.Struct, frozen=True):
             )
         given: dict[Any, Any] = self.custom_attributes
         for name, value in given.items():
-            is_out_of_range = (
-                not math.isfinite(value) or value < 0 if isinstance(value, int | float) else False
-            )
-            if (
-                not isinstance(name, str)
-                or not isinstance(value, str | int | float | bool)
-                or is_out_of_range
-            ):
+            is_amount = isinstance(value, int | float) and math.isfinite(value) and value >= 0
+            is_valid = is_amount or isinstance(value, str)
+            if not isinstance(name, str) or not is_valid:
                 raise InvalidConfig(
                     f"custom_attributes[{name!r}]={value!r}: an attribute must be text, a boolean or a "
                     f"number ≥ 0",

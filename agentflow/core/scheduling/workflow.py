@@ -357,7 +357,8 @@ class Workflow(Viewable, SuggestsNames):
     ) -> MapHandle:
         """Implement `map`."""
         options = GivenOptions(words, fn)
-        items = replace_outputs(items, self._source) if isinstance(items, HasOutput | RunOutput) else items
+        if isinstance(items, HasOutput | RunOutput):
+            items = replace_outputs(items, self._source)
         warn_if_meant_to_zip(fn, items, args)
         if isinstance(items, TaskHandle) or (isinstance(items, MapHandle) and not items.static):
             call, dependencies = self._call(fn, (items, *args), options)
@@ -829,7 +830,7 @@ class Workflow(Viewable, SuggestsNames):
     def _map_now(self, fn: Callable[..., Any], rows: CallColumns, options: GivenOptions) -> MapHandle:
         """Add a task for each of `rows`. `fn` is their function, or a wrapper that takes a row as one argument."""
         is_data = _are_data(rows.columns)
-        columns = rows.columns if is_data else [replace_outputs(each, self._source) for each in rows.columns]
+        columns = rows.columns if is_data else [replace_outputs(part, self._source) for part in rows.columns]
         # The options and the shared arguments are checked once, before the first item is added.
         shared, common = self._call(fn, rows.shared.args, options, 1)
         if (inner := rows.shared.fn) is not fn:
@@ -1106,7 +1107,7 @@ def call_in(flow: Workflow, task: TaskId) -> Call:
 def nodes_in(flow: Workflow) -> list[TaskNode]:
     """List the stored nodes, among which the items of a map may share one. All other tasks have the default settings."""
     entries = islice(flow._nodes.values(), 1 if flow._has_one_entry() else None)
-    return [each for each in entries if isinstance(each, TaskNode)]
+    return [entry for entry in entries if isinstance(entry, TaskNode)]
 
 
 def settings_in(flow: Workflow) -> dict[int, TaskNode]:

@@ -521,7 +521,7 @@ def test_places_of_tasks_that_left_do_not_pile_up():
         queue.reprioritize("x", "high")
         queue.reprioritize("x", "low")
         queue.remove("x")
-    places = sum(map(len, queue._lanes.values()))
+    places = sum(len(lane._row) + len(lane._moved) for lane in queue._lanes.values())
     assert places < 1500
     assert len(queue._heads) < 200
     queue.check_invariants()
