@@ -190,9 +190,11 @@ class _Group:
         for other in self.names:
             theirs, matched = self._replicas[other], 0
             for index in range(min(new.last, theirs.last), max(new.base, theirs.base), -1):
-                mine, its = new.log[index - new.base - 1], theirs.log[index - theirs.base - 1]
-                matched = matched or index * (mine[0] == its[0])
-                if matched and mine != its:
+                own_entry, their_entry = new.log[index - new.base - 1], theirs.log[index - theirs.base - 1]
+                terms_are_equal = own_entry[0] == their_entry[0]
+                if not matched and terms_are_equal:
+                    matched = index
+                if matched and own_entry != their_entry:
                     yield (
                         f"the logs of {name} and {other} have the same term at index {matched}, but differ at index {index}",
                         "Check the entry before the new ones, and replace entries that conflict.",
