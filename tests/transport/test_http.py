@@ -77,7 +77,7 @@ def test_a_taken_port_is_named_whatever_option_it_came_from(server):
 
 
 @pytest.mark.parametrize("listen", ["", "localhost", "::1", "1:2:3", ":80", "65536", "host:port", -1, "1.5"])
-def test_a_place_that_is_none_is_refused(listen):
+def test_an_invalid_listen_address_is_refused(listen):
     with pytest.raises(
         InvalidConfig,
         match=f"^{re.escape(repr(listen))} is not .*; write PORT for this machine alone, or HOST:PORT",

@@ -164,7 +164,7 @@ def test_a_time_limit_is_kept_on_a_live_cluster():
         began = time.monotonic()
         with pytest.raises(af.TimedOut):
             cluster.add_master(timeout=0.2)
-        # The old way waited for a whole election time-out of 5 s.
+        # The call must not wait for the election timeout, which is 5 s.
         assert time.monotonic() - began < 4
 
 
