@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.text import short_repr
 from agentflow.core.custom_nodes.callback_guard import CallbackStopped, Guard
-from agentflow.core.custom_nodes.callback_waits import Call, Gather, Sleep, Wait
+from agentflow.core.custom_nodes.callback_waits import Gather, RemoteCall, Sleep, Wait
 from agentflow.core.custom_nodes.context import Context, Request, state_of
 from agentflow.core.machine import Send
 from agentflow.ids import NodeId
@@ -92,7 +92,7 @@ class Tasks:
         self.invocation = invocation
         self.timers: dict[str, tuple[_Waiter, int]] = {}
         self._ctx, self._state, self._guard = ctx, state_of(ctx), guard
-        self._calls: dict[int, tuple[_Waiter, str | None, Call]] = {}
+        self._calls: dict[int, tuple[_Waiter, str | None, RemoteCall]] = {}
         self._live: dict[_Task, None] = {}
         self._runnable: deque[tuple[_Task, Any, Exception | None]] = deque()
 
@@ -204,7 +204,7 @@ class Tasks:
         """Send the message and set the timer of something that is awaited."""
         state = self._state
         state.unawaited.pop(wait, None)
-        if type(wait) is Call:
+        if type(wait) is RemoteCall:
             state.calls = number = state.calls + 1
             state.effects.append(Send(wait.to, wait.message, None, number))
             timer = None

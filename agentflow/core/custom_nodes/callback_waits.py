@@ -38,7 +38,7 @@ class Wait:
         raise AttributeError(self.advice)
 
 
-class Call(Wait):
+class RemoteCall(Wait):
     """Sends a message, and waits for the reply or the timeout."""
 
     __slots__ = ("message", "timeout", "to")

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeAlias
 
 from agentflow._util import numeric, validate
 from agentflow._util.text import plural, short_repr
-from agentflow.core.custom_nodes.callback_waits import Call, Gather, Sleep, Wait
+from agentflow.core.custom_nodes.callback_waits import Gather, RemoteCall, Sleep, Wait
 from agentflow.core.custom_nodes.stable import Remembered
 from agentflow.core.machine import Answer, Effect, Note, Send
 from agentflow.core.values.value_copies import CopyMemo
@@ -182,7 +182,7 @@ class Context:
         _check_address(node)
         if timeout is not None:
             self._check_duration("timeout", timeout)
-        return self._awaitable(Call(node, plain_copy(msg), timeout))
+        return self._awaitable(RemoteCall(node, plain_copy(msg), timeout))
 
     def sleep(self, seconds: float) -> Awaitable[None]:
         """Wait for `seconds` on this node's clock, while it handles other events. Await it in an `async def` callback.
