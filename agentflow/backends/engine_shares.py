@@ -81,7 +81,7 @@ def with_wanted_resources(capacity: Capacity, plane: Plane, workers: Mapping[Nod
     )
     wanted: dict[str, float] = {}
     for demand in plane.queue.demands():
-        for name, amount in demand[1]:
+        for name, amount in demand.resources:
             if name not in declared:
                 wanted[name] = max(amount, wanted.get(name, 0.0))
     return capacity._replace(nodes=(*capacity.nodes, wanted))

@@ -12,7 +12,7 @@ from typing import Final
 
 from agentflow.backends.worker_spec import MAX_TASKS
 from agentflow.core.control.commands import Cap
-from agentflow.core.control.placement import Demand
+from agentflow.core.control.demand import Demand
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.worker import Resize
 from agentflow.ids import NodeId
@@ -63,10 +63,9 @@ class ExtraSlots:
         plane = self._plane()
         running = plane.caps.counts - Counter(function for function, _ in plane.caps.given_up.values())
         self._caps = {demand: cap for demand, cap in self._caps.items() if cap.function in running}
-        for demand in plane.queue.shapes():
-            *_, share, cap = demand
-            if cap is not None and share is None:
-                self._caps[demand] = cap
+        for demand in plane.queue.demand_classes():
+            if demand.cap is not None and demand.share is None:
+                self._caps[demand] = demand.cap
         wanted = self._wanted(plane)
         changes = {each: slots for each, slots in wanted.items() if plane.workers[each].slots != slots}
         for worker, slots in changes.items():

@@ -1,6 +1,6 @@
 """Scheduling constants: the scores that order queued tasks, and the weights of a worker's load.
 
-They are shared by `control.placement`, which schedules a cluster's runs, and by the standalone queue and
+They are shared by `control`, which schedules a cluster's runs, and by the standalone queue and
 registry in `scheduling`.
 """
 

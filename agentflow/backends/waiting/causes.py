@@ -11,7 +11,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from agentflow.core.control.commands import TaskOptions
-from agentflow.core.control.placement import TOLERANCE, WorkerState, demand_of
+from agentflow.core.control.demand import demand_of
+from agentflow.core.control.placement import TOLERANCE, WorkerState
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState
 from agentflow.ids import NodeId, RunId

@@ -17,10 +17,10 @@ The path of a client command, such as `KeySet` or `SubmitRun`:
 The path of a task:
 
 1. `Plane._submit` creates the run's columns with `runs.start_run`. `Tables.make_all_ready` puts the tasks without
-   dependencies into the `ReadyQueue` of `placement`; the others are PENDING.
-2. After each log entry, `assigning.assign_tasks` assigns ready tasks to free workers. Each becomes RUNNING with a
-   `Live` attempt, and the leader collects its `Start` with `Plane.take_effects`. If the task is short,
-   `batching.BatchPlan` chooses other tasks to follow it in the same slot.
+   dependencies into the `ready_queue`, grouped by `demand`; the others are PENDING.
+2. After each log entry, `assigning.assign_tasks` assigns ready tasks to the workers that `placement` chooses. Each
+   becomes RUNNING with a `Live` attempt, and the leader collects its `Start` with `Plane.take_effects`. If the task is
+   short, `batching.BatchPlan` chooses other tasks to follow it in the same slot.
 3. The worker's `Report` reaches `Plane._report` through the log. `Tables.complete_all` handles ordinary
    completions in bulk, and `task_life.finish_attempt` handles all other outcomes.
 4. `task_life.settle` gives the task its final state, and `task_life.propagate` updates its dependents:

@@ -2,7 +2,7 @@
 
 A dynamic map has an *expander*, which lists the items, and a *gatherer*, which collects their results. A returned
 workflow is *grafted* in place of the task that returned it. If an input of that task is replaced, the workflow is *retired*
-and the task is called again. Tasks are never removed, so a new workflow of the same shape takes over the retired ones.
+and the task is called again. Tasks are never removed, so a new workflow of the same structure takes over the retired ones.
 
 Invariant: tasks are added before the task that produced them settles, so none of its dependents has run yet.
 """
@@ -270,16 +270,16 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
     _rank_graft(run, task, base, ends)
     made = Graft(base, attempt, ends)
     if run.rules.reruns_readers:
-        made = Graft(base, attempt, ends, len(ids), _shape_of(grown), run.kind(task), run.option_of[task])
+        made = Graft(base, attempt, ends, len(ids), _digest_of(grown), run.kind(task), run.option_of[task])
     run.within += ((base, base + len(ids), attempt),)
     _join(run, task, made)
     return [each for each in added if not run.waiting[each] or run.option(each).when == "always"], ""
 
 
 def regraft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> list[int]:
-    """Give a task's retired workflow the calls of the new one if their shapes are equal, and return its tasks."""
+    """Give a task's retired workflow the calls of the new one if their structures are equal, and return its tasks."""
     former = run.former_grafts.get(task)
-    if former is None or former.shape != _shape_of(grown) or not former.size:
+    if former is None or former.digest != _digest_of(grown) or not former.size:
         return []
     # `origin_of` finds the first entry. The earlier one stays, so that its calls are deleted with the run.
     run.within = ((former.base, former.base + former.size, attempt), *run.within)
@@ -313,7 +313,7 @@ def grafted_tasks(run: RunState, made: Graft) -> list[int]:
     return [*tasks, *(item for each in gathers for item in run.dependencies[each] if item in run.item_of)]
 
 
-def _shape_of(grown: Grown) -> bytes:
+def _digest_of(grown: Grown) -> bytes:
     return hashlib.blake2b(msgspec.msgpack.encode(grown), digest_size=16).digest()
 
 

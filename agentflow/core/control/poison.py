@@ -7,7 +7,9 @@ identifies the cause.
 
 from __future__ import annotations
 
-from agentflow.core.control.placement import Waiting, WorkerState, demand_of
+from agentflow.core.control.demand import demand_of
+from agentflow.core.control.placement import WorkerState
+from agentflow.core.control.ready_queue import Waiting
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.control.tables import Probe, Tables
 from agentflow.ids import NodeId, TaskId

@@ -129,7 +129,7 @@ class Tally(msgspec.Struct):
 class Graft(msgspec.Struct, frozen=True, array_like=True):
     """The workflow that a task returned: its first position, the attempt that returned it, and its final tasks.
 
-    `size` is its number of tasks without the items of maps, and `shape` a digest of its `Grown`. `kind` and `option` are
+    `size` is its number of tasks without the items of maps, and `digest` a hash of its `Grown`. `kind` and `option` are
     those that the task had as a call. These four are set only under `Rules.reruns_readers`.
     """
 
@@ -137,7 +137,7 @@ class Graft(msgspec.Struct, frozen=True, array_like=True):
     attempt: AttemptId
     ends: tuple[int, ...]
     size: int = 0
-    shape: bytes = b""
+    digest: bytes = b""
     kind: TaskKind = TaskKind.CALL
     option: int = 0
 
@@ -317,7 +317,7 @@ class RunState(msgspec.Struct, dict=True):
 
     def finished_attempts(self) -> set[AttemptId]:
         """Return the ids of the attempts in `history`."""
-        return {row.attempt for row in self.rows}.union(*[each.completed.attempts for each in self.ranges])
+        return {row.attempt for row in self.rows}.union(*[rows.completed.attempts for rows in self.ranges])
 
     @property
     def has_values_of_others(self) -> bool:
@@ -370,16 +370,16 @@ class RunState(msgspec.Struct, dict=True):
     def function_name(self, task: int, attempt: AttemptId = 0) -> str:
         """Return the name of the function that a task, or one attempt at it, calls. It is empty if there is none."""
         if self.kinds and self.kinds.get(task, TaskKind.CALL) not in CALLS:
-            graft = self.grafts.get(
-                task
-            )  # its later attempts only collect the value of the returned workflow
+            graft = self.grafts.get(task)  # later attempts only collect the value of the returned workflow
             if graft is None or attempt > graft.attempt:
                 return ""
         return self.function_names.get(self.function(task), "")
 
     def inputs(self, task: int) -> Sequence[int]:
         """Return the dependencies whose values are retained for a task."""
-        return () if self.kinds and self.kinds.get(task) in _WITHOUT_INPUTS else self.dependencies[task]
+        if self.kinds and self.kinds.get(task) in _WITHOUT_INPUTS:
+            return ()
+        return self.dependencies[task]
 
     def option(self, task: int) -> TaskOptions:
         """Return a task's options."""
@@ -388,8 +388,8 @@ class RunState(msgspec.Struct, dict=True):
     def after(self, task: int) -> list[int]:
         """Return the dependents of a task."""
         offsets = self.offsets
-        found = self.targets[offsets[task] : offsets[task + 1]] if task + 1 < len(offsets) else []
-        return found + self.later.get(task, []) if self.later else found
+        dependents = self.targets[offsets[task] : offsets[task + 1]] if task + 1 < len(offsets) else []
+        return dependents + self.later.get(task, []) if self.later else dependents
 
     def kind(self, task: int) -> TaskKind:
         """Return a task's kind."""
@@ -518,11 +518,11 @@ def start_run(run_id: RunId, command: SubmitRun, client: NodeId, at: float) -> R
         run.kinds[task] = TaskKind.INPUT
     for expander, gather in command.expands:
         expand(run, expander, gather)
-    for each in options:
-        if each.when != "all_success":
-            run.tallies.update((task, Tally()) for task in range(size) if run.option(task).when == each.when)
-    if size and len(options) > 1 and len({each.priority for each in options}) > 1:
-        _inherit_priorities(run, range(size))
+    for option in options:
+        if (rule := option.when) != "all_success":
+            run.tallies.update((task, Tally()) for task in range(size) if run.option(task).when == rule)
+    if size and len(options) > 1 and len({option.priority for option in options}) > 1:
+        _inherit_priorities(run)
     return run
 
 
@@ -540,7 +540,7 @@ def expand(run: RunState, expander: int, gather: int) -> None:
 def note_warnings(run: RunState, warnings: Iterable[TaskWarning]) -> None:
     """Keep the new warnings of an attempt for the programs that follow its run."""
     for new in warnings:
-        known = [each for _, each in run.warnings if each.line == new.line and each.file == new.file]
+        known = [old for _, old in run.warnings if old.line == new.line and old.file == new.file]
         if new not in known and len(known) < MAX_WARNINGS:
             run.warnings += ((len(run.changes), new),)
 
@@ -555,9 +555,9 @@ def change_options(run: RunState, task: int, **changes: Any) -> None:
         run.options, run.option_of = options, option_of
 
 
-def _inherit_priorities(run: RunState, tasks: Iterable[int]) -> None:
+def _inherit_priorities(run: RunState) -> None:
     """Raise each task's priority to that of its most urgent direct or indirect dependent."""
-    urgent = sorted(tasks, key=lambda task: -run.option(task).priority)
+    urgent = sorted(range(len(run.ids)), key=lambda task: -run.option(task).priority)
     least = run.option(urgent[-1]).priority
     for task in urgent:
         priority = run.priority(task)

@@ -33,7 +33,7 @@ from agentflow.core.control.prefetch import pace_after
 from agentflow.core.control.retention import keep_value, note_end, note_unstored, note_value
 from agentflow.core.control.retry import FAILED_STATES, count_losses, recount, reopen, still_lost
 from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode, Tally, backdate
-from agentflow.core.control.tables import COMPLETED, Stop, Tables
+from agentflow.core.control.tables import COMPLETED, Stop, Tables, attempt_row
 from agentflow.core.control.triggers import Decision, decide
 from agentflow.ids import AttemptId
 
@@ -60,23 +60,7 @@ def end_attempt(
             attempt, task, number, worker.id, state, assigned, assigned, tables.at, batch=live.batch
         )
     else:
-        row = AttemptRow(
-            attempt,
-            task,
-            number,
-            worker.id,
-            state,
-            assigned,
-            completion.started,
-            completion.finished,
-            completion.cpu,
-            completion.bytes,
-            completion.error,
-            completion.stdout,
-            live.batch,
-            completion.peak_bytes,
-            completion.is_cached,
-        )
+        row = attempt_row(live, completion, state)
     run.rows.append(row)
     if tables.directing:
         tables.changed[run.id] = run
@@ -117,36 +101,7 @@ def finish_attempt(tables: Tables, completion: Completion) -> None:
     if _is_outdated(tables, completion):
         _discard_outcome(tables, completion)
     elif completion.settlement is Settlement.COMPLETED:
-        live = end_attempt(tables, completion.attempt, AttemptState.COMPLETED, completion)
-        run, task = live.run, live.task
-        run.value[task] = completion.attempt
-        if live.worker.ahead:
-            took = completion.finished - completion.started
-            live.worker.pace = pace_after(live.worker.pace, (took,))
-        if live.worker.is_given_batches and completion.grown is None:
-            tables.record_costs(run, [(live, completion)])
-        problem = ""
-        if completion.items >= 0 and run.kind(task) is TaskKind.EXPAND:
-            problem = add_items(run, task, completion.items)
-            if changed := resize_map(run, task, completion.items):
-                rerun(tables, run, _not_running(run, changed))
-        elif completion.grown is not None:
-            problem = _graft(tables, run, task, completion.attempt, completion.grown)
-            if not problem:
-                return
-        if problem:
-            run.value[task] = -1
-            run.errors[task] = ErrorReport("DuplicateTask", problem)
-            settle(tables, run, task, StateCode.FAILED)
-            return
-        if run.streams and completion.bytes >= run.rules.large_bytes and task in run.item_of:
-            for item in stream_items(run, run.gather_of[run.item_of[task][0]]):
-                tables.make_ready(run, item)
-        if completion.is_unstored:
-            note_unstored(run, task)
-        elif run.budget >= 0:
-            note_value(run, task, completion)
-        settle(tables, run, task, StateCode.COMPLETED)
+        _complete(tables, completion)
     elif completion.settlement is Settlement.RETURNED:
         _requeue_unstarted(tables, completion.attempt)
     elif completion.settlement is Settlement.DECLINED:
@@ -170,6 +125,38 @@ def finish_attempt(tables: Tables, completion: Completion) -> None:
     else:
         live = end_attempt(tables, completion.attempt, AttemptState.FAILED, completion)
         _retry_or_fail(tables, live.run, live.task, completion.error)
+
+
+def _complete(tables: Tables, completion: Completion) -> None:
+    """Apply a successful attempt, which may add the items of a map or a returned workflow to its run."""
+    live = end_attempt(tables, completion.attempt, AttemptState.COMPLETED, completion)
+    run, task = live.run, live.task
+    run.value[task] = completion.attempt
+    if live.worker.ahead:
+        live.worker.pace = pace_after(live.worker.pace, (completion.finished - completion.started,))
+    if live.worker.is_given_batches and completion.grown is None:
+        tables.record_costs(run, [(live, completion)])
+    problem = ""
+    if completion.items >= 0 and run.kind(task) is TaskKind.EXPAND:
+        problem = add_items(run, task, completion.items)
+        if changed := resize_map(run, task, completion.items):
+            rerun(tables, run, _not_running(run, changed))
+    elif completion.grown is not None:
+        problem = _graft(tables, run, task, completion.attempt, completion.grown)
+        if not problem:
+            return  # the task settles after the workflow that it returned
+    if problem:
+        run.value[task] = -1
+        fail(tables, run, task, ErrorReport("DuplicateTask", problem))
+        return
+    if run.streams and completion.bytes >= run.rules.large_bytes and task in run.item_of:
+        for item in stream_items(run, run.gather_of[run.item_of[task][0]]):
+            tables.make_ready(run, item)
+    if completion.is_unstored:
+        note_unstored(run, task)
+    elif run.budget >= 0:
+        note_value(run, task, completion)
+    settle(tables, run, task, StateCode.COMPLETED)
 
 
 def _is_outdated(tables: Tables, completion: Completion) -> bool:
@@ -204,7 +191,8 @@ def _requeue_unstarted(tables: Tables, attempt: AttemptId) -> None:
     live.worker.pace = 0
     run.costs.pop(run.function(task), None)
     run.tries[task] -= 1
-    if live.batch and any(run.value[each] < 0 or each in run.unstored for each in run.dependencies[task]):
+    dependencies = run.dependencies[task]
+    if live.batch and any(run.value[source] < 0 or source in run.unstored for source in dependencies):
         requeue_batched(tables, run, task)
         return
     run.move(task, StateCode.READY)
@@ -229,8 +217,8 @@ def _graft(tables: Tables, run: RunState, task: int, attempt: AttemptId, grown: 
         return problem
     run.value[task] = -1
     run.move(task, StateCode.PENDING)
-    for each in ready:
-        tables.make_ready(run, each)
+    for added in ready:
+        tables.make_ready(run, added)
     if not run.waiting[task]:
         tables.make_ready(run, task)
     return ""
@@ -249,14 +237,14 @@ def _recover_inputs(
     # One at a time, each further loss would outdate the same readers again.
     if beyond_inputs := set(gone).difference(run.dependencies[task]):
         others = sorted(beyond_inputs & needed_among(run, set(gone)))
-        gone = [*(each for each in gone if each not in beyond_inputs), *others]
+        gone = [*(producer for producer in gone if producer not in beyond_inputs), *others]
     # A task of a lean run may have consumed a value just before this run asked for it.
-    sources = [tables.runs.get(run.borrowed[each][0]) for each in gone if each in run.borrowed]
+    sources = [tables.runs.get(run.borrowed[producer][0]) for producer in gone if producer in run.borrowed]
     asks_sources = bool(values) or all(source is not None and source.is_lean for source in sources)
-    error = count_losses(run, [each for each in gone if each not in run.released], asks_sources=asks_sources)
+    unreleased = [producer for producer in gone if producer not in run.released]
+    error = count_losses(run, unreleased, asks_sources=asks_sources)
     if error is not None:
-        run.errors[task] = error
-        settle(tables, run, task, StateCode.FAILED)
+        fail(tables, run, task, error)
         return
     if asks_sources:
         recompute_sources(tables, run, gone)
@@ -280,9 +268,7 @@ def _retry_or_fail(tables: Tables, run: RunState, task: int, error: ErrorReport 
     options = run.option(task)
     retryable = error is None or error.retry
     if failures > options.retries or not retryable:
-        if error is not None:
-            run.errors[task] = error
-        settle(tables, run, task, StateCode.FAILED)
+        fail(tables, run, task, error)
         return
     delay = backoff_secs(run, task, failures)
     if delay <= 0:
@@ -376,14 +362,21 @@ def settle(tables: Tables, run: RunState, task: int, state: StateCode) -> None:
     propagate(tables, run, task)
 
 
+def fail(tables: Tables, run: RunState, task: int, error: ErrorReport | None) -> None:
+    """Settle a task as FAILED, and record its error."""
+    if error is not None:
+        run.errors[task] = error
+    settle(tables, run, task, StateCode.FAILED)
+
+
 def propagate(tables: Tables, run: RunState, task: int) -> None:
     """Queue or skip the dependents of a settled task. Skips propagate iteratively, so chains may have any length."""
     if run.state[task] == COMPLETED and not run.tallies:
         waiting, states = run.waiting, run.state
-        for after in run.after(task):
-            waiting[after] -= 1
-            if not waiting[after] and not states[after]:
-                tables.make_ready(run, after)
+        for dependent in run.after(task):
+            waiting[dependent] -= 1
+            if not waiting[dependent] and not states[dependent]:
+                tables.make_ready(run, dependent)
         return
     pending = [task]
     while pending:
@@ -393,19 +386,20 @@ def propagate(tables: Tables, run: RunState, task: int) -> None:
         )
         if is_failed_item and run.rules.reruns_readers:
             gather = run.gather_of[run.item_of[settled][0]]
-            for item in stream_items(run, gather, has_failure=True) if run.streams.get(gather) else ():
-                tables.make_ready(run, item)
-        for after in run.after(settled):
-            run.waiting[after] -= 1
-            if run.state[after] != StateCode.PENDING:
+            if run.streams.get(gather):
+                for item in stream_items(run, gather, has_failure=True):
+                    tables.make_ready(run, item)
+        for dependent in run.after(settled):
+            run.waiting[dependent] -= 1
+            if run.state[dependent] != StateCode.PENDING:
                 continue
-            decision = _decide(run, after, settled)
+            decision = _decide(run, dependent, settled)
             if decision is Decision.RUN:
-                tables.make_ready(run, after)
+                tables.make_ready(run, dependent)
             elif decision is Decision.SKIP:
-                _record_root_cause(run, after, settled)
-                mark_settled(tables, run, after, StateCode.SKIPPED)
-                pending.append(after)
+                _record_root_cause(run, dependent, settled)
+                mark_settled(tables, run, dependent, StateCode.SKIPPED)
+                pending.append(dependent)
 
 
 def _decide(run: RunState, task: int, settled: int) -> Decision:
@@ -424,8 +418,7 @@ def _decide(run: RunState, task: int, settled: int) -> Decision:
 
 def _count_outcome(tally: Tally, run: RunState, settled: int) -> None:
     """Add the outcome of a settled dependency to a tally."""
-    state = run.state[settled]
-    if state == StateCode.COMPLETED:
+    if run.state[settled] == StateCode.COMPLETED:
         tally.succeeded += 1
     elif _has_failed(run, settled):
         tally.failed += 1
@@ -441,20 +434,18 @@ def _has_failed(run: RunState, task: int) -> bool:
 def _has_skipped_input(run: RunState, task: int) -> bool:
     """Return whether a required dependency of a task was skipped."""
     return any(
-        run.state[each] == StateCode.SKIPPED and not run.is_excused(task, each)
-        for each in run.dependencies[task]
+        run.state[dependency] == StateCode.SKIPPED and not run.is_excused(task, dependency)
+        for dependency in run.dependencies[task]
     )
 
 
 def _record_root_cause(run: RunState, task: int, *first: int) -> None:
     """Record the failure that caused a task to be skipped, if any. The dependencies in `first` are checked first."""
-    if (
-        run.option(task).when == "all_failed"
-    ):  # skipped because a dependency did not fail, so there is no root cause
-        return
-    for each in (*first, *run.dependencies[task]):
-        if _has_failed(run, each):
-            run.root[task] = each if run.state[each] in FAILED_STATES else run.root[each]
+    if run.option(task).when == "all_failed":
+        return  # skipped because a dependency did not fail, so there is no root cause
+    for dependency in (*first, *run.dependencies[task]):
+        if _has_failed(run, dependency):
+            run.root[task] = dependency if run.state[dependency] in FAILED_STATES else run.root[dependency]
             return
 
 
@@ -518,20 +509,19 @@ def link_source(tables: Tables, run: RunState, task: int) -> None:
     source_id, name = run.borrowed[task]
     source = tables.runs.get(source_id)
     if source is None:
-        run.errors[task] = ErrorReport("NoSuchTask", f"{source_id} was released, and {name!r} with it")
-        settle(tables, run, task, StateCode.FAILED)
+        fail(tables, run, task, ErrorReport("NoSuchTask", f"{source_id} was released, and {name!r} with it"))
         return
-    at = source.position[name]
+    source_task = source.position[name]
     # The source run must keep the value even if none of its own tasks needs it.
-    keep_value(source, at)
-    source.feeds.setdefault(at, []).append((run.id, task))
+    keep_value(source, source_task)
+    source.feeds.setdefault(source_task, []).append((run.id, task))
     tables.takers.setdefault(source_id, {})[run.id] = None
-    if at in source.borrowed or source_id in tables.heirs:
+    if source_task in source.borrowed or source_id in tables.heirs:
         tables.heirs[run.id] = None
-    if source.is_lean and at in source.released:
-        rerun(tables, source, [at])
-    elif source.state[at] in SETTLED:
-        tables.settled_sources.append((source, at))
+    if source.is_lean and source_task in source.released:
+        rerun(tables, source, [source_task])
+    elif source.state[source_task] in SETTLED:
+        tables.settled_sources.append((source, source_task))
 
 
 def _replaced_sources(tables: Tables, run: RunState) -> list[int]:
@@ -539,7 +529,7 @@ def _replaced_sources(tables: Tables, run: RunState) -> list[int]:
     if not run.rules.reruns_readers or all(run.state[task] in SETTLED for task in run.borrowed):
         return []
     sources = {source for task, (source, _) in run.borrowed.items() if run.state[task] == COMPLETED}
-    current = {each: set(tables.runs[each].value) for each in sources if each in tables.runs}
+    current = {run_id: set(tables.runs[run_id].value) for run_id in sources if run_id in tables.runs}
     return [
         task
         for task, (source, _) in run.borrowed.items()
@@ -552,16 +542,15 @@ def forward_outcome(tables: Tables, source: RunState, task: int) -> None:
     waits_for_reruns = source.rules.reruns_readers or source.order or source.is_lean
     if waits_for_reruns and source.state[task] not in SETTLED:
         return  # it was reopened after it settled
-    for run_id, place in source.feeds.pop(task, ()):
+    for run_id, placeholder in source.feeds.pop(task, ()):
         run = tables.runs.get(run_id)
-        if run is None or run.state[place] != StateCode.PENDING:
+        if run is None or run.state[placeholder] != StateCode.PENDING:
             continue
         if source.state[task] == StateCode.COMPLETED and task not in source.released:
-            run.value[place] = source.value[task]
-            settle(tables, run, place, StateCode.COMPLETED)
+            run.value[placeholder] = source.value[task]
+            settle(tables, run, placeholder, StateCode.COMPLETED)
             continue
-        run.errors[place] = _no_result(source, task)
-        settle(tables, run, place, StateCode.FAILED)
+        fail(tables, run, placeholder, _no_result(source, task))
 
 
 def _no_result(source: RunState, task: int) -> ErrorReport:

@@ -56,10 +56,8 @@ def decide(rule: str, total: int, succeeded: int, failed: int, skipped: int) -> 
         case "none_failed":
             impossible, satisfied = failed > 0, done and not failed
         case "none_failed_min_one_success":
-            impossible, satisfied = (
-                failed > 0 or (done and not succeeded),
-                done and not failed and succeeded > 0,
-            )
+            impossible = failed > 0 or (done and not succeeded)
+            satisfied = done and not failed and succeeded > 0
         case "always":
             impossible, satisfied = False, True
         case _:

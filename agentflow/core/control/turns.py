@@ -1,4 +1,4 @@
-"""Decides which priority is served next. Within a priority, the order is that of `placement`.
+"""Decides which priority is served next. Within a priority, the order is that of `ready_queue`.
 
 The first tasks of the priorities compete by score, but a task gains no age while its priority is being served.
 Otherwise every task of an old backlog would outscore an urgent one.
@@ -6,28 +6,34 @@ Otherwise every task of an old backlog would outscore an urgent one.
 Law: a task of the highest waiting priority is passed by at most one of each lower priority and kind of worker.
 Law: a lower priority gets a turn once it has gone unserved for 25 s per level longer than the highest one.
 
-Runs whose rules lack `turn_secs` age from their entry, and leave no record here.
+Runs without `Rules.takes_turns` age from their entry, and leave no record here.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from copy import copy
-from typing import TypeAlias
 
 import msgspec
 
 from agentflow.core.control.attempts import Live, LiveAttempts
-from agentflow.core.control.placement import Demand, Head, Position, position_of, reserves_locks
+from agentflow.core.control.demand import Demand, reserves_locks
+from agentflow.core.control.ready_queue import Head, Position, position_of
 from agentflow.core.policy import AGEING_PER_SECOND
 from agentflow.ids import AttemptId
 
-Contest: TypeAlias = tuple[str | None, tuple[tuple[str, str | float | bool], ...], int, int]
-"""The group and attributes that a task asked for, its priority, and the highest priority that competed with it."""
+
+class TurnKey(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The kind of worker that a task asked for, its priority, and the `highest` priority that competed with it."""
+
+    group: str | None
+    requires: tuple[tuple[str, str | float | bool], ...]
+    priority: int
+    highest: int
 
 
 class Turn(msgspec.Struct, array_like=True):
-    """The latest task that won a contest. `attempt` is None once it has ended, and its service lasted `until` then."""
+    """The latest task that was served under a `TurnKey`. `attempt` is None once it has ended, and its service lasted `until` then."""
 
     demand: Demand
     position: Position
@@ -43,7 +49,7 @@ class Turns:
 
     __slots__ = ("latest",)
 
-    def __init__(self, latest: Iterable[tuple[Contest, Turn]] = ()) -> None:
+    def __init__(self, latest: Iterable[tuple[TurnKey, Turn]] = ()) -> None:
         self.latest = dict(latest)
 
     def choose(self, heads: Sequence[Head]) -> tuple[Head, Head]:
@@ -55,25 +61,25 @@ class Turns:
         return min(entitled, key=lambda head: position_of(head, self.ages_from(head, highest))), top
 
     def _has_passed_task(self, head: Head, top: Head) -> bool:
-        won = self.latest.get(_contest(head, top.lane.priority))
-        return won is not None and won.passed == top.waiting.order
+        turn = self.latest.get(_key_of(head, top.lane.priority))
+        return turn is not None and turn.passed == top.waiting.order
 
     def ages_from(self, head: Head, highest: int) -> float:
         """Return the time from which a task's age counts while it competes with priorities up to `highest`."""
         waiting, demand, lane = head
         since = waiting.at
-        if not waiting.run.rules.turn_secs:
+        if not waiting.run.rules.takes_turns:
             return since
-        won = self.latest.get(_contest(head, highest))
+        turn = self.latest.get(_key_of(head, highest))
         if lane.priority == highest:
-            return since if won is None else max(since, won.started)
+            return since if turn is None else max(since, turn.started)
         # A task that has to collect resources or locks keeps its turn when a later task starts in the meantime.
-        was_skipped = won is not None and position_of(head) < won.position
-        keeps_turn = was_skipped and (bool(demand[1]) or reserves_locks(demand))
-        if won is not None and not keeps_turn:
-            since = max(since, won.until)
+        was_skipped = turn is not None and position_of(head) < turn.position
+        keeps_turn = was_skipped and (bool(demand.resources) or reserves_locks(demand))
+        if turn is not None and not keeps_turn:
+            since = max(since, turn.until)
         # Tasks with another demand may run all the time beside those of a higher priority that block this one.
-        unopposed = self.latest.get(_contest(head, lane.priority))
+        unopposed = self.latest.get(_key_of(head, lane.priority))
         if unopposed is not None and unopposed.demand == demand:
             since = max(since, unopposed.until)
         return since
@@ -88,10 +94,10 @@ class Turns:
         for turn in self.latest.values():
             if turn.passed == head.waiting.order:  # the position may remain, if its run prefers another lane
                 turn.passed = None
-        if head.waiting.run.rules.turn_secs:
+        if head.waiting.run.rules.takes_turns:
             passed = None if head is top else top.waiting.order
             turn = Turn(head.demand, position_of(head), attempt, started=now, until=now, passed=passed)
-            self.latest[_contest(head, top.lane.priority)] = turn
+            self.latest[_key_of(head, top.lane.priority)] = turn
 
     def extend(self, attempts: LiveAttempts, now: float) -> None:
         """Count the time since the previous log entry as service for the turns that were running."""
@@ -106,13 +112,13 @@ class Turns:
 
     def as_of(self, attempts: LiveAttempts, now: float) -> Turns:
         """Return a copy for a reader, whose time may be later than the last log entry."""
-        turns = Turns((contest, copy(turn)) for contest, turn in self.latest.items())
+        turns = Turns((key, copy(turn)) for key, turn in self.latest.items())
         turns.extend(attempts, now)
         return turns
 
     def refund(self, attempt: AttemptId) -> None:
         """Forget the turn of an attempt that could not start. Its task would otherwise waste all turns of its priority."""
-        self.latest = {contest: turn for contest, turn in self.latest.items() if turn.attempt != attempt}
+        self.latest = {key: turn for key, turn in self.latest.items() if turn.attempt != attempt}
 
     def yields_to(self, attempt: AttemptId, live: Live, priority: int) -> bool:
         """Return whether an attempt that has not started gives way to a task of this priority.
@@ -120,8 +126,8 @@ class Turns:
         One that has won its turn against that priority does not, or its own would starve.
         """
         return live.run.priority(live.task) < priority and not any(
-            turn.attempt == attempt and highest >= priority > own
-            for (_, _, own, highest), turn in self.latest.items()
+            turn.attempt == attempt and key.highest >= priority > key.priority
+            for key, turn in self.latest.items()
         )
 
     def move(self, seconds: float) -> None:
@@ -140,5 +146,5 @@ def first_by_priority(heads: Iterable[Head]) -> dict[int, Head]:
     return firsts
 
 
-def _contest(head: Head, highest: int) -> Contest:
-    return head.demand[0], head.demand[2], head.lane.priority, highest
+def _key_of(head: Head, highest: int) -> TurnKey:
+    return TurnKey(head.demand.group, head.demand.requires, head.lane.priority, highest)

@@ -203,7 +203,7 @@ class Client:
         effects, self._effects = self._effects, []
         if self._small:
             for master, asks in self._small.items():
-                effects += [Send(master, each) for each in bundled(asks, Asks)]
+                effects += [Send(master, bundle) for bundle in bundled(asks, Asks)]
             self._small = {}
         return effects
 
@@ -222,14 +222,14 @@ class Client:
             number = self._number
             self._number += 1
             self._pending[number] = pending = _Pending(
-                now,
-                event.token,
-                request.command,
-                now + request.timeout,
-                request.timeout,
-                self.leader,
-                request.follow,
-                request.is_small,
+                due=now,
+                token=event.token,
+                command=request.command,
+                deadline=now + request.timeout,
+                timeout=request.timeout,
+                target=self.leader,
+                follow=request.follow,
+                is_small=request.is_small,
             )
             self._send(number, pending, now)
 
@@ -258,7 +258,7 @@ class Client:
         self._renew_by(now + 2 * self.retry)
 
     def _follow(self, runs: list[Position]) -> None:
-        self._effects += [Send(self.leader, Follow(some)) for some in in_parts(runs)]
+        self._effects += [Send(self.leader, Follow(part)) for part in in_parts(runs)]
         self._added = []
 
     def _renew(self, now: float) -> None:
@@ -299,8 +299,8 @@ class Client:
         elif type(message) is Tell:
             self._resolve(message, now)
         elif type(message) is Tells:
-            for each in message.tells:
-                self._resolve(each, now)
+            for tell in message.tells:
+                self._resolve(tell, now)
         elif type(message) is Redirect:
             self._redirected(source, message, now)
         elif type(message) is Greet:
@@ -327,21 +327,21 @@ class Client:
                 self._send(number, pending, now)
 
     def _redirected(self, source: NodeId, message: Redirect, now: float) -> None:
-        if message.leader is not None and message.leader != source:
-            self.leader = message.leader
-        elif self.leader == source:
+        new_leader = message.leader if message.leader != source else None
+        if new_leader is not None:
+            self.leader = new_leader
+        else:
             self._try_next_master(source)
         if message.number < 0:
-            # Wait before retrying: each `Follow` gets its own redirect, and two masters may redirect to each
-            # other.
-            pause = self.retry / (4 if message.leader in (None, source) else 100)
+            # Wait before retrying: each `Follow` gets its own redirect, and two masters may redirect to each other.
+            pause = self.retry / (4 if new_leader is None else 100)
             self._renew_by(now + pause)
         pending = self._pending.get(message.number)
         if pending is not None:
             pending.open.discard(message.sending)
             if message.sending != pending.copies_sent:
                 return  # a later copy is in flight
-            if message.leader is not None and message.leader != source:
+            if new_leader is not None:
                 self._send(message.number, pending, now)
             else:
                 # There is no leader yet. Wait for the election rather than retry in a tight loop.
@@ -349,13 +349,12 @@ class Client:
 
     def _on_unreachable(self, event: Unreachable, now: float) -> None:
         """Handle a message that the transport could not deliver, and that therefore had no effect."""
-        if self.leader == event.peer:
-            self._try_next_master(event.peer)
+        self._try_next_master(event.peer)
         if type(event.message) is Ask:
             self._undelivered(event.peer, event.message, now)
         elif type(event.message) is Asks:
-            for each in event.message.asks:
-                self._undelivered(event.peer, each, now)
+            for ask in event.message.asks:
+                self._undelivered(event.peer, ask, now)
         elif type(event.message) is Follow:
             self._has_heard = True  # so the renewal does not skip the master that is tried next
             self._renew_by(now + self.retry / 4)

@@ -175,8 +175,8 @@ class Master:
             due = self._check_at
         if lead.sample_due < due:
             due = lead.sample_due
-        plane = self._plane_due()
-        return plane if plane < due else due
+        plane_due = self._plane_due()
+        return plane_due if plane_due < due else due
 
     def _plane_due(self) -> float:
         """Return when an empty batch must advance the plane's time. None is needed while another is in flight."""
@@ -320,18 +320,15 @@ class Master:
 
     def _compact(self, entries: tuple[Entry, ...]) -> None:
         """Take a snapshot and truncate the log if it has grown long, or if no snapshot lists the members yet."""
-        since, after, last = self.compaction, self.config.compact_after, entries[-1].index
-        since.add(entries)
-        if since.is_due(after):  # counting the tasks after every entry would take too long
-            since.expect(self._count_tasks())
+        compaction, after, last = self.compaction, self.config.compact_after, entries[-1].index
+        compaction.add(entries)
+        if compaction.is_due(after):  # counting the tasks after every entry would take too long
+            compaction.expect(self._count_tasks())
         forgotten = self.plane.tables.tasks_forgotten
-        if since.is_due(after) or since.is_mostly_forgotten(forgotten, self._count_tasks):
-            keep = since.keep(after)
-        elif (
-            self.config.saves_members
-            and not self.raft.log.base
-            and (self.plane.identity or any(entry.kind for entry in entries))
-        ):
+        needs_first_snapshot = self.config.saves_members and not self.raft.log.base
+        if compaction.is_due(after) or compaction.is_mostly_forgotten(forgotten, self._count_tasks):
+            keep = compaction.keep(after)
+        elif needs_first_snapshot and (self.plane.identity or any(entry.kind for entry in entries)):
             keep = last - 1
         else:
             return
@@ -372,18 +369,18 @@ class Master:
 
     def _answer(self, answers: list[tuple[NodeId, int, Any]]) -> None:
         """Send clients the results of the commands that this master accepted."""
-        together: dict[NodeId, list[Tell]] = {}
+        tells_by_client: dict[NodeId, list[Tell]] = {}
         for client, number, result in answers:
-            taken = self._commands.pop(client, number)
-            if taken is None:
+            command = self._commands.pop(client, number)
+            if command is None:
                 continue
-            if taken.is_bundled:
-                together.setdefault(client, []).append(_reply(number, result))
+            if command.is_bundled:
+                tells_by_client.setdefault(client, []).append(_reply(number, result))
             else:
                 self._effects.append(Send(client, _reply(number, result)))
-                self._subscribe(client, result, taken.follow)
-        for client, tells in together.items():
-            self._effects += [Send(client, each) for each in bundled(tells, Tells)]
+                self._subscribe(client, result, command.follow)
+        for client, tells in tells_by_client.items():
+            self._effects += [Send(client, bundle) for bundle in bundled(tells, Tells)]
 
     def _note_losses(self, batch: Batch) -> None:
         """Record in the trace each worker that this batch declares dead, with its number of attempts."""
@@ -435,8 +432,8 @@ class Master:
         if type(message) is Ask:
             self._ask(source, message)
         elif type(message) is Asks:
-            for each in message.asks:
-                self._ask(source, each, is_bundled=True)
+            for ask in message.asks:
+                self._ask(source, ask, is_bundled=True)
         elif type(message) is Follow:
             self._follow(source, message)
         elif type(message) in (Report, Pulse, Enrol):
@@ -448,11 +445,11 @@ class Master:
             self._effects.append(Send(source, Redirect(-1, self.raft.leader)))
             return
         lead.followers.renew(source)
-        for each in message.runs:
-            if (run := self.plane.runs.get(each.run)) is None:
-                self._reads.deny(self.raft, source, each.run, self._now)
+        for position in message.runs:
+            if (run := self.plane.runs.get(position.run)) is None:
+                self._reads.deny(self.raft, source, position.run, self._now)
             else:
-                lead.followers.follow(source, run, each.have, each.known)
+                lead.followers.follow(source, run, position.have, position.known)
 
     def _receive_from_worker(self, source: NodeId, message: Report | Pulse | Enrol) -> None:
         """Handle a worker's message, unless it claims to come from a different worker."""
@@ -469,7 +466,6 @@ class Master:
         elif lead is not None and lead.serving:
             if type(message) is Report:
                 message = self.clock.dated(message, self.plane, self._now)
-            old = self._now - self.config.reorder_after
             lead.receive(
                 self.plane,
                 source,
@@ -477,7 +473,7 @@ class Master:
                 self._proposals.waiting,
                 self._effects,
                 now=self._now,
-                sent_before=old,
+                sent_before=self._now - self.config.reorder_after,
             )
 
     def _ask(self, source: NodeId, message: Ask, is_bundled: bool = False) -> None:
@@ -490,15 +486,15 @@ class Master:
             self._reads.ask(self.raft, source, message, message.command.key, self._now)
             return
         if (source, message.number) in self._commands:
-            return
-        known, answer = self.plane.sessions.lookup(source, message.number)
-        if known and self.lead.serving:
+            return  # a retry of a command that is on its way through the log
+        is_duplicate, answer = self.plane.sessions.lookup(source, message.number)
+        if is_duplicate and self.lead.serving:
             self._effects.append(Send(source, _reply(message.number, answer)))
             self._subscribe(source, answer, message.follow)
             return
-        limit = self._now + self.config.raft.replication_timeout_ms / 1000
-        self._commands.take(source, message, limit, is_bundled)
-        self._check_at = min(self._check_at, limit)
+        deadline = self._now + self.config.raft.replication_timeout_ms / 1000
+        self._commands.take(source, message, deadline, is_bundled)
+        self._check_at = min(self._check_at, deadline)
         self._proposals.waiting.append(ClientOp(source, message.number, message.floor, message.command))
 
     def _subscribe(self, client: NodeId, answer: Any, known: int) -> None:
@@ -525,7 +521,7 @@ class Master:
                 self.config.departed_after,
                 sees_connections=self.config.sees_connections,
             )
-            self._proposals.waiting.extend(each for each in lost if each.worker not in already_lost)
+            self._proposals.waiting.extend(loss for loss in lost if loss.worker not in already_lost)
         self._check_at = min([due, *self._commands.expire(now, self._effects)])
 
     def check_invariants(self) -> None:

@@ -27,20 +27,22 @@ CALL = TaskKind.CALL
 def orders_for(starts: Sequence[Start], batch: AttemptId = 0) -> list[Order]:
     """Return the orders for one slot: for a single attempt, or for those of a batch."""
     run = starts[0].run
-    made_here = {each.task: each.attempt for each in starts} if batch and run.order else {}
+    made_here = {start.task: start.attempt for start in starts} if batch and run.order else {}
     if run.kinds or run.within or run.tallies:
-        orders = [_order(each.attempt, run, each.task, batch, made_here) for each in starts]
+        orders = [_order(start.attempt, run, start.task, batch, made_here) for start in starts]
     else:
         orders = _plain_orders(starts, run, batch, made_here)
     if batch:
         first = starts[0]
         more = tuple(run.ids[first.task + 1 : first.task + first.count])
-        counts = Counter([run.functions[each.task] for each in starts]) if run.functions else {0: len(starts)}
+        counts = {0: len(starts)}
+        if run.functions:
+            counts = Counter([run.functions[start.task] for start in starts])
         counts[run.function(first.task)] += len(more)
         secs = sum(
-            count * expected_secs(run.costs[each], run.rules)
-            for each, count in counts.items()
-            if each in run.costs
+            count * expected_secs(run.costs[function], run.rules)
+            for function, count in counts.items()
+            if function in run.costs
         )
         orders[0] = msgspec.structs.replace(orders[0], expected_secs=secs, more=more)
     if made_here and run.budget == 0 and run.needed:
@@ -59,12 +61,12 @@ def _order(
     if kind is TaskKind.JOIN:
         base, maker, needs = (grafted := run.grafts[task]).base, grafted.attempt, grafted.ends
     # A value that is being recomputed has attempt -1. The worker then reports the input as lost.
-    strict = kind is TaskKind.JOIN or run.option(task).when == "all_success"
+    needs_all_inputs = kind is TaskKind.JOIN or run.option(task).when == "all_success"
     value = run.value
-    if strict:
-        inputs = [(each - base, made_here.get(each) or value[each]) for each in needs]
+    if needs_all_inputs:
+        inputs = [(need - base, made_here.get(need) or value[need]) for need in needs]
     else:
-        inputs = [(each - base, value[each]) for each in needs if value[each] >= 0]
+        inputs = [(need - base, value[need]) for need in needs if value[need] >= 0]
     call, item = run.item_of.get(task, (task, -1))
     return Order(
         attempt=attempt,
@@ -78,7 +80,7 @@ def _order(
         item=item,
         duration=run.option(task).duration,
         inputs=tuple(inputs),
-        missing=missing_of(run, task, base) if not strict else (),
+        missing=missing_of(run, task, base) if not needs_all_inputs else (),
         base=base,
         locks=run.option(task).locks,
         level=run.level,
@@ -98,7 +100,7 @@ def _plain_orders(
     for start in starts:
         task = start.task
         asked, needs = options[option_of[task]], dependencies[task]
-        inputs = tuple([(each, made_here.get(each) or value[each]) for each in needs]) if needs else ()
+        inputs = tuple([(need, made_here.get(need) or value[need]) for need in needs]) if needs else ()
         orders.append(
             Order(
                 start.attempt,
@@ -150,7 +152,7 @@ def _last_reads(
 
 def missing_of(run: RunState, task: int, base: int) -> tuple[tuple[int, int], ...]:
     """Return the states of the dependencies without a value, for a task that runs regardless."""
-    return tuple((each - base, run.state[each]) for each in run.dependencies[task] if run.value[each] < 0)
+    return tuple((need - base, run.state[need]) for need in run.dependencies[task] if run.value[need] < 0)
 
 
 def order_again(plane: Plane, run_id: RunId, task: int) -> Order:

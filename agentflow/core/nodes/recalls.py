@@ -14,8 +14,9 @@ from functools import partial
 
 from agentflow.core.control.assigning import has_free_locks
 from agentflow.core.control.attempts import Live
-from agentflow.core.control.placement import Demand, Lane
+from agentflow.core.control.demand import Demand
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.ready_queue import Lane
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.ids import AttemptId, NodeId
 
@@ -65,11 +66,13 @@ class Recalls:
             return {}
         works = dict(_works(plane))
         self._lowest = min(
-            (each.run.priority(each.task) for each in works.values()), default=len(queue.depth)
+            (live.run.priority(live.task) for live in works.values()), default=len(queue.depth)
         )
-        heads = queue.heads(queue.shapes(), partial(has_free_locks, plane.tables), plane.gate.wanted)
+        heads = queue.heads(queue.demand_classes(), partial(has_free_locks, plane.tables), plane.gate.wanted)
         lanes = [
-            (demand, lane) for _, demand, lane in heads if lane.priority > self._lowest or demand[0] in groups
+            (demand, lane)
+            for _, demand, lane in heads
+            if lane.priority > self._lowest or demand.group in groups
         ]
         admitted = set(plane.admitted([demand for demand, _ in lanes]))
         found: dict[NodeId, list[AttemptId]] = {}
@@ -85,8 +88,10 @@ class Recalls:
 
 def _contested_groups(plane: Plane) -> set[str | None]:
     """Return the groups with queued tasks whose workers may hold tasks without a group."""
-    groups = {each.group for each in plane.workers.values() if each.prefers_group and not each.is_dedicated}
-    return {shape[0] for shape in plane.queue.shapes()} & groups if groups else set()
+    groups = {
+        worker.group for worker in plane.workers.values() if worker.prefers_group and not worker.is_dedicated
+    }
+    return {demand.group for demand in plane.queue.demand_classes()} & groups if groups else set()
 
 
 def _works(plane: Plane) -> Iterator[tuple[AttemptId, Live]]:
@@ -102,10 +107,10 @@ def _works(plane: Plane) -> Iterator[tuple[AttemptId, Live]]:
 def _goes_first(plane: Plane, demand: Demand, lane: Lane, attempt: AttemptId, live: Live) -> bool:
     """Return whether the head of a lane precedes an assigned task: by its group, or by its priority."""
     run, task = live.run, live.task
-    is_preferred = live.worker.prefers(demand[0])
+    is_preferred = live.worker.prefers(demand.group)
     if is_preferred != live.worker.prefers(run.option(task).group):
         return is_preferred
-    if run.rules.turn_secs:
+    if run.rules.takes_turns:
         return plane.tables.turns.yields_to(attempt, live, lane.priority)
     lead = lane.base_score - entry_score(run.priority(task), run.failures.get(task, 0))
     younger_secs = lane.tasks[0].at - plane.tables.entered_at(run, task)
@@ -114,7 +119,7 @@ def _goes_first(plane: Plane, demand: Demand, lane: Lane, attempt: AttemptId, li
 
 def _may_gain(demand: Demand, lane: Lane, live: Live, *, is_admitted: bool) -> bool:
     """Return whether the head of a lane might start if an attempt were returned."""
-    worker, level = live.worker, demand[4]
+    worker, level = live.worker, demand.level
     if worker.draining or not worker.meets(demand) or not worker.admits(level):
         return False
     if is_admitted and worker.has_room(demand):  # it lacks only a slot

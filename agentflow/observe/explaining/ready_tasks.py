@@ -8,8 +8,10 @@ from typing import Any, Final
 from agentflow._util.text import plural
 from agentflow.backends.waiting import Account, Cause, Reason
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
+from agentflow.core.control.demand import demand_of
 from agentflow.core.control.limits.reserved_locks import reserved_for
-from agentflow.core.control.placement import Head, Waiting, WorkerState, demand_of
+from agentflow.core.control.placement import WorkerState
+from agentflow.core.control.ready_queue import Head, Waiting
 from agentflow.core.control.runs import RunState
 from agentflow.observe.explaining.findings import Finding, some
 from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
@@ -175,7 +177,7 @@ def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -
 
 
 def _lock_reserved(waiter: Head, locks: tuple[str, ...], waits: str, facts: dict[str, Any]) -> Finding:
-    run, wanted = waiter.waiting.run, waiter.demand[3]
+    run, wanted = waiter.waiting.run, waiter.demand.locks
     other, key = run.ids[waiter.waiting.task], next(each for each in locks if each in wanted)
     return Finding(
         "reserved",
@@ -295,7 +297,7 @@ def _occupied(
         facts |= {"place": ahead + 1, "queue": sum(snapshot.account().depth())}
         tasks = "no task is" if not ahead else "1 task is" if ahead == 1 else f"{ahead} tasks are"
         place = f"; {tasks} ahead of it (position {ahead + 1} of {facts['queue']} in the queue)"
-    with_slot = [worker for worker in able if worker.busy < worker.slots and worker.admits(demand[4])]
+    with_slot = [worker for worker in able if worker.busy < worker.slots and worker.admits(demand.level)]
     probe = snapshot.plane.probe
     reserved = None if probe is None else snapshot.plane.reserved_worker(probe)
     if probe is not None and with_slot == [reserved]:
@@ -328,8 +330,8 @@ def _occupied(
             {**facts, "slots": slots},
         )
     if not any(worker.has_room(demand) for worker in with_slot):
-        return _in_use(snapshot, waited, place, facts, with_slot, demand[1])
-    larger = _larger(snapshot, run, task, {name for name, _ in demand[1]})
+        return _in_use(snapshot, waited, place, facts, with_slot, demand.resources)
+    larger = _larger(snapshot, run, task, {name for name, _ in demand.resources})
     if larger:
         return Finding(
             "reserved",

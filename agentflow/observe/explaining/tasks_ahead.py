@@ -8,8 +8,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from agentflow.core.control.assigning import has_free_locks
-from agentflow.core.control.placement import Head, WorkerState, demand_of, position_of
+from agentflow.core.control.demand import demand_of
+from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.ready_queue import Head, position_of
 from agentflow.core.control.runs import RunState
 from agentflow.core.control.turns import first_by_priority
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
@@ -76,7 +78,7 @@ def ahead_at_limits(snapshot: ClusterSnapshot, mine: Head) -> Ahead:
 
 
 def _limits(head: Head) -> set[object]:
-    _, _, _, locks, _, rate, _, cap = head.demand
+    locks, rate, cap = head.demand.locks, head.demand.rate, head.demand.cap
     return {*locks, *((type(each), each.function) for each in (rate, cap) if each)}
 
 
@@ -86,10 +88,10 @@ def _heads(plane: Plane) -> list[Head]:
 
 def _ahead_at_worker(snapshot: ClusterSnapshot, mine: Head, rivals: list[Head], worker: WorkerState) -> Ahead:
     rivals = [each for each in rivals if worker.meets(each.demand)]
-    preferred = [each for each in rivals if worker.prefers(each.demand[0])]
-    if worker.prefers(mine.demand[0]):
+    preferred = [each for each in rivals if worker.prefers(each.demand.group)]
+    if worker.prefers(mine.demand.group):
         return _ahead_among(snapshot, mine, preferred)
-    ahead = _ahead_among(snapshot, mine, [each for each in rivals if not worker.prefers(each.demand[0])])
+    ahead = _ahead_among(snapshot, mine, [each for each in rivals if not worker.prefers(each.demand.group)])
     why = f"in the group {worker.group!r}, which {worker.id} serves first whatever the priority"
     ahead.counts.update((each.run.id, why) for head in preferred for each in head.lane.positions())
     return ahead
@@ -102,12 +104,12 @@ def _ahead_among(snapshot: ClusterSnapshot, mine: Head, rivals: list[Head]) -> A
         _, demand, lane = rival
         if lane.priority > priority:
             ahead.counts.update((each.run.id, HIGHER) for each in lane.positions())
-        elif lane.priority == priority or not rival.waiting.run.rules.turn_secs:
+        elif lane.priority == priority or not rival.waiting.run.rules.takes_turns:
             earlier = (each for each in lane.waiting() if _is_earlier(Head(each, demand, lane), mine))
             ahead.counts.update((each.run.id, EARLIER) for each in earlier)
     turns = snapshot.plane.tables.turns.as_of(snapshot.plane.live, snapshot.now)
     for first in firsts.values():
-        takes_turns = first.lane.priority < priority and first.waiting.run.rules.turn_secs
+        takes_turns = first.lane.priority < priority and first.waiting.run.rules.takes_turns
         if takes_turns and turns.choose([first, firsts[priority]])[0] is first:
             ahead.counts[first.waiting.run.id, TURN] += 1
     if max(firsts) > priority:

@@ -84,7 +84,7 @@ def waiting_in_cluster(cluster: Source) -> QueueStatus:
         for run, task, count in Account(plane, cluster.telemetry().unstarted()).ready():
             waited = now - plane.tables.entered_at(run, task)
             found += [(run.priority(task), run.failures.get(task, 0), waited)] * count
-        firsts = first_by_priority(plane.queue.heads(plane.queue.shapes()))
+        firsts = first_by_priority(plane.queue.heads(plane.queue.demand_classes()))
         turns = plane.tables.turns.as_of(plane.live, now)
         ages = {priority: now - turns.ages_from(head, max(firsts)) for priority, head in firsts.items()}
         return _scored(found, ages)

@@ -120,7 +120,7 @@ def _queued(plane: Plane) -> tuple[list[Wait], Counter[str]]:
     counts: Counter[str] = Counter()
     gate = plane.gate
     for demand, lane in plane.tables.queue.demand_lanes() if gate.wanted or gate.held_up else ():
-        locks = demand[3]
+        locks = demand.locks
         is_refused = locks in gate.held_up
         for key in (key for key in locks if is_refused or key in gate.wanted):
             for each in islice(lane.waiting(), max(0, NAMED - counts[key])):

@@ -13,8 +13,11 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import TypeAlias
 
+import msgspec
+
+from agentflow.core.control.demand import Demand, demand_of
 from agentflow.core.control.limits import sharing
-from agentflow.core.control.placement import Demand, WorkerState, demand_of, least_loaded
+from agentflow.core.control.placement import WorkerState, least_loaded
 from agentflow.core.control.runs import RunState
 from agentflow.core.control.tables import READY, Tables
 from agentflow.ids import AttemptId, RunId
@@ -34,11 +37,12 @@ def fill_places(
     waiting = Counter(_function_of(tables, each) for each in caps.waits)
     for function, runs in vacant:
         for run, demand in _queued_calls(runs, function):
-            cap = demand[7]
+            cap = demand.cap
             assert cap is not None
             # The calls may have a lower cap than their holder, and a call that was given up may still fill the place.
             has_room = caps.counts[function] - waiting[function] < cap.count
-            if has_room and admitted([(*demand[:7], None)]) and _start(tables, run, demand, workers):
+            without_cap = msgspec.structs.replace(demand, cap=None)
+            if has_room and admitted([without_cap]) and _start(tables, run, demand, workers):
                 caps.handed_over[function] += 1
                 break
 

@@ -9,15 +9,16 @@ waiting. So the reservation ends with those attempts, and cannot block the runs 
 from __future__ import annotations
 
 from agentflow.core.control.attempts import Live
-from agentflow.core.control.placement import Head, position_of, reserves_locks
+from agentflow.core.control.demand import reserves_locks
+from agentflow.core.control.ready_queue import Head, position_of
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId
 
 
 def reserved_for(tables: Tables, head: Head) -> Head | None:
     """Return a task for which one of this task's locks is kept free, if there is one."""
-    earlier = (each for each in _waiters(tables, head) if _goes_first(tables, each, head))
-    return next((each for each in earlier if _is_next_in_line(tables, each)), None)
+    earlier = (waiter for waiter in _waiters(tables, head) if _goes_first(tables, waiter, head))
+    return next((waiter for waiter in earlier if _is_next_in_line(tables, waiter)), None)
 
 
 def most_urgent_rival(tables: Tables, head: Head, top: Head) -> Head:
@@ -31,13 +32,14 @@ def most_urgent_rival(tables: Tables, head: Head, top: Head) -> Head:
 def _waiters(tables: Tables, head: Head) -> list[Head]:
     # Sorted, because the order of the index's rows differs after a snapshot.
     return sorted(
-        (each for key in head.demand[3] for each in tables.queue.first_to_reserve(key)), key=position_of
+        (waiter for key in head.demand.locks for waiter in tables.queue.first_to_reserve(key)),
+        key=position_of,
     )
 
 
 def _goes_first(tables: Tables, waiter: Head, head: Head) -> bool:
     rules = waiter.waiting.run.rules
-    if not rules.turn_secs:
+    if not rules.takes_turns:
         return False
     if waiter.lane.priority == head.lane.priority:
         has_waited = waiter.waiting.at + rules.reserve_after_secs <= tables.at
@@ -51,23 +53,24 @@ def _goes_first(tables: Tables, waiter: Head, head: Head) -> bool:
 
 def _is_next_in_line(tables: Tables, waiter: Head) -> bool:
     """Return whether a task could start once some running attempts have ended."""
-    rate, holders = waiter.demand[5], _holders(tables, waiter)
+    rate, holders = waiter.demand.rate, _holders(tables, waiter)
     if not holders or (rate and not tables.rates.is_open(rate)):  # a rate limit may stay used up for hours
         return False
     # More earlier tasks may follow such a holder, and the locks would be idle for all that time.
-    is_behind_backlog = any(_is_earlier(tables, tables.live[each], waiter) for each in holders)
+    is_behind_backlog = any(_is_earlier(tables, tables.live[holder], waiter) for holder in holders)
     return not is_behind_backlog and tables.caps.waits.keys().isdisjoint(holders)
 
 
 def _holders(tables: Tables, waiter: Head) -> list[AttemptId]:
     """Return the attempts that have what a task lacks, provided that some worker could run it."""
-    _, resources, _, locks, _, _, _, cap = demand = waiter.demand
-    able = [each for each in tables.workers.values() if each.takes_tasks and each.meets(demand)]
-    if not able:
+    demand, cap = waiter.demand, waiter.demand.cap
+    eligible = [worker for worker in tables.workers.values() if worker.takes_tasks and worker.meets(demand)]
+    if not eligible:
         return []
-    holders = [tables.gate.wanted[key] for key in locks if key in tables.gate.wanted]
+    holders = [tables.gate.wanted[key] for key in demand.locks if key in tables.gate.wanted]
     capped = cap.function if cap and not tables.caps.is_open(cap) else None
-    lacking = set() if any(each.has_room(demand) for each in able) else {name for name, _ in resources}
+    has_room = any(worker.has_room(demand) for worker in eligible)
+    lacking = set() if has_room else {name for name, _ in demand.resources}
     if capped or lacking:
         for attempt, live in tables.live.singles.items():
             options = live.run.option(live.task)

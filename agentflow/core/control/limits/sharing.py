@@ -14,7 +14,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 
 from agentflow.core.control.commands import Share
-from agentflow.core.control.placement import Demand, SharedSlot, WorkerState
+from agentflow.core.control.demand import Demand
+from agentflow.core.control.placement import SharedSlot, WorkerState
 from agentflow.core.control.runs import RunState, change_options
 from agentflow.ids import AttemptId
 
@@ -22,7 +23,7 @@ from agentflow.ids import AttemptId
 def _slots(workers: Iterable[WorkerState], demand: Demand) -> Iterator[tuple[WorkerState, SharedSlot]]:
     """Yield the shared slots of the workers on which a task with this demand lacks nothing but a slot."""
     for worker in workers:
-        if worker.shared and worker.meets(demand) and worker.has_room(demand) and worker.admits(demand[4]):
+        if worker.shared and worker.meets(demand) and worker.has_room(demand) and worker.admits(demand.level):
             yield from ((worker, slot) for slot in worker.shared.values())
 
 
@@ -30,7 +31,7 @@ def slot_to_join(
     workers: Iterable[WorkerState], demand: Demand, draining: Collection[AttemptId]
 ) -> tuple[WorkerState, AttemptId] | None:
     """Return the fullest shared slot that has room for a task, with its worker. The others then become free sooner."""
-    share = demand[6]
+    share = demand.share
     if share is None:
         return None
     found = [
@@ -52,7 +53,7 @@ def slot_to_drain(workers: Iterable[WorkerState], demand: Demand) -> AttemptId |
     found = [
         slot
         for worker, slot in _slots(workers, demand)
-        if slot.share != demand[6] and slot.first not in worker.lent
+        if slot.share != demand.share and slot.first not in worker.lent
     ]
     return min(found, key=lambda slot: (len(slot.attempts), slot.id)).id if found else None
 

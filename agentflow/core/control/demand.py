@@ -1,0 +1,47 @@
+"""What a task needs in order to start. The queue groups its tasks by this, and workers are matched against it."""
+
+from __future__ import annotations
+
+import msgspec
+
+from agentflow.core.control.commands import Cap, Rate, Share, TaskOptions
+
+ANY_LOCKS = ("",)
+"""Stands for the locks in a demand class."""
+
+
+class Demand(msgspec.Struct, frozen=True, array_like=True, gc=False, cache_hash=True):
+    """The `TaskOptions` that decide where and when a task can start, and the nesting `level` of its run."""
+
+    group: str | None
+    resources: tuple[tuple[str, float], ...]
+    requires: tuple[tuple[str, str | float | bool], ...]
+    locks: tuple[str, ...]
+    level: int
+    rate: Rate | None
+    share: Share | None
+    cap: Cap | None
+
+
+def demand_of(options: TaskOptions, level: int = 0) -> Demand:
+    """Return the demand of a task with these options."""
+    return Demand(
+        options.group,
+        options.resources,
+        options.requires,
+        options.locks,
+        level,
+        options.rate,
+        options.share,
+        options.cap,
+    )
+
+
+def class_of(demand: Demand) -> Demand:
+    """Return the *demand class*, which stands for all demands that differ from this one only in their lock keys."""
+    return msgspec.structs.replace(demand, locks=ANY_LOCKS) if demand.locks else demand
+
+
+def reserves_locks(demand: Demand) -> bool:
+    """Return whether a task needs a lock and something else that tasks take: another lock, resources or a place in a cap."""
+    return len(demand.locks) > 1 or bool(demand.locks and (demand.resources or demand.cap))
