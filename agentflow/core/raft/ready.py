@@ -104,6 +104,11 @@ def take_ready(raft: RaftState) -> Ready | None:
 
 def _split_responses(raft: RaftState) -> tuple[tuple[Message, ...], tuple[Message, ...]]:
     """Take the messages that wait for the disk; return those to this node and those to others."""
+    if len(raft.outbox_after) == 1:  # a fast path for the usual case
+        response = raft.outbox_after.pop()
+        if response.to == raft.id:
+            return (response,), ()
+        return (), (response,)
     to_self, to_others = [], []
     for response in raft.outbox_after:
         if response.to == raft.id:
