@@ -56,8 +56,8 @@ class State(Mapping[NodeId, Any], SuggestsNames):
     asked : tuple of Asked
         The requests of the nodes' users, with their replies.
     messages : tuple of InFlight
-        The messages in flight. The constructor also accepts a function that lists them, because few
-        properties need them.
+        The messages in flight, including those that wait for their sender to write `stable`. The constructor
+        also accepts a function that lists them, because few properties need them.
     now : float
         The time in seconds.
 

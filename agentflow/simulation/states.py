@@ -94,9 +94,15 @@ class StateTracker:
         return _Nodes(up, tuple(down), crashed, correct)
 
     def _messages(self) -> tuple[InFlight, ...]:
-        return tuple(
-            InFlight(sent.source, sent.destination, sent.payload) for _, sent in self._world.driver.pending()
-        )
+        world = self._world
+        messages = [
+            InFlight(sent.source, sent.destination, sent.payload) for _, sent in world.driver.pending()
+        ]
+        # A message that waits for a write of `stable` counts too: its callback has sent it, as `explore` sees it.
+        for node_id, seat in world.host.hosted.items():
+            if seat.held and node_id in world.nodes:
+                messages += [InFlight(node_id, send.to, send.message) for send, _ in seat.held]
+        return tuple(messages)
 
 
 def describe_faults(world: World) -> str:
