@@ -20,7 +20,14 @@ pytest_plugins = [
     "runner_fixtures",
 ]
 
-collect_ignore_glob = ["benchmarks/*", "external/etcd_*", "faults/*", "mutants/*", "support/*"]
+collect_ignore_glob = [
+    "benchmarks/*",
+    "external/etcd_*",
+    "faults/*",
+    "mutants/*",
+    "notebook_claims/*",
+    "support/*",
+]
 """Programs and helpers, which have no tests or doctests."""
 
 

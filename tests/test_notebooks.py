@@ -164,17 +164,33 @@ CLAIMS = {
         "def prospects": r"\n4 +[\d.]+ +29\d\..*\n8 +[\d.]+ +21\d\.",
         # Longer than with eight slots, shorter than with four.
         "undisturbed = ": r"it took 2[2-8]\d\.\d s, \d\d\.\d s longer .*LOST +[1-4]",
+        "graph.critical_path()": "shop → dough → rise → bake → serve takes 125",
+        "def busiest": r"0\.0 +1000\n.*1\.0 +\d\d\n",
+        "def burn": "bake +FAILED.*eat +SKIPPED.*wash up +COMPLETED",
+        "the bound was": r"background model[^|]* ran alone.*More workers would not help",
+        "most tasks waiting": r"at once: 40\n.*run_s(\n\d+ +project-\d+ +worker-. +6\d\.\d +[\d.]+){5}",
+        "again.check()": "Verdict ok",
     },
     "04_agents": {
         "sim.run_to(deadline)": r"bob painted the fence.*3\.0\d+ +dan +10",
         "def nobody_there": "killed_at_work +PeerDown +unknown.*answer_lost +RequestTimeout +unknown",
         "def flood": r"task_request +\[0, 1, 2, 3\].*notification +\[0, 7, 8, 9\].*heartbeat +\[0, 1, 2, 9\]",
         "dead_letters()": "stale +unreachable",
+        "lemon cake": "mix: done.*bake: done.*glaze: done",
+        "message.correlation_id": r"\A{'[^']+'}\Z",
+        # Two requests are four messages of at most 10 ms.
+        "free_cores": r"all that took 0\.0[0-3]",
+        "who != 'bob'": "ann painted the fence",
+        "def handler_raised": r"NoResponders +refused.*False\s.*False\s.*True\s.*False\s*\Z",
+        "sim.nemesis(": r" 27, 30, 36\b.*Verdict ok",
+        "failed = ": "editor +writer.*writer +checker.*checker +writer +ValueError.*writer +editor +RemoteError",
     },
     "05_locks": {
         "long = cluster.submit": r"\A(?!.*kitchen)locks: ",
         "office.close()": "Bob has written, with token 4.*refuses token 3",
         "af.FencedResource": "seen token 4 and refuses token 3",
+        "def rows": r"etl +(None|NaN) .*report +(None|NaN) +4 ",
+        'owner="Carol"': "seen token 4 and refuses token 1",
     },
     "06_analytics": {
         # Later cells close the cluster.
@@ -189,16 +205,27 @@ CLAIMS = {
         "found = af.explore": r"value=coffee.*value=tea.*violated: copies agree",
         "found.sim.again()": "✗ violated: copies agree",
         "second = found": r"value=tea, version=1.*value=coffee, version=1.*violated: copies agree",
+        "af.Simulation(": r"\|a\|b\|tea\|tea\|coffee\|coffee\|",
+        "third = found": r"Verdict ok.*4 events.*\|a\|b\|tea\|coffee\|coffee\|",
     },
     "08_time_and_snapshots": {
-        "class Letters": r"b +a +1\.5 +1\.0\d+ +-0\.4",
+        "class Letters": r"a +c +1\.0 +1\.5\d+ +0\.5.*b +a +1\.5 +1\.0\d+ +-0\.4",
         "class Busy": r"\A(?!.* 30\b).*total",
-        'without("fifo channels")': "29 coins of 30.*a is told 'b'.*b receives {'type': 'MARKER'} from a",
+        'without("fifo channels")': r"\A(?!.*receives {'type': 'MONEY').*29 coins of 30.*a is told 'b'.*a: saved=9.*b receives {'type': 'MARKER'} from a",
+        "def relation": "concurrent",
+        "causal_broadcast.simulation": r"c receives: Pasta\? Pizza\? Salad\?(\n. reads: Pizza\? Pasta\? Salad\?){3}\nholds in all",
+        'without("wait for what': r"c reads 'Pasta\?' before 'Pizza\?'",
     },
     "09_agreement": {
-        "paxos.simulation": r"\|decides y",
+        "paxos.simulation": r"\|decides y.*PREPARE \(1, &#x27;a.*PREPARE \(1, &#x27;b",
         "in algorithms.paxos.rules": r"disagree(\s+[a-z ]+ \d\d){6}",
         'without("durable promises")': r"c receives {'type': 'PREPARE', 'ballot': \(1, 'b.*c crashes.*'value': 'x'} from a",
+        "def states": "'a': 'commit', 'b': 'commit', 'c': 'commit'.* 6 messages",
+        "two_phase_commit.explore": "holds in all.*crash=1",
+        'without("prepared nodes wait")': r"state='commit'.*state='abort'\s+\(was\s+'prepared'\)",
+        'sim.restart("a")': "'a': 'commit', 'b': 'commit', 'c': 'commit'",
+        "for turn in": r"accepted by(\n\d +\(\d, ([ab])\) +a, b, c +\2){6}\Z",
+        "class FirstWins": "a decided 'x', and b decided 'y'",
     },
     "10_why_raft_has_this_rule": {
         'without("a majority elects"': r"\|leader 1\|leader 1\|",
@@ -210,9 +237,9 @@ CLAIMS = {
     },
     "11_broadcast": {
         "class Flood": r"broadcast: valid.*max 0 ms\nstable latency: median 1\d\d ms, max (2\d\d|300) ms",
-        "broken = ": r"set-full.*lost.* add .*used n3.*used n5.*n5 is cut off",
-        "class Retry": r"broadcast: valid.*availability 100%.*stable latency: .* max 2,\d\d\d ms",
-        "class Tree": r"grid .* False +False\ntree +(2\d\.\d) .* True +False\nstar +\1 .* True +False",
+        "broken = ": r"set-full.*lost.* add #\d+ by (process \d).* read #\d+ by (process \d).*\1 used n3, \2 used n5.*n5 is cut off",
+        "class Retry": r"broadcast: valid.*availability 100%.*max 0 ms\nstable latency: .* max 2,\d\d\d ms",
+        "class Tree": r"grid .* False +False\ntree +(2[0-3]\.\d) .* True +False\nstar +\1 .* True +False",
         "class Batch": r"every 0\.1 s[ \d.]+True +True\nevery 0\.2 s[ \d.]+False +True",
         "final = ": r"20 seconds[ \d.]+True +True",
     },
@@ -220,16 +247,17 @@ CLAIMS = {
         "on_call = ": r"G2 \(forbidden\).*read bob: \[\]",
         'anomaly="G0"': r"ww: write-write\|ww: write-write",
         'anomaly="G1c"': "wr: write-read",
-        "class ReadCommitted": r"G-single \(forbidden\)",
-        "class Snapshot": r"G2 \(forbidden\)",
+        "class ReadCommitted": r"\(rw\): (T\d+) read key (\d+) .*\(wr\): \1 read [^\n]* to key \2\..*G-single \(forbidden\)",
+        "class Snapshot": r"G2 \(forbidden\): a cycle of 2 ",
         "class StaleReads": r"G-single-realtime \(forbidden\).*real time",
         "def row": r"NoIsolation( +G0){4}.*Committed +✓ +✓ +G-single.*Snapshot( +✓){3} +G2.*Reads( +✓){4}.*Serializable +✓ +\d+%",
     },
     "13_broadcast_ladder": {
-        "def refute": r"agreement: c delivered 'hi', but b did not.*a was killed.*delivers hi",
+        "def refute": r"agreement: .*c delivered 'hi', but b did not.*a was killed.*delivers hi",
         "def uniform_agreement": r"a delivered 'hi', but b did not.*a was killed.*delivers hi",
-        "def fifo_order": r"b delivered 'bye' before 'hi'.*delivers bye",
+        "def fifo_order": r"\A(?!.*killed).*b delivered 'bye' before 'hi'.* 0 lost.* 4 events.*delivers bye",
         "def row": r"cast( +refuted){3}.*cast +proved( +refuted){2}.*cast( +proved){2} +refuted.*cast( +proved){3}",
+        "ladder = ": r"cast +3\s.*cast +12\s.*cast +9\s.*cast +9\b",
     },
     "14_spanning_tree": {
         "sim.film(": "12 nodes and 24 edges.*outside.*JOIN",
@@ -362,8 +390,30 @@ def test_a_saved_picture_of_a_simulation_shows_the_state_at_its_own_cell(tmp_pat
 def run(path, folder):
     """Run a notebook in a folder, and return it with its outputs."""
     notebook = nbformat.read(path, as_version=4)
-    notebook.cells += again_with_a_trace(notebook.cells, folder / "trace.json")
-    return asyncio.run(refreshing.run(notebook, folder))
+    cells = notebook.cells + again_with_a_trace(notebook.cells, folder / "trace.json")
+    notebook.cells = with_assertions(cells, Path(__file__).with_name("notebook_claims") / f"{path.stem}.py")
+    asyncio.run(refreshing.run(notebook, folder))
+    notebook.cells = cells
+    return notebook
+
+
+def with_assertions(cells, script):
+    """Add cells that assert what the text claims and no output shows, such as the answers to exercises.
+
+    A section of the script begins with `# %% code`, and runs after the first cell that contains this code.
+    `CODE_IN_TEXT` has the Python blocks of the notebook's text.
+    """
+    if not script.exists():
+        return cells
+    text = "\n".join(cell.source for cell in cells if cell.cell_type == "markdown")
+    blocks = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    code = [cell for cell in cells if cell.cell_type == "code"]
+    extended = [nbformat.v4.new_code_cell(f"CODE_IN_TEXT = {blocks!r}"), *cells]
+    for section in script.read_text(encoding="utf-8").split("# %% ")[1:]:
+        source, _, assertions = section.partition("\n")
+        subject = next(cell for cell in code if source in cell.source)
+        extended.insert(extended.index(subject) + 1, nbformat.v4.new_code_cell(assertions))
+    return extended
 
 
 def again_with_a_trace(cells, path):
