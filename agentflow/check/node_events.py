@@ -91,6 +91,8 @@ def describe_event(record: Record) -> str:
     text = _TEMPLATES.get(record.kind, "")
     if record.kind == "timer" and record.type:
         text = "when timer {type!r} of {node} fired"
+    if record.kind == "fault" and record.type == "corrupt":
+        text = "when the scenario changed {payload} of {node}"
     if record.kind == "fault" and record.type == "network":
         # The payload is the network's new configuration, so this also covers the end of a partition.
         network = record.payload or {}

@@ -131,6 +131,12 @@ def complaint_of(given: Property, state: State) -> str | None:
     return "" if is_true is not (given.kind == "never") else reason.strip() or given._failed()
 
 
+def describe_miss(given: Property, deadline: str, complaint: str) -> str:
+    """Say that an `eventually` has missed a deadline, and then why, if the complaint is in the user's words."""
+    reason = "" if complaint == given._failed() else f": {complaint}"
+    return f"{given._failed()} {deadline}{reason}"
+
+
 def always(claim: Callable[[State], Any]) -> Property:
     """Declare a condition that must be true in every state.
 

@@ -18,7 +18,7 @@ from agentflow._util.text import shorten
 from agentflow.check.latch import Latch
 from agentflow.check.node_events import describe_event, describe_moment
 from agentflow.check.node_fields import changed_fields, fields_of
-from agentflow.check.properties import Property, complaint_of
+from agentflow.check.properties import Property, complaint_of, describe_miss
 from agentflow.check.state import State
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.core.record import Record
@@ -137,6 +137,8 @@ class PropertyMonitor:
                 event = records[0] if records else None
                 first_line, *more = complaint.splitlines()
                 when = describe_moment(event) if event or not state.now else f"at t={state.now:.6g} s"
+                if first_line.endswith((".", "!", "?")):
+                    when = f"This was so {when}"
                 text = [f"{first_line} {when}", *more, *describe_nodes(state, {}, self._before, event)]
                 self.broken[position] = violated(each.name, "\n".join(text), event)
         if self.broken:
@@ -210,10 +212,10 @@ class PropertyMonitor:
         parts = [*lost, *describe_nodes(state, end.waits), *end.wires]
         if end.broken or state.now < due:
             left = each.within if end.broken else due - state.now
-            why = f"{end.broken}. Fix that and" if end.broken else "there is time left:"
-            text = f"it has not become true yet, and {why} run for another {left:.6g} s, then check again"
+            why = f"{end.broken}. Then" if end.broken else "there is time left:"
+            text = f"it has not become true yet, and {why} run for another {left:.6g} s and check again"
             return Verdict(each.name, Outcome.UNKNOWN, "\n".join([text, *parts]))
-        text = f"{each.complaint(state)} {limit}"
+        text = describe_miss(each, limit, each.complaint(state))
         return violated(each.name, "\n".join([text, *parts]), end.last(due))
 
 

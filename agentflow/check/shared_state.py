@@ -150,12 +150,12 @@ class SharedState:
                 parts += [each for _, each in self._watch_attributes(name, value)]
                 parts.append(type(value))
         elif not hasattr(type(value), "__get__"):
-            self._add(name, lambda: [_signature(value)], None)
+            self._add(name, lambda: [signature_of(value)], None)
         yield from ((name, each) for each in parts)
 
     def _watch_attributes(self, name: str, owner: Any) -> Iterator[tuple[str, Any]]:
         def read() -> list[Any]:
-            found = {key: value for key, value in _attributes(owner).items() if key[:2] != "__"}
+            found = {key: value for key, value in own_attributes(owner).items() if key[:2] != "__"}
             return [*found, *found.values()]
 
         def write(first: list[Any]) -> None:
@@ -170,7 +170,7 @@ class SharedState:
         # Of the special attributes, only the methods are the user's.
         return (
             (key, value)
-            for key, value in _attributes(owner).items()
+            for key, value in own_attributes(owner).items()
             if key[:2] != "__" or isinstance(value, types.FunctionType)
         )
 
@@ -231,7 +231,8 @@ def warn_of_sharing(classes: Iterable[SharedState]) -> None:
         warn_of_results(verdict.explanation)
 
 
-def _attributes(owner: Any) -> dict[str, Any]:
+def own_attributes(owner: Any) -> dict[str, Any]:
+    """Return the attributes that an object stores itself, including those in slots."""
     found = dict(getattr(owner, "__dict__", ()))
     if not isinstance(owner, type | types.ModuleType | types.FunctionType):
         found |= slot_values(owner)
@@ -288,14 +289,16 @@ def _cached_properties(kind: type) -> set[str]:
     return {name for name, each in members if isinstance(each, functools.cached_property)}
 
 
-def _signature(value: Any) -> bytes:
+def signature_of(value: Any) -> bytes:
     """Summarize a library's object, such as an array, a counter or a generator, to see whether it changes."""
     if isinstance(value, types.GeneratorType):
         frame = value.gi_frame
         return repr(frame and (frame.f_lasti, frame.f_locals)).encode()
     if cached := _cached_properties(value.__class__):
         # Such an object changes when it is only read, as a networkx graph does.
-        own = {key: each for key, each in _attributes(value).items() if key not in cached and key[:2] != "__"}
+        own = {
+            key: each for key, each in own_attributes(value).items() if key not in cached and key[:2] != "__"
+        }
         value = own or value
     # If it cannot be pickled, its repr is all that can be seen.
     with (

@@ -16,6 +16,7 @@ from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.ids import NodeId, RunId
 from agentflow.runtime.host import Host
 from agentflow.runtime.virtual import VirtualDriver
+from agentflow.simulation.node_edits import NodeEdits
 from agentflow.simulation.replaying.journal import Journal
 from agentflow.simulation.spec import Spec
 from agentflow.transport.network import Network
@@ -54,6 +55,7 @@ class WorldPort(Protocol):
 
     sim: Owner | None
     runner: CallRunner
+    edits: NodeEdits
     acted: int
     """During a replay, the number of the journal's actions that have been applied."""
     unstarted: list[NodeId]

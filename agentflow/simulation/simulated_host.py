@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import functools
+import math
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 
@@ -44,7 +45,7 @@ def starting_first(act: Callable[..., None]) -> Callable[..., None]:
         world = cast("SimulatedDriver", self.driver).world
         if node_id in world.unstarted:
             world.start_nodes()
-        act(self, node_id, *args, **kwargs)
+        world.edits.run("world", lambda: act(self, node_id, *args, **kwargs))  # it may call `on_crash`
 
     return done
 
@@ -76,8 +77,12 @@ class SimulatedHost(Host):
     pause = noted("host")(starting_first(Host.pause))
     resume = noted("host")(Host.resume)
     skew = noted("host")(Host.skew)
-    remove = noted("host")(Host.remove)
     record_network = noted("host")(Host.record_network)
+
+    @noted("host")
+    def remove(self, node_id: NodeId) -> None:
+        """Remove a node, whose callbacks may run as it stops."""
+        cast("SimulatedDriver", self.driver).world.edits.run("world", super().remove, node_id)
 
 
 def lose_unsynced_writes(seat: HostedNode) -> None:
@@ -97,7 +102,14 @@ class SimulatedDriver(VirtualDriver):
     hold = noted("driver")(VirtualDriver.hold)
     release = noted("driver")(VirtualDriver.release)
 
+    def run_until(self, predicate: Callable[[], Any], limit: float = math.inf) -> bool:
+        """Process events until `predicate()` is true, for at most `limit` seconds."""
+        return self.world.edits.run("run_until", super().run_until, predicate, limit)
+
     def _run(self, end: float, limit: int = 1 << 62) -> bool:
+        return self.world.edits.run("world", self._run_checked, end, limit)
+
+    def _run_checked(self, end: float, limit: int) -> bool:
         journal = self.journal
         if not journal.quiet:
             journal.record_network()

@@ -412,7 +412,7 @@ class Simulation(ClusterAPI):
         """Return a custom node, to inspect its attributes; None while it is down or has not started.
 
         Nodes start when time first advances, and `run_for(0)` does only that. For a master, worker or agent, this
-        returns its state machine.
+        returns its state machine. To change a node, use `at`.
 
         Examples
         --------
@@ -421,7 +421,10 @@ class Simulation(ClusterAPI):
         >>> Simulation(nodes={"a": Counter}).run_for(0).node("a").count
         0
         """
-        machine = self._backend.world.host.machine(self._membership.node_id(node_id))
+        world, name = self._backend.world, self._membership.node_id(node_id)
+        with self.turn:
+            world.edits.lend(name)
+        machine = world.host.machine(name)
         return machine.node if isinstance(machine, CallbackMachine) else machine
 
     def _send_request(self, node_id: NodeId, message: Any, label: str) -> Request:
@@ -524,7 +527,9 @@ class Simulation(ClusterAPI):
     def at(self, time: float, fn: Callable[[Any], Any]) -> None:
         """Schedule the call `fn(self)` for a virtual time.
 
-        `rewind` does not undo the function's effects outside the simulation.
+        The function may change a custom node, which is a fault and restarts the deadlines of `eventually`. Every replay
+        calls it again with another simulation, on which it must do the same. `rewind` does not undo its effects outside
+        the simulation.
 
         Examples
         --------
@@ -1140,8 +1145,9 @@ class Simulation(ClusterAPI):
         >>> sim.state.decided
         {'a': ('a',), 'b': ('a',)}
         """
-        self._states.update()
-        return self._states.state()
+        with self.turn:
+            self._states.update()
+            return self._states.state(is_lent=self._backend.world.edits.is_watching)
 
     def check(
         self,
@@ -1180,6 +1186,11 @@ class Simulation(ClusterAPI):
         Verdict
             After a violation, `raise_if_violated()` raises with the seed and a line that reproduces it, `shrink()` finds
             fewer faults with the same effect, and `sim.rewind(to=verdict.first_bad)` goes to the offending event.
+
+        Raises
+        ------
+        InvalidConfig
+            If there are properties, and the replay lacks something that you did, such as changing a node outside `at`.
 
         Examples
         --------

@@ -9,18 +9,23 @@ from __future__ import annotations
 import bisect
 import dataclasses
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from agentflow.check import InFlight, Property, State, Verdict
+from agentflow.check.node_contents import is_alike
 from agentflow.check.node_events import NodeEvents, describe_message, describe_moment, needs_recovery
 from agentflow.check.property_monitor import FinalState, PropertyMonitor
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
+from agentflow.simulation.node_edits import NodeEdits
 from agentflow.simulation.replaying.quiet import aloud
 from agentflow.simulation.world import World
+from agentflow.transport.network import NO_NEIGHBOUR
 
 MESSAGES_SHOWN: Final = 5
 """Maximum number of messages in flight, and of lost messages, that an explanation lists."""
@@ -36,6 +41,19 @@ class _Nodes(NamedTuple):
     down: tuple[NodeId, ...]
     crashed: dict[NodeId, Any]
     correct: dict[NodeId, Any]
+
+
+class _LentNodes(dict[NodeId, Any]):
+    """The nodes of a state that the scenario gets, and may change."""
+
+    def __init__(self, nodes: dict[NodeId, Any], edits: NodeEdits) -> None:
+        super().__init__(nodes)
+        self._edits = edits
+        edits.lend_all()
+
+    def __getitem__(self, node_id: NodeId) -> Any:
+        self._edits.lend(node_id)
+        return super().__getitem__(node_id)
 
 
 class StateTracker:
@@ -58,13 +76,13 @@ class StateTracker:
                 self._nodes = None
         return records
 
-    def state(self) -> State:
-        """Return the current state. Call `update` first."""
+    def state(self, *, is_lent: bool = False) -> State:
+        """Return the current state; `is_lent` if it is for the scenario. Call `update` first."""
         if self._nodes is None:
             self._nodes = self._read_nodes()
         nodes, view = self._nodes, self._view
         return State(
-            nodes.up,
+            _LentNodes(nodes.up, self._world.edits) if is_lent else nodes.up,
             decided=view.decided,
             asked=view.asked,
             messages=self._messages,
@@ -99,28 +117,54 @@ class StateTracker:
         )
 
 
-def describe_faults(world: World) -> str:
+def describe_faults(world: World, *, has_detours: bool) -> str:
     """Describe the faults that still block the nodes and how to end them; return an empty string if there are none.
 
-    A permanent crash is not listed: the remaining nodes are expected to make progress without that node.
+    A permanent crash is not listed: the remaining nodes are expected to make progress without that node. With
+    `has_detours`, the same goes for a permanent cut.
     """
     driver, host = world.driver, world.host
     parts = [
-        f"{node_id} is paused: sim.resume({node_id!r})"
+        f"{node_id} is paused: sim.resume({node_id!r}) resumes it"
         for node_id in host.nodes
         if host.state(node_id) == "paused"
     ]
+    tolerated = {"crash", "partition", "one_way"} if has_detours else {"crash"}
     active = [
-        fault.kind for fault in world.injector.active if fault.kind != "crash" or fault.seconds < math.inf
+        fault.kind
+        for fault in world.injector.active
+        if fault.kind not in tolerated or fault.seconds < math.inf
     ]
     if active:
-        parts.append(f"planned faults are active ({', '.join(active)}): sim.mend()")
-    elif world.network.describe().keys() & {"partition", "cut", "isolated"}:  # a topology is not a fault
-        parts.append("the network is cut: sim.heal()")
+        parts.append(f"planned faults are active ({', '.join(active)}): sim.mend() ends them")
+    elif _is_cut(world) and not has_detours:
+        parts.append("the network is cut: sim.heal() repairs it")
     held = sum(arrives == math.inf for arrives, _ in driver.pending())
     if held:
-        parts.append(f"{held} messages are held: sim.release()")
+        parts.append(f"{held} {'message is' if held == 1 else 'messages are'} held: sim.release() ends that")
     return "; ".join(parts)
+
+
+def _is_cut(world: World) -> bool:
+    return bool(
+        world.network.describe().keys() & {"partition", "cut", "isolated"}
+    )  # a topology is not a fault
+
+
+def _has_detours(world: World, up: Collection[NodeId]) -> bool:
+    """Return whether links are cut, but a path through the nodes that are `up` leads around each, in its direction."""
+    # Masters, workers and agents forward no messages.
+    if not _is_cut(world) or any(name not in world.nodes for name in up):
+        return False
+    blocked = world.network.blocked
+    for source in up:
+        reached, unreached = [source], set(up) - {source}
+        for name in reached:
+            reached += (found := {other for other in unreached if not blocked(name, other)})
+            unreached -= found
+        if any(blocked(source, other) != NO_NEIGHBOUR for other in unreached):
+            return False
+    return True
 
 
 def waits_of(world: World) -> dict[NodeId, str]:
@@ -182,6 +226,8 @@ class PropertyWatcher:
         self._world = world
         self._states = StateTracker(world)
         self._held = 0
+        self._message_faults = world.message_faults
+        self._network = world.network.copy()
         self._looked_at = math.inf
         self.monitor = PropertyMonitor(properties)
         self._error: Exception | None = None
@@ -189,6 +235,7 @@ class PropertyWatcher:
     def check(self) -> None:
         """Evaluate the properties on the current state, if there are new records."""
         records = self._states.update()
+        self._notice_untraced_faults()
         if not records:
             return
         held = self._world.driver.held
@@ -204,6 +251,17 @@ class PropertyWatcher:
                 raise
             words = f"{error}. It was evaluated {describe_moment(records[0])}"
             raise InvalidConfig(words, field="properties") from error.__cause__
+
+    def _notice_untraced_faults(self) -> None:
+        """Restart the deadlines after a fault that the trace shows only at the next event, or never."""
+        world = self._world
+        if world.message_faults != self._message_faults:
+            self._message_faults = world.message_faults
+            self.monitor.disturb(world.driver.now, "when a message was dropped or duplicated", is_delay=True)
+        if world.network.version != self._network.version:
+            before, self._network = self._network, world.network.copy()
+            if world.driver.now and before.describe() != self._network.describe():
+                self.monitor.disturb(world.driver.now, "when the network changed")
 
     def check_replayed(self) -> None:
         """Evaluate the properties during a replay, and stop it when they are all decided or one has raised."""
@@ -225,15 +283,34 @@ class PropertyWatcher:
             self.monitor.look(self._states.state(), ())
         end = FinalState(
             self._states.state(),
-            describe_faults(world),
+            describe_faults(world, has_detours=False),
             waits_of(world),
             describe_messages(world),
             self._last,
             is_quiet(world),
         )
-        return [
-            self._with_detector(self._with_recoveries(each), end.state) for each in self.monitor.finish(end)
-        ]
+        verdicts = self.monitor.finish(end)
+        if _has_detours(world, end.state):
+            note = "  Links are cut, but a path leads around each. If the algorithm needs them all, call sim.heal()."
+            end = replace(end, broken=describe_faults(world, has_detours=True), wires=[*end.wires, note])
+            for position, verdict in enumerate(self.monitor.finish(end)):
+                # The algorithms that come with agentflow promise progress only while all their links work.
+                if not str(getattr(self.monitor.properties[position].claim, "__module__", "")).startswith(
+                    "agentflow."
+                ):
+                    verdicts[position] = verdict
+        return [self._with_detector(self._with_recoveries(each), end.state) for each in verdicts]
+
+    def differing(self, other: State) -> str:
+        """Return the name of a property that is true in only one of the current state and another, or ""."""
+        state = self._states.state()
+        # Even a property can change the nodes that it reads, so it does not get the user's own without a reason.
+        if all(is_alike(other.get(name), state.get(name)) for name in self._world.nodes):
+            return ""
+        # A decided property may raise in later states, and an ordered one reads only the trace.
+        left = [each for at, each in enumerate(self.monitor.properties) if at not in self.monitor.broken]
+        left = [each for each in left if each.kind != "sometimes" and not each.is_ordered]
+        return next((each.name for each in left if each.holds(state) != each.holds(other)), "")
 
     def _with_detector(self, verdict: Verdict, state: State) -> Verdict:
         """Add a note to a violation among nodes that expect crash notices, and got none for a node that is down."""

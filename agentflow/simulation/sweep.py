@@ -31,6 +31,7 @@ from agentflow.observe.tables.elections import candidacies
 from agentflow.runtime.callback_guard import CallbackGuard
 from agentflow.runtime.nemesis import landed
 from agentflow.simulation.in_processes import in_processes
+from agentflow.simulation.node_edits import UnrepeatableScenario
 from agentflow.simulation.spec import may_restart
 
 if TYPE_CHECKING:
@@ -146,6 +147,8 @@ def try_seed(
             trial.verdict, trial.violated, trial.explanation = "violated", type(error).__name__, str(error)
             if isinstance(verdict, Verdict):
                 _record_violation(trial, verdict)
+        except UnrepeatableScenario:
+            raise  # a row would count against the nodes
         except Exception as error:
             trial.verdict, trial.violated = "error", type(error).__name__
             trial.explanation = f"{type(error).__name__}: {error}\n{text_of(error).strip()}"

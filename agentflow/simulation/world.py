@@ -35,6 +35,7 @@ from agentflow.runtime.virtual import BatchOutcome
 from agentflow.simulation.agents import VirtualBus
 from agentflow.simulation.locks import VirtualLocks
 from agentflow.simulation.model_driver import ModelDriver
+from agentflow.simulation.node_edits import NodeEdits
 from agentflow.simulation.ports import Owner
 from agentflow.simulation.replaying.journal import Journal, noted
 from agentflow.simulation.requests import ClientRequests
@@ -69,6 +70,8 @@ class World:
         The simulation that owns the world.
     acted : int
         During a replay, the number of the journal's actions that have been applied.
+    message_faults : int
+        The number of messages that were dropped or duplicated by hand.
     faults : list of Fault
         All faults that were ever planned.
     requests : ClientRequests
@@ -89,6 +92,7 @@ class World:
         self.sim: Owner | None = None
         self.journal = journal
         self.acted = 0
+        self.message_faults = 0
         self.outcomes: dict[tuple[NodeId, AttemptId, int], Completion | BatchOutcome] = {}
         self.is_replaying = False
         self.unstarted: list[NodeId] = []
@@ -129,6 +133,7 @@ class World:
         self.deployment.custom.topology = spec.topology
         self.deployment.custom.system = spec.system
         self.deployment.custom.guard = spec.guard
+        self.edits = NodeEdits(host, self.nodes)
         self.injector = Injector(
             self.driver, self.deployment.leader, self.groups, f"{spec.seed}", restarts=spec.system.restart
         )
@@ -269,6 +274,7 @@ class World:
         if sent is None:
             raise self._unknown(number)
         self.host.lose(sent, "by hand")
+        self.message_faults += 1
 
     @noted("world")
     def duplicate(self, number: int) -> None:
@@ -278,6 +284,7 @@ class World:
             if sent.message == number:
                 echo = msgspec.structs.replace(sent, kind="echo")
                 self.driver.carry(echo, max(0.0, arrives - self.driver.now))
+                self.message_faults += 1
                 return
         raise self._unknown(number)
 
@@ -317,7 +324,7 @@ class World:
         self.driver.at(time, self._call, fn)
 
     def _call(self, fn: Callable[[Any], Any]) -> None:
-        fn(self.sim)
+        self.edits.run_planned(fn, self.sim)
 
     # --- faults and work ----------------------------------------------------------------------------------
 

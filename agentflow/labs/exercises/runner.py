@@ -23,6 +23,7 @@ from agentflow.labs.exercises.raft_monitor import RaftMonitor
 from agentflow.labs.exercises.schedules import Counterexample, Schedule
 from agentflow.labs.exercises.testbed import Testbed
 from agentflow.labs.workloads.result import WorkloadResult
+from agentflow.simulation.node_edits import UnrepeatableScenario
 from agentflow.simulation.simulation import Simulation
 
 
@@ -223,6 +224,8 @@ class Grader:
     def _run(test: Test, process: StudentProcess, seed: int) -> _Failure | None:
         try:
             return _check_result(test.scenario(process.node, seed), test)
+        except UnrepeatableScenario as error:
+            raise Ungradable(str(error)) from error
         except Exception as error:
             failure, raft = _failure_of(error), _raft_in(error)
             if raft is not None and raft.advice:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from agentflow.check.latch import Latch
-from agentflow.check.properties import Property
+from agentflow.check.properties import Property, describe_miss
 from agentflow.core.custom_nodes.system_model import RoundEnd
 from agentflow.errors import InvalidConfig
 from agentflow.model_checker.invariants import Invariants
@@ -77,6 +77,7 @@ class RoundSearch:
             )
             for each in eventually
         ]
+        self._eventually = eventually
         self._first_latches = tuple(Latch(each.stays) for each in eventually)
         self._result = SearchResult()
         self._ticks = 0
@@ -131,10 +132,11 @@ class RoundSearch:
                 )
         if violation := space.invariants.violation(stage.global_state):
             return violation
-        for goal, latch in zip(self._goals, stage.latches, strict=True):
+        for each, goal, latch in zip(self._eventually, self._goals, stage.latches, strict=True):
             if stage.ended == self._rounds and not latch.is_met:
                 self.is_late = True
-                return f"{goal.violation(stage.global_state)} by the end of the last round"
+                complaint = goal.violation(stage.global_state).removeprefix(f"{each.name}: ")
+                return f"{each.name}: {describe_miss(each, 'by the end of the last round', complaint)}"
         return ""
 
     # --- successors ----------------------------------------------------------------------------------------

@@ -10,11 +10,13 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import math
+import random
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
 from agentflow._util.numeric import number
 from agentflow.check import Operation, Outcome, Property, State, Verdict
+from agentflow.check.shared_state import SharedState
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig, InvariantViolated, Refused
@@ -22,6 +24,7 @@ from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.objects.memory import MemoryStore
 from agentflow.runtime.trace import Trace
 from agentflow.simulation.backend import VirtualBackend, VirtualRunManager
+from agentflow.simulation.node_edits import UnrepeatableScenario
 from agentflow.simulation.replaying.determinism import compare
 from agentflow.simulation.replaying.journal import Act, Journal
 from agentflow.simulation.replaying.other_classes import ActPlayer, ClassChoice, warn_of_left_out
@@ -190,7 +193,10 @@ class Timeline(Generic[S]):
             self.checkpoints.keep(world)
         replay(world, acts, time=mark.time, step=mark.step)
         world.driver.now = mark.time
-        self._check_same_trace(world, first)
+        original = self._backend.world
+        if found := compare(original.trace.since(first), world.trace.since(first), prefix=True):
+            original.edits.check_repeated(world.edits, found.seq, lambda: self._replays_like(world))
+            raise self._not_repeated(found.explanation, found.left, found.right)
         fork._inherit(self, mark)
         return fork
 
@@ -270,18 +276,18 @@ class Timeline(Generic[S]):
         self.resume(acts)
         self._runs.replay_updates()
 
-    def _check_same_trace(self, world: World, first: int) -> None:
-        """Raise if a replayed trace differs from the original, from record number `first` on."""
-        original = self._backend.world
-        found = compare(original.trace.since(first), world.trace.since(first), prefix=True)
-        if found is not None:
-            raise InvariantViolated(
-                f"the run could not be repeated: {found.explanation}. Something in it takes random numbers or "
-                "the time from outside the seed, or remembers the first run, as a global variable does: nodes have ctx.random, "
-                "ctx.now and their own attributes",
-                seed=original.spec.seed,
-                trace=[each for each in (found.left, found.right) if each is not None],
-            )
+    def _replays_like(self, replayed: World) -> bool:
+        """Return whether one more replay has the same trace as an earlier one."""
+        return not compare(self.observe(lambda *_: None).since(0), replayed.trace.since(0), prefix=True)
+
+    def _not_repeated(self, difference: str, *records: Record | None) -> InvariantViolated:
+        return InvariantViolated(
+            f"the run could not be repeated: {difference}. Something in it takes random numbers or "
+            "the time from outside the seed, or remembers the first run, as a global variable does: nodes have ctx.random, "
+            "ctx.now and their own attributes, and a scenario changes them only in sim.at",
+            seed=self._backend.world.spec.seed,
+            trace=[each for each in records if each is not None],
+        )
 
     # --- Visiting past states -------------------------------------------------------------------------------
 
@@ -313,6 +319,7 @@ class Timeline(Generic[S]):
             return False  # the replay raises it again, at the state that causes it
 
     def _check_every_state(self, properties: Sequence[Property]) -> list[Verdict]:
+        original, makers = self._backend.world, self._state_of_factories()
         mark, world = self.mark(), self._new_world()
         self._prepare_replay(world)
         watcher = PropertyWatcher(world, properties)
@@ -321,8 +328,32 @@ class Timeline(Generic[S]):
             replay(world, self._acts, time=mark.time, step=mark.step)
             world.driver.now = mark.time
             world.watch = None
-        try:
-            self._check_same_trace(world, 0)
-        except InvariantViolated as error:
-            return [Verdict(each.name, Outcome.UNKNOWN, str(error)) for each in properties]
-        return watcher.finish()
+        is_whole = world.watch is None
+        found = compare(original.trace.since(0), world.trace.since(0), prefix=True)
+        original.edits.check_repeated(
+            world.edits, found.seq if found else None, lambda: self._replays_like(world)
+        )
+        difference = found.explanation if found else ""
+        if not found:
+            verdicts = watcher.finish()
+            # Nodes can differ without a message that shows it.
+            differing = is_whole and original.edits.run("world", lambda: watcher.differing(self.owner.state))
+            if not differing:
+                return verdicts
+            difference = f"{differing!r} is true at the end of only one of the run and its replay"
+        if makers.has_changed():
+            raise UnrepeatableScenario(
+                "a function that creates nodes draws random numbers or shares a variable with them, so the replay got other "
+                "nodes. Compute their arguments beforehand and pass copies, or set their attributes in sim.at(0, ...)"
+            )
+        return [
+            Verdict(each.name, Outcome.UNKNOWN, str(self._not_repeated(difference))) for each in properties
+        ]
+
+    def _state_of_factories(self) -> SharedState:
+        """Return the variables of the functions that create nodes, apart from those of the nodes' classes."""
+        world = self._backend.world
+        machines = [each for each in world.host.latest.values() if isinstance(each, CallbackMachine)]
+        # Nodes in another process cannot have drawn from the global generator of this one.
+        generator = [random.getstate] if all(each.remote for each in machines) else []
+        return SharedState((*world.nodes.values(), *generator), without={id(each.kind) for each in machines})

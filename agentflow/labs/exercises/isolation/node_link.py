@@ -231,7 +231,7 @@ class NodeLink:
             if each.has_changed():
                 raise Ungradable(
                     f"it changes {_describe_change(each)}, of which the nodes have only an earlier copy; assign to an "
-                    "attribute of a node instead, as in sim.node('a').lying = True"
+                    "attribute of a node instead, as in sim.at(5, lambda s: setattr(s.node('a'), 'lying', True))"
                 )
 
     def use(

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import abc
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from agentflow.check.node_contents import pending_in
 from agentflow.check.shared_state import SharedState
 from agentflow.core.custom_nodes.callback_errors import attach_report
 from agentflow.core.custom_nodes.callbacks import CallbackMachine, creation_advice
@@ -82,6 +83,8 @@ class StudentNode:
         self._machine: CallbackMachine | None = None
         self._arguments: list[Any] = []
         self._reported: dict[str, Any] = {}
+        self._ctx_uses = Counter[str]()
+        """How often a method that the test called has used `ctx`. It is reported as an attribute, to show the change."""
 
     def run(self, step: bytes) -> Any:
         """Call the method that a pickled step names."""
@@ -93,7 +96,7 @@ class StudentNode:
         # A node that has raised may have used up the memory, and tests do not see it any more.
         if self.node is None or (self._machine is not None and self._machine.broken):
             return None, []
-        before, now = self._reported, dict(attributes_of(self.node))
+        before, now = self._reported, {**attributes_of(self.node), **self._ctx_uses}
         self._reported = now
         same = [name for name, each in now.items() if type(each) not in ATOMS and before.get(name) is each]
         return self._solution.exports.dumps_attributes(now, self.known), same
@@ -119,7 +122,11 @@ class StudentNode:
         """Call a method that `kind` defines; without `args`, read a property."""
         bind = vars(kind)[name].__get__
         member = bind(None, target) if isinstance(target, type) else bind(target, type(target))
-        return (member, {}) if args is None else self._call(member, target, args, kwargs)
+        before = self._machine and pending_in(self._machine.ctx)
+        result = (member, {}) if args is None else self._call(member, target, args, kwargs)
+        if self._machine and pending_in(self._machine.ctx) != before:
+            self._ctx_uses["_ctx_uses"] += 1
+        return result
 
     def _call(
         self, function: Any, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any]
