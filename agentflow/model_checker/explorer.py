@@ -1,7 +1,8 @@
 """Divides the time of one `explore` between random walks, exhaustive searches with growing bounds, and proof checks.
 
 Random walks come first, because they find most bugs. Most of them allow few timeouts, because retries make a bug's order less
-likely. If the exhaustive search gives no proof, or leaves an `eventually` open, more walks use the remaining time.
+likely. A long exhaustive search takes turns with more walks, so that a larger `seconds` does not postpone them. If it gives no
+proof, or leaves an `eventually` open, they also use the remaining time.
 
 Invariant: the counterexample that is found does not depend on the number of processes.
 """
@@ -56,6 +57,14 @@ SET_SHARES: Final = (0.08, 0.65, 0.95)
 it, that search, and the walks after it must end.
 """
 
+POLLS_PER_TURN: Final = {"states": 6, "sets": 1, "outputs": 100}
+"""How often each search checks its limits between two turns of the walks, which then get about a fifth of the time.
+Turns are counted and not timed, so that the same method finds a violation first on every machine.
+"""
+
+TURNS_PER_RECOVERY: Final = 4
+"""A liveness walk needs a simulation, so only some turns have one."""
+
 TIMEOUTS: Final = (0, 1, 2)
 """Limits on timer events to search with first, before nodes that retry are searched without a limit."""
 
@@ -92,6 +101,14 @@ class Options(msgspec.Struct, frozen=True):
     eventually: Sequence[Property]
 
 
+class _Interrupted(Exception):
+    """Ends an exhaustive search because a walk has found a violation."""
+
+
+class _WalkNeedsModel(Exception):
+    """Carries the model of a walk's `Refine` past a search that would take it for its own."""
+
+
 class Explorer:
     """Explores a space until the time is up, and writes its findings to `result`."""
 
@@ -102,6 +119,8 @@ class Explorer:
         self.begun = self.clock()
         self.max_bytes = memory_bytes() + MEMORY_BYTES
         self.was_full = False
+        self.turns_s = 0.0
+        """The time that walks have taken during exhaustive searches."""
         self.liveness = LivenessSearch(space, options.eventually)
         self.progress = _ProgressLine(result)
 
@@ -110,10 +129,13 @@ class Explorer:
         with self.progress, self.clock.running():
             while True:
                 try:
-                    self._explore()
+                    with contextlib.suppress(_Interrupted):
+                        self._explore()
                     self._check_sharing()
                 except Refine as refine:
                     self._restart(refine.model)
+                except _WalkNeedsModel as needed:
+                    self._restart(*needed.args)
                 except Diverged as diverged:
                     self._check_sharing()
                     if not self.result.has_path:
@@ -224,11 +246,21 @@ class Explorer:
 
     # --- complete searches ---------------------------------------------------------------------------------
 
-    def _limits(self, states: int, share: float) -> Limits:
+    def _limits(self, states: int, share: float, method: str = "states") -> Limits:
+        """Return the limits of a search. Unless it is a short one, walks take turns with it.
+
+        They spend only the time that is left after `share`, so the search gets as far as it would alone.
+        """
+        polls, walks, seconds = count(1), _Walks(self.space, SERIAL_CHUNK), self.options.seconds
+        has_turns = states == sys.maxsize and not self.space.problem.system.rounds
+
         def should_stop(searched: SearchResult) -> bool:
+            turn, rest = divmod(next(polls), POLLS_PER_TURN[method])
+            if has_turns and not rest and self.turns_s < (1 - share) * seconds:
+                self._take_turn(turn, walks)
             self.progress.update(lambda: f"{searched.states:,} states, depth {searched.depth}")
             self.was_full = memory_bytes() > self.max_bytes
-            return self._is_over(share) or self.was_full
+            return self._is_over(min(share + self.turns_s / seconds, 1)) or self.was_full
 
         return Limits(self.options.depth, min(states, self.options.states), should_stop)
 
@@ -273,7 +305,7 @@ class Explorer:
     def _search_sets(self, share: float) -> bool:
         """Try the search over sets of states; return whether that has ended the exploration."""
         space = self._new_space()
-        searched = search_sets(space, self._limits(sys.maxsize, share))
+        searched = search_sets(space, self._limits(sys.maxsize, share, "sets"))
         if searched.violation:
             self._report(space, searched)
         elif searched.complete:
@@ -288,7 +320,7 @@ class Explorer:
         if self.options.depth is not None or not OutputSearch.applies_to(self.space):
             return False
         space = self._new_space()
-        searched = OutputSearch(space, self._limits(sys.maxsize, 0.7)).run()
+        searched = OutputSearch(space, self._limits(sys.maxsize, 0.7, "outputs")).run()
         if searched.complete:
             self.result.states = searched.states
             self._prove(space)
@@ -364,6 +396,21 @@ class Explorer:
                 return True
         return False
 
+    def _take_turn(self, turn: int, walks: _Walks) -> None:
+        """Run the next few walks in the middle of an exhaustive search."""
+        result, began = self.result, self.clock()
+        try:
+            if not result.is_complete:
+                bad = walks(result.walks)
+                result.walks = bad + 1 if bad >= 0 else result.walks + SERIAL_CHUNK
+                if bad >= 0 and self._report_shortest(bad):
+                    raise _Interrupted
+            if not turn % TURNS_PER_RECOVERY and self._recover(self.liveness.walks + 1, 1.0):
+                raise _Interrupted
+        except Refine as refine:
+            raise _WalkNeedsModel(refine.model) from None
+        self.turns_s += self.clock() - began
+
     def _report_shortest(self, number: int) -> bool:
         """Report a short counterexample after walk `number` found a violation; return whether it recurred."""
         space, seed = self.space, self.space.problem.seed
@@ -420,6 +467,7 @@ class Explorer:
         options = self.options
         if not options.eventually:
             return False
+        self.turns_s = 0.0  # the shares below are of the time that is left
         is_timed = options.seconds < math.inf
         states = sys.maxsize if is_timed else RESTING_FACTOR * self.result.states + 3 * FEW_RESTING_STATES
         if (

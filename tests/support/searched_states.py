@@ -9,12 +9,13 @@ from agentflow.model_checker import explorer
 def searched_states(nodes, tells, shown, **options):
     """Return `shown(state)` for every state of a complete search.
 
-    The random walks before the search and the simulations after it are off, because they would add states that it
+    The random walks beside the search and the simulations after it are off, because they would add states that it
     has missed.
     """
     seen = set()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(explorer, "RUNS", 0)
+        patch.setattr(explorer.Explorer, "_take_turn", lambda *_: None)
         patch.setattr(explorer, "ROUNDS", [(0, *rest) for _, *rest in explorer.ROUNDS])
         found = af.explore(
             nodes, tells, always=lambda state: seen.add(shown(state)) or True, seconds=60, **options

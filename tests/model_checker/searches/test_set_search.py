@@ -224,6 +224,7 @@ def test_silent_steps_without_end_stop_at_the_limit():
 def only_sets(monkeypatch):
     """Leave no random walks and hardly any states to the other searches."""
     monkeypatch.setattr(explorer, "ROUNDS", ((0, 0, 0.1, 1, 0.3),) * 2)
+    monkeypatch.setattr(explorer.Explorer, "_take_turn", lambda *_: None)
 
 
 @pytest.mark.usefixtures("only_sets")
