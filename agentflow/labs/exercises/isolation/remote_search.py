@@ -6,8 +6,8 @@ That process computes the moves of single nodes. The orders of events, the fault
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
 
 from agentflow.labs.exercises.isolation.connection import Connection
 from agentflow.model_checker.draws import SymbolicDraw
@@ -15,8 +15,20 @@ from agentflow.model_checker.local_states import Action, Findings, LocalStates, 
 from agentflow.model_checker.node_runner import NodeState, Outcome, wrapped
 from agentflow.model_checker.problem import Problem
 
-if TYPE_CHECKING:
-    from agentflow.labs.exercises.isolation.node_link import Links
+
+class StudentCalls(Protocol):
+    """What a search needs of `node_link.Links`."""
+
+    connection: Connection
+
+    def dumps(self, value: Any) -> bytes:
+        """Pickle a value for the student process."""
+
+    def request(self, *request: Any) -> Any:
+        """Make a request, and unpickle its response."""
+
+    def view(self, kind: type, step: tuple[Any, ...], attributes: bytes, known: Sequence[Any]) -> Any:
+        """Return the mirror of a node in a search."""
 
 
 class _Handle:
@@ -32,7 +44,7 @@ class _Handle:
 class RemoteSearch:
     """The `RemoteStates` of one `LocalStates`."""
 
-    def __init__(self, links: Links, problem: Problem, local: LocalStates) -> None:
+    def __init__(self, links: StudentCalls, problem: Problem, local: LocalStates) -> None:
         self._links, self._local, self._observed = links, local, problem.observed
         self._overhead, self._handle = links.connection.overhead, _Handle(links.connection)
         self._states = {node: NodeState(node) for node in range(len(local.names))}
