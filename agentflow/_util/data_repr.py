@@ -29,6 +29,15 @@ _BRACKETS: Final[dict[type, tuple[str, str]]] = {
 
 MAX_DEPTH: Final = 30
 
+WHOLE_CHARS: Final = 600
+"""The length up to which a counterexample shows a value whole."""
+
+FIELD_CHARS: Final = 60
+"""The length up to which each field of a longer value is whole."""
+
+FIELDS_SHOWN: Final = 60
+ITEMS_SHOWN: Final = 12
+
 
 def data_repr(value: Any, limit: int = 60) -> str:
     """Return what `short_repr` does, but with sorted sets, and the fields of an object in place of its address.
@@ -41,6 +50,36 @@ def data_repr(value: Any, limit: int = 60) -> str:
     "[Link(pending={'a', 'b'}), (1,), {10: frozenset({9, 10})}]"
     """
     return shorten(_text(value, limit, ()), limit, placeholder="...")
+
+
+def fields_repr(value: Any, limit: int = WHOLE_CHARS, outer: tuple[int, ...] = ()) -> str:
+    """Format a value for a counterexample, in which any field may matter.
+
+    A value that is longer than `limit` keeps its fields. The long ones share the limit, and lose their middle.
+
+    Examples
+    --------
+    >>> fields_repr({"log": list(range(1000)), "term": 2})
+    "{'log': [0, 1, 2, 3, 4, 5, ...988 more..., 994, 995, 996, 997, 998, 999], 'term': 2}"
+    """
+    width, inner = max(limit, FIELD_CHARS), (*outer, id(value))
+    if len(text := _text(value, width, outer)) <= width:
+        return text
+    if (parts := _parts(value, width, inner)) is None:
+        return short_repr(value, FIELD_CHARS if isinstance(value, str | bytes) else width, keep_end=True)
+    if limit < FIELD_CHARS // 2:  # bounds the text of a value that is both deep and wide
+        return data_repr(value, width)
+    opening, labelled, closing = parts
+    items = list(labelled)
+    is_record = not isinstance(value, list | deque | set | frozenset) and len(items) <= FIELDS_SHOWN
+    half = len(items) if is_record else ITEMS_SHOWN // 2
+    left_out = len(items[half:-half])
+    del items[half:-half]
+    long = sum(len(_text(item, FIELD_CHARS, inner)) > FIELD_CHARS for _, item in items)
+    texts = [label + fields_repr(item, limit // max(long, 2), inner) for label, item in items]
+    if left_out:
+        texts.insert(half, f"...{left_out:,} more...")
+    return opening + ", ".join(texts) + closing
 
 
 def is_plain_object(value: Any) -> bool:
@@ -85,7 +124,25 @@ def _pieces(value: Any, limit: int, outer: tuple[int, ...]) -> Iterator[str]:
     kind, inner = type(value), (*outer, id(value))
     if id(value) in outer or len(outer) > MAX_DEPTH:
         yield "..."
-    elif kind in _BRACKETS and (value or kind is defaultdict):
+    elif (parts := _parts(value, limit, inner)) is not None:
+        opening, items, closing = parts
+        yield opening
+        for at, (label, item) in enumerate(items):
+            yield f", {label}" if at else label
+            yield from _pieces(item, limit, inner)
+        yield closing
+    elif kind is FunctionType or kind is MethodType:
+        yield f"<function {getattr(value, '__name__', '')}>"
+    else:
+        yield short_repr(value, limit + len("...."))
+
+
+def _parts(
+    value: Any, limit: int, inner: tuple[int, ...]
+) -> tuple[str, Iterable[tuple[str, Any]], str] | None:
+    """Return the opening text, the labelled items and the closing text of a container or an object with fields."""
+    kind = type(value)
+    if kind in _BRACKETS and (value or kind is defaultdict):
         opening, closing = _BRACKETS[kind]
         if isinstance(value, dict):
             items = ((f"{_text(key, limit, inner)}: ", item) for key, item in value.items())
@@ -93,24 +150,10 @@ def _pieces(value: Any, limit: int, outer: tuple[int, ...]) -> Iterator[str]:
             members = _in_order(value, limit, inner) if isinstance(value, set | frozenset) else value
             items = (("", item) for item in members)
         is_single = kind is tuple and len(value) == 1
-        yield from _listed(opening, items, "," * is_single + closing, limit, inner)
-    elif (fields := _shown_fields(value)) is not None:
-        named = ((f"{name}=", field) for name, field in fields.items())
-        yield from _listed(f"{kind.__name__}(", named, ")", limit, inner)
-    elif kind is FunctionType or kind is MethodType:
-        yield f"<function {getattr(value, '__name__', '')}>"
-    else:
-        yield short_repr(value, limit + len("...."))
-
-
-def _listed(
-    opening: str, items: Iterable[tuple[str, Any]], closing: str, limit: int, outer: tuple[int, ...]
-) -> Iterator[str]:
-    yield opening
-    for at, (label, item) in enumerate(items):
-        yield f", {label}" if at else label
-        yield from _pieces(item, limit, outer)
-    yield closing
+        return opening, items, "," * is_single + closing
+    if (fields := _shown_fields(value)) is not None:
+        return f"{kind.__name__}(", ((f"{name}=", field) for name, field in fields.items()), ")"
+    return None
 
 
 def _in_order(members: Iterable[Any], limit: int, outer: tuple[int, ...]) -> list[Any]:

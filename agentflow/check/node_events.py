@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.data_repr import data_repr
+from agentflow._util.data_repr import fields_repr
 from agentflow.check.state import Asked
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
@@ -101,7 +101,7 @@ def describe_event(record: Record) -> str:
         source=record.source,
         type=record.type,
         message=describe_message(record),
-        payload=data_repr(record.payload),
+        payload=fields_repr(record.payload),
     )
 
 
@@ -115,7 +115,7 @@ def describe_message(record: Record) -> str:
     """
     kind = type(record.payload)
     is_plain = kind.__module__ == "builtins" and kind.__name__ == record.type
-    return data_repr(record.payload) if is_plain else repr(record.type)
+    return fields_repr(record.payload) if is_plain else repr(record.type)
 
 
 def needs_recovery(restarted: Iterable[NodeId]) -> str:

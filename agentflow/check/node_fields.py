@@ -6,16 +6,21 @@ from collections.abc import Iterator, Mapping, Set
 from random import Random
 from typing import Any, Final
 
-from agentflow._util.data_repr import data_repr, is_plain_object, public_fields
+from agentflow._util.data_repr import (
+    FIELD_CHARS,
+    FIELDS_SHOWN,
+    WHOLE_CHARS,
+    data_repr,
+    fields_repr,
+    is_plain_object,
+    public_fields,
+)
 from agentflow._util.text import shorten
 from agentflow.core.custom_nodes.context import Context
 from agentflow.core.values.value_copies import alike
 
 LAYERS_MAX: Final = 8
 """How deep objects within objects are flattened; a linked list has no such limit."""
-
-ITEMS_WIDTH: Final = 80
-"""How many characters the changed items of a dict or a set may take."""
 
 DIFF_LENGTH_MAX: Final = 100_000
 """How many characters of a value's repr are searched for a change."""
@@ -84,33 +89,39 @@ def _change(before: Any, after: Any) -> str:
 
 def _differences(before: Any, after: Any, depth: int) -> tuple[str, str]:
     """Format the new and the old value so that truncation does not hide where they differ."""
-    new, old = data_repr(after), data_repr(before)
-    is_cut = new.endswith("...") or old.endswith("...")
-    if is_cut and depth and any(items := _differing_items(before, after, depth)):
+    new, old = fields_repr(after), fields_repr(before)
+    is_long = max(len(new), len(old)) > FIELD_CHARS
+    items = _differing_items(before, after, depth) if is_long and depth else ([], [])
+    if 0 < max(map(len, items)) <= FIELDS_SHOWN:
         new, old = (
-            shorten(", ".join(["{...", *each]), ITEMS_WIDTH, placeholder="...") + "}" if value else text
+            shorten(", ".join(["{...", *each]), FIELDS_SHOWN * FIELD_CHARS, placeholder="...") + "}"
+            if value
+            else text
             for each, value, text in zip(items, (after, before), (new, old), strict=True)
         )
-    elif new == old:
+    elif new[:FIELD_CHARS] == old[:FIELD_CHARS]:
         new, old = data_repr(after, DIFF_LENGTH_MAX), data_repr(before, DIFF_LENGTH_MAX)
         same = next((at for at, (a, b) in enumerate(zip(new, old, strict=False)) if a != b), 0)
         begin = new.rfind(" ", 0, max(0, same - 2)) + 1
-        new, old = ("..." + shorten(text[begin:], 40, placeholder="...") for text in (new, old))
+        new, old = (
+            "..." + shorten(text[begin:], WHOLE_CHARS, placeholder="...", keep_end=True)
+            for text in (new, old)
+        )
     return new, old
 
 
 def _differing_items(before: Any, after: Any, depth: int) -> tuple[list[str], list[str]]:
     """Format the new and the old items that differ between two dicts or two sets; none for other values."""
     if isinstance(before, Set) and isinstance(after, Set):
-        return sorted(map(data_repr, after - before)), sorted(map(data_repr, before - after))
+        return sorted(map(fields_repr, after - before)), sorted(map(fields_repr, before - after))
     if not (isinstance(before, Mapping) and isinstance(after, Mapping)):
         return [], []
     new: list[str] = []
-    old = [f"{data_repr(key)}: {data_repr(value)}" for key, value in before.items() if key not in after]
+    old = [f"{fields_repr(key)}: {fields_repr(value)}" for key, value in before.items() if key not in after]
     for key, value in after.items():
         if key not in before:
-            new.append(f"{data_repr(key)}: {data_repr(value)}")
+            new.append(f"{fields_repr(key)}: {fields_repr(value)}")
         elif not alike(before[key], value):
             for items, text in zip((new, old), _differences(before[key], value, depth - 1), strict=True):
-                items.append(f"{data_repr(key)}: {text}")
+                items.append(f"{fields_repr(key)}: {text}")
     return new, old

@@ -13,8 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.data_repr import data_repr
-from agentflow._util.text import shorten
+from agentflow._util.data_repr import fields_repr
 from agentflow.check.latch import Latch
 from agentflow.check.node_events import describe_event, describe_moment
 from agentflow.check.node_fields import changed_fields, fields_of
@@ -38,7 +37,7 @@ NODES_SHOWN: Final = 8
 """The maximum number of nodes whose attributes an explanation shows."""
 
 LINE_WIDTH: Final = 160
-"""The maximum length of each node's line."""
+"""A node's line that is longer than this begins with the attributes that changed."""
 
 
 class FinalState(msgspec.Struct, frozen=True):
@@ -264,13 +263,13 @@ def _describe_node(node: Any, before: Mapping[str, Any], assigned: Collection[st
     fields = _attributes(node)
     changed = changed_fields(before, fields)
     parts = [
-        f"{name}={changed.get(name) or data_repr(value)}"
+        f"{name}={changed.get(name) or fields_repr(value)}"
         for name, value in fields.items()
         if name in changed or (name in assigned and (name != "stable" or value))
     ]
     if sum(map(len, parts)) > LINE_WIDTH:
-        parts.sort(key=lambda each: " (was " not in each)  # changed attributes first, to survive truncation
-    return shorten(", ".join(parts), LINE_WIDTH, placeholder="...")
+        parts.sort(key=lambda each: " (was " not in each)
+    return ", ".join(parts)
 
 
 def _attributes(node: Any) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.data_repr import data_repr
+from agentflow._util.data_repr import fields_repr
 from agentflow.check.decisions import decision_properties
 from agentflow.check.linearizable import LinearizabilityCheck
 from agentflow.check.properties import Property
@@ -69,7 +69,7 @@ class Step(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         if self.kind == "tell":
-            return f"{self.node} is told {data_repr(self.what)}"
+            return f"{self.node} is told {fields_repr(self.what)}"
         if self.kind == "timer":
             return f"timer {self.what!r} of {self.node} fires"
         if self.kind in ("crash", "stop"):
@@ -84,9 +84,9 @@ class Step(msgspec.Struct, frozen=True):
         if self.kind == "wait":
             return f"{self.what:.4g} s pass"
         if self.kind == "lose":
-            return f"{data_repr(self.what)} from {self.source} to {self.node} is lost"
+            return f"{fields_repr(self.what)} from {self.source} to {self.node} is lost"
         again = ", and will arrive once more" if self.kind == "duplicate" else ""
-        return f"{self.node} receives {data_repr(self.what)} from {self.source}{again}"
+        return f"{self.node} receives {fields_repr(self.what)} from {self.source}{again}"
 
 
 def steps_of(space: Space, events: Sequence[Event]) -> tuple[Step, ...]:

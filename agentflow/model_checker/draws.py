@@ -17,7 +17,7 @@ import zlib
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.data_repr import data_repr
+from agentflow._util.data_repr import fields_repr
 from agentflow.core.custom_nodes.fixed_draws import ChosenDraws
 from agentflow.model_checker.problem import Observer, user_location
 
@@ -150,7 +150,7 @@ def _noting_result(method: Callable[..., Any]) -> Callable[..., Any]:
             self.is_in_call = False
         # A symbolic draw has no value: it sets a timer, which may fire at any moment.
         if type(result) is not SymbolicDraw:
-            self.results.append(data_repr(args[0] if method.__name__ == "shuffle" and args else result))
+            self.results.append(fields_repr(args[0] if method.__name__ == "shuffle" and args else result))
         return result
 
     return draw

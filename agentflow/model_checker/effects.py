@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Any
 
-from agentflow._util.data_repr import data_repr
-from agentflow._util.text import shorten
+from agentflow._util.data_repr import fields_repr
 from agentflow.check.node_fields import changed_fields, fields_of
 from agentflow.model_checker.local_states import LocalStates, Move
 from agentflow.model_checker.problem import Observer, Refine
-
-LINE_WIDTH: Final = 200
 
 
 def effects_of(local: LocalStates, made: Iterable[tuple[int, Move]]) -> tuple[str, ...]:
@@ -21,19 +18,17 @@ def effects_of(local: LocalStates, made: Iterable[tuple[int, Move]]) -> tuple[st
         before, after = local.states[state], local.states[move.state]
         changed = _changes(_fields(local, state), _fields(local, move.state), local.runner.observer)
         decided = [
-            data_repr(local.runner.freezer.thaw(each)) for each in after.decided[len(before.decided) :]
+            fields_repr(local.runner.freezer.thaw(each)) for each in after.decided[len(before.decided) :]
         ]
         parts = [f"draws {', '.join(move.drawn)}"] if move.drawn else []
         parts += [f"decides {each}" for each in decided]
         parts += [
-            f"replies {data_repr(local.runner.freezer.thaw(reply))} to {data_repr(local.tells[number][1])}"
+            f"replies {fields_repr(local.runner.freezer.thaw(reply))} to {fields_repr(local.tells[number][1])}"
             for number, reply in move.answers
         ]
         parts += [", ".join(f"{name}={text}" for name, text in changed.items())] if changed else []
         if parts:
-            lines.append(
-                shorten(f"{local.names[after.node]}: {'; '.join(parts)}", LINE_WIDTH, placeholder="...")
-            )
+            lines.append(f"{local.names[after.node]}: {'; '.join(parts)}")
     return tuple(lines)
 
 
@@ -42,7 +37,7 @@ def _changes(old: Mapping[str, Any], new: Mapping[str, Any], observer: Observer)
     changed: dict[str, str] = {}
     for name, value in new.items():
         try:
-            changed |= changed_fields(old, {name: value}) if name in old else {name: data_repr(value)}
+            changed |= changed_fields(old, {name: value}) if name in old else {name: fields_repr(value)}
         except Refine:  # it holds a random duration, of which the search knows only the bounds
             observer.forget()
     return changed

@@ -9,7 +9,7 @@ from typing import Any, Self
 
 import msgspec
 
-from agentflow._util.data_repr import data_repr
+from agentflow._util.data_repr import fields_repr
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow._util.text import plural
 from agentflow._util.views import Viewable
@@ -296,7 +296,7 @@ def _numbered(steps: Sequence[Step]) -> list[str]:
 
     def broadcast_of(at: int) -> object:
         step = steps[at]
-        return (step.source, data_repr(step.what)) if has_rounds and step.kind == "deliver" else at
+        return (step.source, fields_repr(step.what)) if has_rounds and step.kind == "deliver" else at
 
     # The deliveries of a twin's broadcast share a line, so that the losses between them stand out.
     for _, group in groupby(range(len(steps)), broadcast_of):
@@ -305,7 +305,7 @@ def _numbered(steps: Sequence[Step]) -> list[str]:
         if others:
             nodes = ", ".join(steps[at].node for at in (first, *others))
             lines.append(
-                f"{label}-{others[-1] + 1}. {nodes} receive {data_repr(step.what)} from {step.source}"
+                f"{label}-{others[-1] + 1}. {nodes} receive {fields_repr(step.what)} from {step.source}"
             )
         else:
             lines += [f"{label}. {step}", *(" " * (width + 4) + line for line in step.effects)]

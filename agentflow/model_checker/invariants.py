@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from agentflow._util.text import short_repr
+from agentflow._util.data_repr import fields_repr
 from agentflow.check.decisions import is_about_decisions
 from agentflow.check.properties import Property, complaint_of, validity
 from agentflow.check.state import Asked, InFlight, State
@@ -149,7 +149,7 @@ class Invariants:
         if may_restart or not self._is_at_rest(global_state):
             return ""
         waiting = " and ".join(
-            f"{each.node} has not replied to {short_repr(each.message)}"
+            f"{each.node} has not replied to {fields_repr(each.message)}"
             for each in self._requests.asked(history)
             if not each.answers and each.node not in down
         )

@@ -33,7 +33,7 @@ def has_only_custom_nodes(cluster: ClusterAPI) -> bool:
     )
 
 
-def rows(cluster: ClusterAPI) -> list[Row]:
+def rows(cluster: ClusterAPI, *, is_whole: bool = False) -> list[Row]:
     """Return one row for each node: its id, status, attributes and decisions.
 
     Examples
@@ -53,7 +53,7 @@ def rows(cluster: ClusterAPI) -> list[Row]:
             decided.setdefault(record.node, []).append(str(record.payload))
 
     def look() -> list[Row]:
-        held = held_by(backend_of(cluster), names)
+        held = held_by(backend_of(cluster), names, is_whole=is_whole)
         return [
             (
                 name,
@@ -106,7 +106,7 @@ def violation_html(sim: ClusterAPI, verdict: Verdict | None, graph: str = "") ->
         picture = verdict.diagram(start=None)
     else:
         picture = verdict.diagram()  # only the messages just before the violation
-    return f"{graph}{picture.html()}{_table(sim)}"
+    return f"{graph}{picture.html()}{_table(sim, is_whole=True)}"
 
 
 def violation_graph_html(verdict: Verdict) -> str:
@@ -168,9 +168,8 @@ def _headline(verdict: Verdict) -> str:
     return f"✗ violated: {worst.promise}: {verdict_summary(worst)}"
 
 
-def _table(cluster: ClusterAPI) -> str:
-    found = rows(cluster)
+def _table(cluster: ClusterAPI, *, is_whole: bool = False) -> str:
+    found = rows(cluster, is_whole=is_whole)
     shown = 4 if any(decided for *_, decided in found) else 3
-    return table(
-        "nodes", ("node", "state", "values", "decided")[:shown], [row[:shown] for row in found], NODES
-    )
+    columns = ("node", "state", "values", "decided")[:shown]
+    return table("nodes", columns, [row[:shown] for row in found], NODES, whole=[2] if is_whole else [])

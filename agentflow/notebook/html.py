@@ -98,14 +98,22 @@ def card(title: str, subtitle: str, *parts: str) -> str:
     return block(f"<h4>{escape(title)}</h4><p class='sub'>{escape(subtitle)}</p>", *parts)
 
 
-def table(caption: str, columns: Sequence[str], rows: Iterable[Sequence[Any]], limit: int = 20) -> str:
-    """Return an accessible table. Rows beyond `limit` are only counted."""
+def table(
+    caption: str,
+    columns: Sequence[str],
+    rows: Iterable[Sequence[Any]],
+    limit: int = 20,
+    *,
+    whole: Sequence[int] = (),
+) -> str:
+    """Return an accessible table. Rows beyond `limit` are only counted; the columns in `whole` are not truncated."""
     head = "".join(f"<th scope='col'>{escape(column)}</th>" for column in columns)
     lines: list[str] = []
     left = 0
     for row in rows:
         if len(lines) < limit:
-            lines.append(f"<tr>{''.join(f'<td>{escape(shown(cell))}</td>' for cell in row)}</tr>")
+            cells = (cell if at in whole else shown(cell) for at, cell in enumerate(row))
+            lines.append(f"<tr>{''.join(f'<td>{escape(cell)}</td>' for cell in cells)}</tr>")
         else:
             left += 1
     if left:

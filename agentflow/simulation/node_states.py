@@ -9,6 +9,7 @@ import itertools
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from agentflow._util.data_repr import FIELDS_SHOWN, fields_repr
 from agentflow.backends.backend import BackendView
 from agentflow.check.node_fields import fields_of
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
@@ -149,8 +150,8 @@ def _format(found: Any, state: str | Callable[[Any], Any]) -> str:
     return "" if found is MISSING or found is None or found is False else brief(short(found))
 
 
-def held_by(backend: BackendView, names: Iterable[NodeId]) -> Held:
-    """Return the formatted attributes of nodes, with the items of `self.stable` last.
+def held_by(backend: BackendView, names: Iterable[NodeId], *, is_whole: bool = False) -> Held:
+    """Return the formatted attributes of nodes, with the items of `self.stable` last; abbreviated unless `is_whole`.
 
     Examples
     --------
@@ -165,12 +166,17 @@ def held_by(backend: BackendView, names: Iterable[NodeId]) -> Held:
     for name in names:
         machine = backend.deployment.host.machine(name)
         if isinstance(machine, CallbackMachine):
-            found[name] = dict(itertools.islice(_attributes(machine.node).items(), ATTRIBUTES))
+            held = _attributes(machine.node, is_whole=is_whole)
+            found[name] = held if is_whole else dict(itertools.islice(held.items(), ATTRIBUTES))
     return found
 
 
-def _attributes(node: Any) -> dict[str, str]:
+def _attributes(node: Any, *, is_whole: bool = False) -> dict[str, str]:
     """Return the formatted public attributes of a node, followed by the items of `self.stable`."""
     own = {name: value for name, value in fields_of(node).items() if name != "stable"}
     kept = {f"stable.{key}": value for key, value in getattr(node, "stable", {}).items()}
+    if is_whole:
+        return {
+            key: fields_repr(value) for key, value in itertools.islice((own | kept).items(), FIELDS_SHOWN)
+        }
     return {brief(str(key)): short(value) for key, value in (own | kept).items()}

@@ -26,7 +26,7 @@ def test_what_an_event_changed_is_not_cut_off():
         State({"a": SimpleNamespace(**much, leads=True)}), before={"a": {**much, "leads": False}}
     )
     assert line.startswith("  a: leads=True (was False), field_0=")
-    assert line.endswith("...")
+    assert line.endswith(f"field_8='{'x' * 40}'")
 
 
 def test_of_a_long_log_what_has_changed_is_shown():

@@ -1,13 +1,16 @@
 """A printed counterexample shows what each step drew and changed, and the failure model that it needs."""
 
 import dataclasses
+import html
 import os
 import subprocess
 import sys
 from collections import defaultdict, deque
 
+import pytest
+
 import agentflow as af
-from agentflow._util.data_repr import data_repr
+from agentflow._util.data_repr import data_repr, fields_repr
 from agentflow.check.node_fields import changed_fields
 
 
@@ -223,3 +226,31 @@ def test_the_deliveries_of_a_twins_broadcast_in_a_round_share_a_line():
         dict.fromkeys("abcd", Counts), [("a", "x")], rounds=1, byzantine=["a"], decisions=["agreement"]
     )
     assert str(found).splitlines()[2:4] == ["2-3. b, c receive 'x' from a", "4. 'x' from a to d is lost"]
+
+
+@pytest.mark.parametrize("padding", ["x" * 90, "x" * 10**5, list(range(2000))], ids=["long", "huge", "list"])
+def test_a_field_between_long_ones_is_shown_in_every_message_and_state(padding):
+    class Keeps:
+        got = None
+
+        def on_local(self, msg, ctx):
+            ctx.send("b", msg)
+
+        def on_message(self, msg, source, ctx):
+            self.first, self.second, self.got = padding, padding, msg
+
+    message = {"before": padding, "vote": {"for": padding, "term": 7}, "after": padding}
+    found = af.explore(dict.fromkeys("ab", Keeps), [("a", message)], always=lambda state: not state["b"].got)
+    page = html.unescape(found._repr_mimebundle_()["text/html"])
+    table = page[page.index("<table>") : page.index("</table>")]
+    for text in (*map(str, found.steps), *found.steps[1].effects, found.sim.check().explanation, table):
+        assert "'term': 7" in text
+        assert len(text) < 2000
+
+
+@pytest.mark.parametrize("width", [1, 2, 7, 50, 1000])
+def test_a_huge_nested_value_has_a_bounded_text(width):
+    value = "x" * 1000
+    for _ in range(50):
+        value = dict.fromkeys(range(width), value)
+    assert len(fields_repr(value)) < 30_000

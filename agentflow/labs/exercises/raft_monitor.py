@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from agentflow._util.text import short_repr
+from agentflow._util.data_repr import fields_repr
 
 Entry: TypeAlias = tuple[int, Any]
 
@@ -146,7 +146,7 @@ class _Group:
                 self._committed_in = new.term
             elif entry != self.committed[index - 1]:
                 yield (
-                    f"{name} has committed {short_repr(entry)} at index {index}, where {short_repr(self.committed[index - 1])} was committed",
+                    f"{name} has committed {fields_repr(entry)} at index {index}, where {fields_repr(self.committed[index - 1])} was committed",
                     "A follower commits only entries that it knows to match the leader's.",
                 )
         if self.committed:

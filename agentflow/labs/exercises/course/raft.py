@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from agentflow._util.text import short_repr
+from agentflow._util.data_repr import fields_repr
 from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.runner import Test
 from agentflow.labs.exercises.testbed import LIMITS, STOPPED, Testbed
@@ -104,7 +104,7 @@ class _Cluster(Testbed):
         committed = ((index, command) for index, (_, command) in entries if command is not None)
         for mine in applied:
             if mine != (due := next(committed, "none")):
-                return f"{name} applied (index, command) {short_repr(mine)}, but the next committed one is {short_repr(due)}"
+                return f"{name} applied (index, command) {fields_repr(mine)}, but the next committed one is {fields_repr(due)}"
         return ""
 
     def role(self, name: str) -> str:
