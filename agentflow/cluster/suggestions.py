@@ -80,6 +80,7 @@ _COMMON_ARGUMENTS: Final = suggestion_table(
         "masters=": "n_masters num_masters",
         "network=af.Network(latency_ms=(1, 10))": "latency latency_ms delay delay_ms",
         "network=af.Network(loss=0.1)": "loss drop loss_rate drop_rate",
+        "network=af.Network(reorder=0.2)": "reorder",
         "nodes=": "protocol algorithm node_class processes",
         "topology=": "graph edges links",
         "workers=": "n_workers num_workers",

@@ -11,6 +11,6 @@ searches.
   `invariants` evaluates the properties, the goal and the prune.
 - Stages: a `path` begins by repeating the events of the earlier stages, and `off` says what takes no steps in this one.
 - The package `searches` has the searches, and `soundness` checks their results.
-- Results: `counterexample` shortens and replays a violation, and `effects` describes its steps; `exploration` has the object
-  that the user gets, and `scope` describes what it covers.
+- Results: `counterexample` shortens and replays a violation, and `effects` and `overtaking` describe its steps;
+  `exploration` has the object that the user gets, and `scope` describes what it covers.
 """

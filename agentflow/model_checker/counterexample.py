@@ -23,6 +23,7 @@ from agentflow.errors import Refused
 from agentflow.ids import NodeId
 from agentflow.model_checker.effects import effects_of
 from agentflow.model_checker.invariants import GOAL, first_violation
+from agentflow.model_checker.overtaking import overtaken
 from agentflow.model_checker.path import Path, follow, senders
 from agentflow.model_checker.problem import Problem
 from agentflow.model_checker.space import Event, Space
@@ -31,6 +32,8 @@ from agentflow.transport.network import Network
 
 SHRINK_LIMIT: Final = 200
 """Maximum number of shorter counterexamples to try, where each may take a simulation."""
+
+UNLESS_FIFO: Final = "A search allows that unless it has fifo=True."
 
 
 class Diverged(Refused):
@@ -59,6 +62,8 @@ class Step(msgspec.Struct, frozen=True):
         sends, the nodes whose messages were not sent.
     effects : tuple of str
         For each node that acted, what it drew, decided, replied to its user and changed.
+    overtakes : str
+        The text of an earlier message on the same link that is still in flight, if any.
     """
 
     kind: str
@@ -66,6 +71,7 @@ class Step(msgspec.Struct, frozen=True):
     source: NodeId = ""
     what: Any = None
     effects: tuple[str, ...] = ()
+    overtakes: str = ""
 
     def __str__(self) -> str:
         if self.kind == "tell":
@@ -85,15 +91,19 @@ class Step(msgspec.Struct, frozen=True):
             return f"{self.what:.4g} s pass"
         if self.kind == "lose":
             return f"{fields_repr(self.what)} from {self.source} to {self.node} is lost"
+        order = self.overtakes and f", overtaking {self.overtakes}"
         again = ", and will arrive once more" if self.kind == "duplicate" else ""
-        return f"{self.node} receives {fields_repr(self.what)} from {self.source}{again}"
+        return f"{self.node} receives {fields_repr(self.what)} from {self.source}{order}{again}"
 
 
 def steps_of(space: Space, events: Sequence[Event]) -> tuple[Step, ...]:
     """Return a `Step` for each event."""
     steps, path, messages = [], Path(space, events), space.locals.messages
-    for event in (each for each in events if each.kind != "start"):
+    passed = {at: fields_repr(messages[each].message) for at, each in overtaken(space, events).items()}
+    for at, event in enumerate(events):
         node, kind, what, _ = event
+        if kind == "start":
+            continue
         source = ""
         if kind in ("deliver", "duplicate", "lose", "cut"):
             source, what = messages[what].source, messages[what].message
@@ -111,8 +121,18 @@ def steps_of(space: Space, events: Sequence[Event]) -> tuple[Step, ...]:
             )
         path.apply(event)
         name = space.names[node] if node >= 0 else ""
-        steps.append(Step(kind, name, source, what, effects_of(space.locals, path.made)))
+        steps.append(Step(kind, name, source, what, effects_of(space.locals, path.made), passed.get(at, "")))
     return tuple(steps)
+
+
+def overtaking_notes(steps: Sequence[Step]) -> list[str]:
+    """Return a note about the first step in which a message overtakes another, if there is one."""
+    return [
+        f"In step {number}, {fields_repr(step.what)} overtakes an earlier message from {step.source} to {step.node}. "
+        + UNLESS_FIFO
+        for number, step in enumerate(steps, 1)
+        if step.overtakes
+    ][:1]
 
 
 def in_step_numbers(space: Space, events: Sequence[Event], violation: str) -> str:

@@ -19,7 +19,13 @@ from agentflow.check.properties import Property, complaint_of
 from agentflow.check.state import State
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.errors import InvalidConfig, InvariantViolated, Refused
-from agentflow.model_checker.counterexample import Step, in_step_numbers, simulated, steps_of
+from agentflow.model_checker.counterexample import (
+    Step,
+    in_step_numbers,
+    overtaking_notes,
+    simulated,
+    steps_of,
+)
 from agentflow.model_checker.effects import effects_of
 from agentflow.model_checker.invariants import GOAL
 from agentflow.model_checker.local_states import Move
@@ -264,8 +270,9 @@ class Exploration(Viewable):
     @property
     def notes(self) -> list[str]:
         """Sentences about the failure model that a violation depends on."""
-        if not self._violation:
-            return []
+        return [*self._fault_notes(), *overtaking_notes(self.steps)] if self._violation else []
+
+    def _fault_notes(self) -> list[str]:
         if self._is_pruned:
             return [IN_PRUNED_STATE]
         if restarted := [step.node for step in self.steps if step.kind in ("crash", "restart")]:

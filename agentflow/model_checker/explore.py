@@ -99,7 +99,8 @@ def explore(
     topology : str, graph or mapping
         Which nodes are neighbours, as for `Simulation`.
     fifo : bool
-        Whether the messages from one node to another keep their order.
+        Whether the messages from one node to another keep their order. By default they may overtake each other,
+        unlike in a `Simulation`; a counterexample marks those that do.
     symmetric : collection of str
         Interchangeable nodes, such as the acceptors of Paxos. States that differ only by a permutation of
         these nodes count as one. Properties must not refer to them by name.

@@ -57,7 +57,7 @@ from agentflow.simulation.states import PropertyWatcher, StateTracker
 from agentflow.simulation.story import Step
 from agentflow.simulation.world import Workload, World
 from agentflow.storage.faulty import DiskFault
-from agentflow.transport.network import Network
+from agentflow.transport.network import ORDER_ARGUMENTS, Network
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -94,7 +94,8 @@ class Simulation(ClusterAPI):
     seed : int
         Seeds all randomness: latencies, losses and election timeouts.
     network : Network, optional
-        The network. A message takes 1 to 10 ms unless its `latency_ms` is set.
+        The network. A message takes 1 to 10 ms unless its `latency_ms` is set. Each link keeps the order of its
+        messages unless `reorder` is set; those of `explore` do not by default.
     config : RaftConfig, optional
         The masters' Raft settings; by default `RaftConfig()`, with elections within 5 s.
     max_tasks : int
@@ -179,7 +180,7 @@ class Simulation(ClusterAPI):
     default_decisions: Sequence[str] | None = None
     """The `decisions` of a `check` that names none; those of the search, for a counterexample."""
 
-    @suggests_arguments(ARGUMENTS_OF_SIMULATION)
+    @suggests_arguments(ARGUMENTS_OF_SIMULATION | ORDER_ARGUMENTS)
     def __init__(
         self,
         masters: int | None = None,

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
+from agentflow._util.suggestions import suggests_arguments
 from agentflow._util.system.garbage import gc_paused
 from agentflow._util.validate import flag, integer
 from agentflow.check import Property, State, Verdict
@@ -32,6 +33,7 @@ from agentflow.runtime.callback_guard import CallbackGuard
 from agentflow.runtime.nemesis import landed
 from agentflow.simulation.in_processes import in_processes
 from agentflow.simulation.spec import may_restart
+from agentflow.transport.network import ORDER_ARGUMENTS
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -274,6 +276,7 @@ def _each(
         yield trial
 
 
+@suggests_arguments(ORDER_ARGUMENTS)
 def sweep(
     scenario: Callable[[int], Simulation],
     seeds: Iterable[int] = range(100),

@@ -31,6 +31,13 @@ REORDER_MS: Final = 10.0
 NO_NEIGHBOUR: Final = "not a neighbour"
 """The reason for losing a message between nodes that the topology does not connect."""
 
+ORDER_ARGUMENTS: Final = dict.fromkeys(
+    ("fifo", "ordered", "in_order"),
+    "af.Network(reorder=0.2) if messages should overtake each other. Simulated links keep their order "
+    "by default, and only af.explore needs fifo=True",
+)
+"""The suggestion for an argument that asks for FIFO links, or for others."""
+
 _LOSS: Plan = ((), "loss")
 
 
@@ -64,6 +71,7 @@ class Network:
     """The network between the nodes of a cluster. It can be slowed down or cut while the cluster runs.
 
     Every link keeps the order of its messages, as a TCP connection does, unless `reorder` is set.
+    The links of `explore` do so only with `fifo=True`.
     Messages in flight on a link are lost when it is cut.
 
     Parameters
@@ -120,6 +128,7 @@ class Network:
         suggestion_table(
             {"latency_ms=(1, 10)": "latency delay delay_ms", "loss=": "drop loss_rate drop_rate"}
         )
+        | ORDER_ARGUMENTS
     )
     def __init__(
         self,

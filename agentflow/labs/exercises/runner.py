@@ -23,6 +23,7 @@ from agentflow.labs.exercises.raft_monitor import RaftMonitor
 from agentflow.labs.exercises.schedules import Counterexample, Schedule
 from agentflow.labs.exercises.testbed import Testbed
 from agentflow.labs.workloads.result import WorkloadResult
+from agentflow.model_checker.counterexample import UNLESS_FIFO
 from agentflow.simulation.simulation import Simulation
 
 
@@ -245,7 +246,8 @@ def _failure_of(error: Exception) -> _Failure:
             )
             return _Failure(f"{owner} has no attribute {each.name!r}, and this test looks at it", sim)
     if isinstance(error, AssertionError | AgentflowError):
-        return _Failure(_first_line(str(error)) or "an assertion of the test does not hold", sim, str(error))
+        message = _first_line(str(error)) or "an assertion of the test does not hold"
+        return _Failure(_with_overtaking(message, str(error)), sim, str(error))
     # Either the class lacks something that the test expects, or the test has a bug.
     text = f"the test could not continue: {type(error).__name__}: {error}"
     return _Failure(_first_line(text), sim, "".join(traceback.format_exception(error)))
@@ -262,9 +264,14 @@ def _check_result(made: Any, test: Test) -> _Failure | None:
         return None
     if isinstance(made, WorkloadResult):  # its last messages are only the final reads, so they are not drawn
         return _Failure(_first_line(made.explanation), overview=made)
-    return _Failure(
-        _first_line(str(getattr(made, "explanation", made))), getattr(made, "sim", None), str(made)
-    )
+    message = _first_line(str(getattr(made, "explanation", made)))
+    return _Failure(_with_overtaking(message, str(made)), getattr(made, "sim", None), str(made))
+
+
+def _with_overtaking(message: str, details: str) -> str:
+    """Add a counterexample's note on overtaking. It is read from the text, which is all that an assertion has."""
+    notes = [line for line in details.splitlines()[1:] if line.endswith(UNLESS_FIFO)]
+    return f"{message.rstrip('.:')}. {notes[0]}" if notes else message
 
 
 def _check_sweep(table: Any, test: Test) -> _Failure | None:
