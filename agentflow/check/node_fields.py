@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Set
+from collections.abc import Iterator, Mapping, Sequence, Set
+from itertools import accumulate
 from random import Random
 from typing import Any, Final
 
 from agentflow._util.data_repr import (
     FIELD_CHARS,
-    FIELDS_SHOWN,
     WHOLE_CHARS,
     data_repr,
     fields_repr,
@@ -21,6 +21,9 @@ from agentflow.core.values.value_copies import alike
 
 LAYERS_MAX: Final = 8
 """How deep objects within objects are flattened; a linked list has no such limit."""
+
+LINE_CHARS: Final = 4000
+"""The length beyond which further fields on a line are only counted."""
 
 DIFF_LENGTH_MAX: Final = 100_000
 """How many characters of a value's repr are searched for a change."""
@@ -51,6 +54,13 @@ def _flattened(owner: Any, prefix: str, seen: set[int], with_defaults: bool) -> 
                 yield from _flattened(value, f"{prefix}{name}.", seen, with_defaults)
         elif not callable(value):
             yield prefix + name, value
+
+
+def joined_fields(fields: Sequence[str]) -> str:
+    """Join formatted fields, none of which is cut."""
+    shown = 1 + sum(length < LINE_CHARS for length in accumulate(map(len, fields)))
+    more = [f"and {len(fields) - shown:,} more"] if len(fields) > shown else []
+    return ", ".join([*fields[:shown], *more])
 
 
 def changed_fields(before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
@@ -92,11 +102,9 @@ def _differences(before: Any, after: Any, depth: int) -> tuple[str, str]:
     new, old = fields_repr(after), fields_repr(before)
     is_long = max(len(new), len(old)) > FIELD_CHARS
     items = _differing_items(before, after, depth) if is_long and depth else ([], [])
-    if 0 < max(map(len, items)) <= FIELDS_SHOWN:
+    if any(items):
         new, old = (
-            shorten(", ".join(["{...", *each]), FIELDS_SHOWN * FIELD_CHARS, placeholder="...") + "}"
-            if value
-            else text
+            joined_fields(["{...", *each]) + "}" if value else text
             for each, value, text in zip(items, (after, before), (new, old), strict=True)
         )
     elif new[:FIELD_CHARS] == old[:FIELD_CHARS]:

@@ -16,7 +16,7 @@ import msgspec
 from agentflow._util.data_repr import fields_repr
 from agentflow.check.latch import Latch
 from agentflow.check.node_events import describe_event, describe_moment
-from agentflow.check.node_fields import changed_fields, fields_of
+from agentflow.check.node_fields import changed_fields, fields_of, joined_fields
 from agentflow.check.properties import Property, complaint_of
 from agentflow.check.state import State
 from agentflow.check.verdict import Outcome, Verdict, violated
@@ -269,7 +269,7 @@ def _describe_node(node: Any, before: Mapping[str, Any], assigned: Collection[st
     ]
     if sum(map(len, parts)) > LINE_WIDTH:
         parts.sort(key=lambda each: " (was " not in each)
-    return ", ".join(parts)
+    return joined_fields(parts)
 
 
 def _attributes(node: Any) -> dict[str, Any]:

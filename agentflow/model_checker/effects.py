@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from agentflow._util.data_repr import fields_repr
-from agentflow.check.node_fields import changed_fields, fields_of
+from agentflow.check.node_fields import changed_fields, fields_of, joined_fields
 from agentflow.model_checker.local_states import LocalStates, Move
 from agentflow.model_checker.problem import Observer, Refine
 
@@ -26,7 +26,7 @@ def effects_of(local: LocalStates, made: Iterable[tuple[int, Move]]) -> tuple[st
             f"replies {fields_repr(local.runner.freezer.thaw(reply))} to {fields_repr(local.tells[number][1])}"
             for number, reply in move.answers
         ]
-        parts += [", ".join(f"{name}={text}" for name, text in changed.items())] if changed else []
+        parts += [joined_fields([f"{name}={text}" for name, text in changed.items()])] if changed else []
         if parts:
             lines.append(f"{local.names[after.node]}: {'; '.join(parts)}")
     return tuple(lines)

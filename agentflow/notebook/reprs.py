@@ -417,7 +417,10 @@ def exploration_html(found: Exploration) -> str:
     if not found.has_path:
         # A complete search is no proof of an `eventually`, and then its first words say so.
         return block(f"<p>{'✓ ' if first.startswith('holds in ') else ''}{escape(first)}</p>{more}")
-    steps = "".join(f"<li>{escape(step)}</li>" for step in found.steps)
+    steps = "".join(
+        f"<li>{escape(step)}<div class='sub'>{'<br>'.join(map(escape, step.effects))}</div></li>"
+        for step in found.steps
+    )
     if found.reached:
         return block(
             f"<p>{escape(first)}</p><ol>{steps}</ol>",

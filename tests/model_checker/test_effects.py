@@ -254,3 +254,9 @@ def test_a_huge_nested_value_has_a_bounded_text(width):
     for _ in range(50):
         value = dict.fromkeys(range(width), value)
     assert len(fields_repr(value)) < 30_000
+
+
+def test_thousands_of_changed_items_are_counted():
+    (text,) = changed_fields({"seen": {0}}, {"seen": set(range(10_000))}).values()
+    assert len(text) < 7000
+    assert " more}" in text
