@@ -49,6 +49,12 @@ def test_a_run_is_marked_exactly_if_fifo_links_rule_it_out(sent, got, faults, ma
         assert ("from a, overtaking" in text) == ("fifo=True" in text) == bool(marked)
 
 
+def test_a_message_that_is_left_out_only_for_brevity_is_not_overtaken():
+    found = af.explore(dict.fromkeys("ab", Link), [("a", "xy")], never=lambda state: "y" in state["b"].got)
+    assert [str(step) for step in found.steps] == ["a is told 'xy'", "b receives 'y' from a"]
+    assert not found.notes
+
+
 def test_messages_from_different_senders_do_not_overtake_each_other():
     first = af.explore(dict.fromkeys("abc", Link), [("a", "x")], goal=lambda state: bool(state.messages))
     found = af.explore(start=first, do=[("c", "y")], never=lambda state: state["b"].got == "yx")
