@@ -119,8 +119,6 @@ class Explorer:
         self.begun = self.clock()
         self.max_bytes = memory_bytes() + MEMORY_BYTES
         self.was_full = False
-        self.turns_s = 0.0
-        """The time that walks have taken during exhaustive searches."""
         self.liveness = LivenessSearch(space, options.eventually)
         self.progress = _ProgressLine(result)
 
@@ -253,14 +251,18 @@ class Explorer:
         """
         polls, walks, seconds = count(1), _Walks(self.space, SERIAL_CHUNK), self.options.seconds
         has_turns = states == sys.maxsize and not self.space.problem.system.rounds
+        turns_s = 0.0
 
         def should_stop(searched: SearchResult) -> bool:
+            nonlocal turns_s
             turn, rest = divmod(next(polls), POLLS_PER_TURN[method])
-            if has_turns and not rest and self.turns_s < (1 - share) * seconds:
+            if has_turns and not rest and turns_s < (1 - share) * seconds:
+                began = self.clock()
                 self._take_turn(turn, walks)
+                turns_s += self.clock() - began
             self.progress.update(lambda: f"{searched.states:,} states, depth {searched.depth}")
             self.was_full = memory_bytes() > self.max_bytes
-            return self._is_over(min(share + self.turns_s / seconds, 1)) or self.was_full
+            return self._is_over(min(share + turns_s / seconds, 1)) or self.was_full
 
         return Limits(self.options.depth, min(states, self.options.states), should_stop)
 
@@ -272,9 +274,10 @@ class Explorer:
             or not search_space.locals.has_timers
         ):
             return False
+        limits = self._limits(sys.maxsize, 0.65)
         for timeouts in TIMEOUTS:
             space = self._new_space(timeouts=timeouts)
-            searched = search(space, self._limits(sys.maxsize, 0.65))
+            searched = search(space, limits)
             if searched.violation:
                 self._report(space, searched)
             if not searched.complete:
@@ -398,7 +401,7 @@ class Explorer:
 
     def _take_turn(self, turn: int, walks: _Walks) -> None:
         """Run the next few walks in the middle of an exhaustive search."""
-        result, began = self.result, self.clock()
+        result = self.result
         try:
             if not result.is_complete:
                 bad = walks(result.walks)
@@ -409,7 +412,6 @@ class Explorer:
                 raise _Interrupted
         except Refine as refine:
             raise _WalkNeedsModel(refine.model) from None
-        self.turns_s += self.clock() - began
 
     def _report_shortest(self, number: int) -> bool:
         """Report a short counterexample after walk `number` found a violation; return whether it recurred."""
@@ -467,7 +469,6 @@ class Explorer:
         options = self.options
         if not options.eventually:
             return False
-        self.turns_s = 0.0  # the shares below are of the time that is left
         is_timed = options.seconds < math.inf
         states = sys.maxsize if is_timed else RESTING_FACTOR * self.result.states + 3 * FEW_RESTING_STATES
         if (
