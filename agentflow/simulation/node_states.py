@@ -175,8 +175,9 @@ def _attributes(node: Any, *, is_whole: bool = False) -> dict[str, str]:
     """Return the formatted public attributes of a node, followed by the items of `self.stable`."""
     own = {name: value for name, value in fields_of(node).items() if name != "stable"}
     kept = {f"stable.{key}": value for key, value in getattr(node, "stable", {}).items()}
-    if is_whole:
+    if is_whole:  # strings are not quoted, as with `short`
         return {
-            key: fields_repr(value) for key, value in itertools.islice((own | kept).items(), FIELDS_SHOWN)
+            key: fields_repr(value).strip("'")
+            for key, value in itertools.islice((own | kept).items(), FIELDS_SHOWN)
         }
     return {brief(str(key)): short(value) for key, value in (own | kept).items()}
