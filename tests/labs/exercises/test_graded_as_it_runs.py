@@ -5,10 +5,12 @@ import copy
 import dataclasses
 import enum
 import functools
+import itertools
 import math
 import random
 import sys
 from collections import deque, namedtuple
+from types import SimpleNamespace
 
 import msgspec
 import networkx as nx
@@ -220,6 +222,17 @@ def test_a_search_and_its_counterexample_are_the_same(node, options, holds, is_p
         return *of_search(found), found.has_path and of_run(found.sim)
 
     assert same(grader, node, scenario)[:2] == (holds, is_proved)
+
+
+def test_a_graded_search_does_not_spend_its_seconds_waiting_for_a_busy_machine(grader, monkeypatch):
+    hours = itertools.count(step=3600)
+    monkeypatch.setattr("agentflow.runtime.search_clock.time", SimpleNamespace(monotonic=lambda: next(hours)))
+    lesson = algorithms.paxos.without("promises bind")  # the first 60 random orders miss it
+
+    def holds(node):
+        return bool(af.explore(dict.fromkeys("abc", node), lesson.do, seconds=60))
+
+    assert not same(grader, lesson.node, holds)
 
 
 def test_a_search_continues_from_an_earlier_stage(grader):
