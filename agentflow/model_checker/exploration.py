@@ -9,7 +9,7 @@ from typing import Any, Self
 
 import msgspec
 
-from agentflow._util.data_repr import data_repr
+from agentflow._util.data_repr import fields_repr
 from agentflow._util.short_tracebacks import ends_at_caller
 from agentflow._util.text import plural
 from agentflow._util.views import Viewable
@@ -19,7 +19,13 @@ from agentflow.check.properties import Property, complaint_of
 from agentflow.check.state import State
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.errors import InvalidConfig, InvariantViolated, Refused
-from agentflow.model_checker.counterexample import Step, in_step_numbers, simulated, steps_of
+from agentflow.model_checker.counterexample import (
+    Step,
+    in_step_numbers,
+    overtaking_notes,
+    simulated,
+    steps_of,
+)
 from agentflow.model_checker.effects import effects_of
 from agentflow.model_checker.invariants import GOAL
 from agentflow.model_checker.local_states import Move
@@ -264,8 +270,9 @@ class Exploration(Viewable):
     @property
     def notes(self) -> list[str]:
         """Sentences about the failure model that a violation depends on."""
-        if not self._violation:
-            return []
+        return [*self._fault_notes(), *overtaking_notes(self.steps)] if self._violation else []
+
+    def _fault_notes(self) -> list[str]:
         if self._is_pruned:
             return [IN_PRUNED_STATE]
         if restarted := [step.node for step in self.steps if step.kind in ("crash", "restart")]:
@@ -296,7 +303,7 @@ def _numbered(steps: Sequence[Step]) -> list[str]:
 
     def broadcast_of(at: int) -> object:
         step = steps[at]
-        return (step.source, data_repr(step.what)) if has_rounds and step.kind == "deliver" else at
+        return (step.source, fields_repr(step.what)) if has_rounds and step.kind == "deliver" else at
 
     # The deliveries of a twin's broadcast share a line, so that the losses between them stand out.
     for _, group in groupby(range(len(steps)), broadcast_of):
@@ -305,7 +312,7 @@ def _numbered(steps: Sequence[Step]) -> list[str]:
         if others:
             nodes = ", ".join(steps[at].node for at in (first, *others))
             lines.append(
-                f"{label}-{others[-1] + 1}. {nodes} receive {data_repr(step.what)} from {step.source}"
+                f"{label}-{others[-1] + 1}. {nodes} receive {fields_repr(step.what)} from {step.source}"
             )
         else:
             lines += [f"{label}. {step}", *(" " * (width + 4) + line for line in step.effects)]
