@@ -43,7 +43,7 @@ THRESHOLDS = {
     "execution.cache.pack_set:MERGED_PACKS": (2, 3),
     "execution.cache.pack_set:SYNCED_BYTES": (1,),
     "execution.cache.plan:TASK_SECS": (1e-6, 0.02),
-    "execution.cache.survey:REMEMBERED_BYTES": BYTES,
+    "execution.cache.file_digests:REMEMBERED_BYTES": BYTES,
     "execution.engines.engine_calls:INLINE_CODE_BYTES": BYTES,
     "execution.cache.fingerprints.calls:ARGUMENT_BYTES": (64, 2_000),
     "execution.worker.lazy_arguments:LAZY_FROM_ITEMS": COUNTS,

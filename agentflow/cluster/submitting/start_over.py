@@ -31,6 +31,7 @@ from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.keys import SEED, digest_of
+from agentflow.execution.cache.lookup import stale_reason
 from agentflow.execution.cache.outdated import changes_since
 from agentflow.execution.cache.plan import Plan
 from agentflow.execution.submission.batches import InBatches
@@ -259,7 +260,7 @@ class _Map:
             return "the index of the rows changed", f"{cancel} keep the earlier index, without reset_index()"
         keys = self._plan.keys
         if entry.key == self._plan.wanted[item.task]:
-            return keys.flaw(entry), f"{cancel} undo that change"
+            return stale_reason(keys, entry), f"{cancel} undo that change"
         call = keys.calls[item.task]
         reason = changes_since(entry, call, call.inputs(self._plan.receipt), self._fn)
         return (

@@ -9,8 +9,8 @@ of a value, so a task whose inputs were computed again to the same values keeps 
 How a run uses the cache:
 
 1. At submission, `keys.KeyMaker` takes the `fingerprints`, with `survey`, which also notes what each call reaches.
-2. `plan.plan_flow` looks up every task whose dependencies were found too. The masters get these tasks as completed, and the
-   object store gets a `values.CachedValue` for each: a reference that is loaded only when something reads it.
+2. `plan.plan_flow` looks up every task whose dependencies were found too, and `lookup` rejects stale entries. The masters get
+   these tasks as completed, and the object store gets a `values.CachedValue` for each: a reference that is loaded on demand.
 3. Workers look up the rest by batch once their inputs exist (`serving.Serving.find`), and store what they compute
    (`Serving.record_all`). They leave each receipt in the object store, beside the value. The entries of a batch are written
    together before it is reported (`pending`). A worker of Dask or Ray writes a large value itself (`far_writes`).

@@ -1,4 +1,4 @@
-"""The keys of a run's results.
+"""Makes the keys of a run's results. `lookup` finds their entries.
 
 Invariant: two results have the same key only if their calls have the same fingerprint and library settings, the values
 that they take have the same digests, and the tasks that they only wait for have not run in between. The ids and
@@ -8,7 +8,7 @@ Equal calls of one job that depend on equal calls are numbered, so that a hundre
 hundred results.
 
 In the keys of agentflow 0.5 all parts of a client count, and up to 0.6 some extras do; see `ValueHash`. A call with
-either therefore has such a *former* key too, and an entry that is found under it moves to the current one.
+either therefore has such a *former* key too.
 """
 
 from __future__ import annotations
@@ -19,28 +19,22 @@ import itertools
 import math
 import os
 import platform
-import time
 import zlib
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from agentflow._util.text import seconds
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.ambient import Ambient
-from agentflow.execution.cache.entry_files import Entry, Found
 from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, code_digest
-from agentflow.execution.cache.fingerprints.code_origin import version_of
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder, folder_at
-from agentflow.execution.cache.observing.facts import broken
 from agentflow.execution.cache.observing.hints import Hints, names_in
-from agentflow.execution.cache.survey import Reach, Survey, Watch, file_digest
-from agentflow.execution.cache.values import CachedValue, Receipt
+from agentflow.execution.cache.survey import Reach, Survey, Watch
+from agentflow.execution.cache.values import Receipt
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import AttemptId, TaskId
@@ -54,20 +48,12 @@ _VERSIONS: Final = {
     "the version of Python": zlib.crc32(platform.python_version().encode()),
     "the version of agentflow": KEY_VERSION,
 }
-_RC_PARAMS: Final = "matplotlib.rcParams"
+RC_PARAMS: Final = "matplotlib.rcParams"
 SEED: Final = "task_seed="
 """Stands for that option among the `arguments` of a `CallKey`."""
 _SALT: Final = f"keys {KEY_VERSION}".encode()
 _INPUTS: Final = Workflow("inputs")
 """The workflow of the numbered handles that replace those of a call."""
-
-_REMEMBERED_FLAWS: Final = 1 << 16
-
-_flaws: Final[dict[tuple[str, bytes], str]] = {}
-"""Why entries were rejected, by run and key. Any thread changes it, in single operations.
-
-It is not in `RunKeys`, because a worker may read those from the store again between a lookup and the end of its call.
-"""
 
 
 class Repeats:
@@ -242,11 +228,11 @@ class RunKeys(msgspec.Struct, dict=True):
     @property
     def chart_version(self) -> str:
         """What the entry of a call that draws has among its `versions`. Earlier releases take it for an outdated package."""
-        return f"{_RC_PARAMS} {self.rc_params}"
+        return f"{RC_PARAMS} {self.rc_params}"
 
     @functools.cached_property
     def folder(self) -> CacheFolder:
-        """The folder. It stays the same object, because `find` relies on its last `refresh`."""
+        """The folder. It stays the same object, because `lookup` relies on its last `refresh`."""
         return self._shared("folder", folder_at(self.path))
 
     @functools.cached_property
@@ -259,9 +245,10 @@ class RunKeys(msgspec.Struct, dict=True):
         """The functions about which this process has sent a warning; see `warnings_about`."""
         return self._shared("warned", set())
 
-    def take_flaw(self, key: bytes) -> str:
-        """Return and forget why `find` has rejected an entry, or "". After the call, a missing output could not be seen."""
-        return _flaws.pop((self.run, key), "")
+    @functools.cached_property
+    def former_keys(self) -> dict[bytes, tuple[bytes, CallKey, Sequence[bytes]]]:
+        """The former key, the call and its inputs, by the current key. `lookup.key_to_find` adds them."""
+        return self._shared("former_keys", {})
 
     def note_completed(self, tasks: Iterable[TaskId]) -> None:
         """Finish the watches that no other task of the run still needs."""
@@ -294,101 +281,10 @@ class RunKeys(msgspec.Struct, dict=True):
             self.folder.refresh()
             vars(self)["_listed_for"] = batch
 
-    def key_to_find(
-        self, call: CallKey, inputs: Sequence[bytes], item: bytes | None = None, at: int = 0
-    ) -> bytes:
-        """Return `call.key`, and prepare `find` and `find_all` to look under the former key too."""
-        key = call.key(inputs, item, at)
-        if key and call.former_digest:
-            former = CallKey(call.former_digest, arguments=call.arguments).key(inputs, item, at)
-            if self.folder.may_hold(former):
-                self._former_keys[key] = former, call, inputs
-        return key
 
-    @functools.cached_property
-    def _former_keys(self) -> dict[bytes, tuple[bytes, CallKey, Sequence[bytes]]]:
-        """The former key, the call and its inputs, by the current key."""
-        return self._shared("_former_keys", {})
-
-    def entries(self, keys: Collection[bytes], *, is_used: bool) -> dict[bytes, Found]:
-        """Return the entries with these keys, valid or not. One with a former key is moved if it `is_used`."""
-        found = self.folder.find_all(keys, is_used=is_used, lists=False)
-        known = self._former_keys
-        current = {known[key][0]: key for key in filter(known.__contains__, keys) if key not in found}
-        if not current:
-            return found
-        moves = []
-        for former, old in self.folder.find_all(current, is_used=False, lists=False).items():
-            key = current[former]
-            _, call, inputs = known[key]
-            makeup = msgspec.msgpack.encode(call.makeup(inputs))
-            moves.append((old, msgspec.structs.replace(old.entry, key=key, call=call.digest, makeup=makeup)))
-            found[key] = old
-        if is_used and moves:
-            self.folder.move(moves)
-        return found | self.folder.find_all(current.values(), is_used=False, lists=False)
-
-    def find(self, key: bytes, *, is_used: bool = True) -> CachedValue | None:
-        """Return a reference to the result with this key, if the folder had a valid one at its last `refresh`."""
-        return self.find_all((key,), is_used=is_used).get(key) if key else None
-
-    def find_all(self, keys: Collection[bytes], *, is_used: bool = True) -> dict[bytes, CachedValue]:
-        """Do what `find` does for many keys."""
-        hits = {}
-        for key, found in self.entries(keys, is_used=is_used).items():
-            if found.entry.run == self.run:
-                continue
-            if flaw := self.flaw(found.entry):
-                if len(_flaws) >= _REMEMBERED_FLAWS:
-                    _flaws.clear()
-                _flaws[self.run, key] = flaw
-            else:
-                hits[key] = self._reference(found)
-        return hits
-
-    def find_again(self, key: bytes, digest: bytes) -> CachedValue | None:
-        """Return a reference to a value that this run has had, whatever became of the files that its call read."""
-        found = self.folder.find(key) if key else None
-        if found is None or found.entry.digest != digest or set(found.entry.classes) - self.classes.keys():
-            return None
-        return self._reference(found)
-
-    def _reference(self, found: Found) -> CachedValue:
-        entry = found.entry
-        classes = {digest: self.classes[digest] for digest in entry.classes} if entry.classes else None
-        receipt = Receipt(entry.digest, entry.token, entry.items, "", True, created=entry.created)
-        return CachedValue(receipt, self.path, entry.key, found.size, found.packed, classes)
-
-    def flaw(self, entry: Entry) -> str:
-        """Return why the value of an entry is out of date although its key fits, or ""."""
-        if self.max_age is not None and (age := time.time() - entry.created) > self.max_age:
-            return f"its result is {seconds(age)} old, and max_age is {seconds(self.max_age)}"
-        for version in entry.versions:
-            if version.startswith(_RC_PARAMS):
-                if version != self.chart_version:
-                    return "Matplotlib's rcParams changed"
-            elif version_of(package := version.partition(" ")[0]) != version:
-                return f"the version of {package} changed"
-        for digest in entry.classes:
-            if digest not in self.classes:
-                return "the class of its result changed"
-        if entry.files and (path := self.changed_file(entry.files)):
-            return f"its result {path} {'changed' if os.path.exists(path) else 'is missing'}"
-        return broken(entry.facts) if entry.facts else ""
-
-    def changed_file(self, files: Iterable[tuple[bytes, bytes]]) -> str:
-        """Return the first of these paths whose file does not have the digest beside it, or ""."""
-        for path, digest in files:
-            try:
-                if file_digest(path, self.folder) != digest:
-                    return os.fsdecode(path)
-            except Incomparable:
-                return os.fsdecode(path)
-        return ""
-
-    def items_key(self, source: Receipt | None) -> bytes:
-        """Return the key of the list of items in a value; empty unless that value is in the cache."""
-        return digest_of(_SALT, "items", source.digest) if source and source.token else b""
+def items_key(source: Receipt) -> bytes:
+    """Return the key of the list of items in a value; empty unless that value is in the cache."""
+    return digest_of(_SALT, "items", source.digest) if source.token else b""
 
 
 def combined(digests: Sequence[bytes]) -> bytes:

@@ -12,8 +12,9 @@ import msgspec
 
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.signatures import PassesKeywords
+from agentflow.execution.cache import lookup
 from agentflow.execution.cache.entry_files import Entry
-from agentflow.execution.cache.keys import CallKey, Makeup, RunKeys, combined, gathered
+from agentflow.execution.cache.keys import CallKey, Makeup, RunKeys, combined, gathered, items_key
 from agentflow.execution.cache.plan import AFTER_FAILURE, in_order
 from agentflow.execution.cache.serving import NO_VALUE
 from agentflow.execution.cache.survey import changed_parts
@@ -80,8 +81,8 @@ class _Forecast:
             return
         found = []
         for at, (name, item) in enumerate(items):
-            key = self._keys.key_to_find(call, inputs, item, at)
-            if (hit := self._keys.find(key, is_used=False)) is not None:
+            key = lookup.key_to_find(self._keys, call, inputs, item, at)
+            if (hit := lookup.find(self._keys, key, is_used=False)) is not None:
                 found.append(hit.receipt)
             else:
                 yield self._why(task, name, call, inputs, key)
@@ -98,14 +99,16 @@ class _Forecast:
         source = self._receipt(task)
         if source.items is not None:
             return source.items
-        found = self._keys.find(self._keys.items_key(source), is_used=False)
+        found = lookup.find(self._keys, items_key(source), is_used=False)
         return None if found is None else found.receipt.items
 
     def _why(
         self, task: TaskId, name: TaskId, call: CallKey, inputs: Sequence[bytes], key: bytes
     ) -> Outdated:
-        if key and (found := self._keys.entries([key], is_used=False).get(key)) is not None:
-            return Outdated(name, self._keys.flaw(found.entry) or "its entry in the cache is damaged")
+        if key and (found := lookup.find_entries(self._keys, [key], is_used=False).get(key)) is not None:
+            return Outdated(
+                name, lookup.stale_reason(self._keys, found.entry) or "its entry in the cache is damaged"
+            )
         unknown = [at for at, digest in enumerate(inputs) if not digest]
         if not unknown or not self._has_result(call):
             absent = _ABSENT if name == task else f"{_ABSENT} for its item"

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from agentflow._util.system.garbage import gc_paused
 from agentflow.core.scheduling import TaskDependencyGraph, TriggerRule, Workflow
+from agentflow.execution.cache import lookup
 from agentflow.execution.cache.keys import KeyMaker, Repeats, RunKeys
 from agentflow.execution.cache.values import CachedValue, Receipt
 from agentflow.execution.task_context.caller_settings import CallerSettings
@@ -53,9 +54,9 @@ def plan_flow(maker: KeyMaker, flow: Workflow, settings: CallerSettings, repeats
             wanted = {
                 task: key
                 for task, call in calls
-                if (key := keys.key_to_find(call, call.inputs(plan.receipt)))
+                if (key := lookup.key_to_find(keys, call, call.inputs(plan.receipt)))
             }
-            found = keys.find_all(set(wanted.values()))
+            found = lookup.find_all(keys, set(wanted.values()))
             plan.wanted.update(wanted)
             plan.hits.update({task: found[key] for task, key in wanted.items() if key in found})
     if len(plan.hits) < len(keys.calls):

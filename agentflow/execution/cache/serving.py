@@ -23,9 +23,11 @@ from agentflow.core.nodes.messages import Order, sendable
 from agentflow.core.nodes.order_range import columns_of
 from agentflow.core.scheduling.handles import Call, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
+from agentflow.execution.cache import lookup
 from agentflow.execution.cache.ambient import doubt_here, is_untouched
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.far_writes import Written
+from agentflow.execution.cache.file_digests import changed_file
 from agentflow.execution.cache.fingerprints.cache_key import ignored_by_task
 from agentflow.execution.cache.folder import record_of_written
 from agentflow.execution.cache.keys import (
@@ -37,6 +39,7 @@ from agentflow.execution.cache.keys import (
     combined,
     digest_of,
     gathered,
+    items_key,
 )
 from agentflow.execution.cache.observing.facts import ABSENT, Aspect, Fact
 from agentflow.execution.cache.observing.file_log import is_within
@@ -189,20 +192,20 @@ class Serving:
                 find = self._find_gathered if kind in _GATHERS else self._find_items
                 if hit := find(at):
                     found[attempt] = hit
-        hits = keys.find_all(set(wanted.values()) - {b""})
+        hits = lookup.find_all(keys, set(wanted.values()) - {b""})
         return found | {attempt: hits[key] for attempt, key in wanted.items() if key in hits}
 
     def find_result_of(self, attempt: AttemptId) -> CachedValue | None:
         """Return the value that an earlier attempt at the first task had, if the cache has that very value."""
         if self._kinds[0] not in CALLS:
             return None
-        return self._keys.find_again(self._key(0), self._receipt_of(attempt).digest)
+        return lookup.find_again(self._keys, self._key(0), self._receipt_of(attempt).digest)
 
     def _unlike_calls(self) -> Iterable[CallKey]:
         return {id(call.reaches): call for call in self._calls}.values()
 
     def _key(self, at: int) -> bytes:
-        return self._keys.key_to_find(self._calls[at], self._inputs(at), *self._item(at))
+        return lookup.key_to_find(self._keys, self._calls[at], self._inputs(at), *self._item(at))
 
     def _find_gathered(self, at: int) -> CachedValue | None:
         parts: list[CachedValue] = []
@@ -216,12 +219,14 @@ class Serving:
     def _find_items(self, at: int) -> CachedValue | None:
         """Return the items of a map if no task will read them, since the results for all of them are in the cache."""
         keys, (attempt, source) = self._keys, self._source(at)
-        found = self._reference(attempt) if source.items is not None else keys.find(keys.items_key(source))
+        found = self._reference(attempt) if source.items is not None else lookup.find(keys, items_key(source))
         if found is None:
             return None
         call, inputs, items = self._calls[at], self._inputs(at), found.receipt.items or ()
-        wanted = {keys.key_to_find(call, inputs, item, position) for position, item in enumerate(items)}
-        return found if len(keys.find_all(wanted)) == len(wanted) else None
+        wanted = {
+            lookup.key_to_find(keys, call, inputs, item, position) for position, item in enumerate(items)
+        }
+        return found if len(lookup.find_all(keys, wanted)) == len(wanted) else None
 
     def _reference(self, attempt: AttemptId) -> CachedValue | None:
         """Return the value of an attempt if it came from the cache, without reading any other."""
@@ -299,7 +304,7 @@ class Serving:
             return Receipt(digest, note=self._why_no_key(at, inputs))
         code = self._codes.get(id(call.reaches)) or self._check(at, secs)
         if why := code.doubt or findings.doubt or _why_not_value(value, findings, code):
-            return Receipt(digest, note=why, flaw=self._keys.take_flaw(key))
+            return Receipt(digest, note=why, flaw=lookup.pop_stale_reason(self._keys, key))
         entry = Entry(
             key,
             digest,
@@ -325,7 +330,7 @@ class Serving:
             counts[digest] += 1
             digests.append(digest and digest_of(digest, counts[digest]))
             files.update(inside)
-        if not (key := self._keys.items_key(source)):
+        if not (key := items_key(source)):
             return Receipt(items=tuple(digests))
         entry = Entry(key, combined(digests), items=tuple(digests), files=tuple(files.items()))
         return _Storable(entry, items, call.watches)
@@ -367,7 +372,9 @@ class Serving:
     def _doubt(self, call: CallKey, watches: list[Watch], secs: float) -> str:
         for reach in call.reaches:
             watch = reach.watch if reach.watch in watches else None
-            if part := self._keys.changed_file(reach.files) or (watch and watch.change(secs, self._ended)):
+            if part := changed_file(reach.files, self._keys.folder) or (
+                watch and watch.change(secs, self._ended)
+            ):
                 return f"{part} changed after the task was submitted"
             if part := reach.effect or (watch and watch.effect):
                 return f"{part} is changed by the call, and would not be by a cached result"
@@ -390,7 +397,10 @@ class Serving:
         """Pickle the plain value of a result for the cache, and return its receipt."""
         entry, value, guards, fn, is_built_in = msgspec.structs.astuple(storable)
         keys, written = self._keys, value if type(value) is Written else None
-        token, flaw = written.entry.token if written else new_token(), keys.take_flaw(entry.key)
+        token, flaw = (
+            written.entry.token if written else new_token(),
+            lookup.pop_stale_reason(keys, entry.key),
+        )
         try:
             packed = written.packed if written else pack(value, keys.class_digests, is_built_in=is_built_in)
         except Exception as error:

@@ -11,7 +11,6 @@ import functools
 import hashlib
 import math
 import os
-import stat
 import threading
 import time
 import types
@@ -23,17 +22,15 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of
-from agentflow.execution.cache.entry_files import Entry
-from agentflow.execution.cache.fingerprints.code_hash import Bindings, CodeHash
+from agentflow.execution.cache.file_digests import file_digest
+from agentflow.execution.cache.fingerprints.bindings import Bindings
+from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.fingerprints.files import File, path_now
 from agentflow.execution.cache.fingerprints.value_hash import Budget, NumberTemplate
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder
-from agentflow.execution.cache.observing.facts import secs_to_settle
-from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
 from agentflow.execution.cache.observing.memos import Inputs, Memo, memo_of
 from agentflow.execution.cache.writes import WrittenVariable
@@ -41,9 +38,6 @@ from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.objects.copying import IMMUTABLE
-
-REMEMBERED_BYTES: Final = 1 << 18
-"""The digest of a file of this size is kept in the cache, so that the file is read again only after a change."""
 
 CHEAP_SECS: Final = 0.002
 """Code that is hashed within this time is checked after every task."""
@@ -414,47 +408,3 @@ class Watch:
                 assert self._folder is not None, "only a cache has entries to guard"
                 self._folder.remove(*[key for key, _ in self._unconfirmed])
                 self._unconfirmed = []
-
-
-def file_digest(path: bytes, folder: CacheFolder) -> bytes:
-    """Return the digest of a file's contents, or of the names and contents of all files in a folder; empty if it is missing.
-
-    Raises
-    ------
-    Incomparable
-        If it cannot be read, or is a device or a pipe.
-    """
-    try:
-        seen = os.stat(path)
-        if stat.S_ISDIR(seen.st_mode):
-            inside = [
-                (name, file_digest(os.path.join(path, name), folder)) for name in sorted(os.listdir(path))
-            ]
-            return hashlib.sha256(b"folder" + msgspec.msgpack.encode(inside)).digest()
-        if stat.S_ISREG(seen.st_mode):
-            return _contents(path) if seen.st_size < REMEMBERED_BYTES else _remembered(path, seen, folder)
-        why = "is not a regular file"
-    except FileNotFoundError:
-        return b""
-    except OSError as error:
-        why = f"cannot be read ({error.strerror})"
-    raise Incomparable(f"{os.fsdecode(path)} {why}", "pass the data instead")
-
-
-def _remembered(path: bytes, seen: os.stat_result, folder: CacheFolder) -> bytes:
-    version = (path, seen.st_ino, seen.st_size, seen.st_mtime_ns, seen.st_ctime_ns)
-    key = hashlib.sha256(ascii(version).encode()).digest()
-    if (found := folder.find(key)) is not None:
-        return found.entry.digest
-    is_settled = not secs_to_settle(seen.st_mtime_ns, seen.st_ctime_ns)
-    digest = _contents(path)
-    if is_settled:
-        with suppress(OSError, InvalidConfig):  # the file is then read again next time
-            folder.write(Entry(key, digest), (), None)
-    return digest
-
-
-def _contents(path: bytes) -> bytes:
-    WATCH.explain(os.fsdecode(path))
-    with open(path, "rb") as file:
-        return hashlib.file_digest(file, "sha256").digest()

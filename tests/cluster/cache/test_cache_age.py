@@ -12,7 +12,7 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.cluster.runs.run import progress_of
-from agentflow.execution.cache import keys, serving
+from agentflow.execution.cache import keys, lookup, serving
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.notebook.pictures.runs.run import run_svg
 from agentflow.observe.status import run_status
@@ -57,7 +57,7 @@ EVERY_CALL = ["fetch0", "fetch1", "fetch2", "fetch3"]
 def set_clock(monkeypatch, hours):
     clock = types.SimpleNamespace(time=lambda: time.time() + 3600 * hours, monotonic=time.monotonic)
     monkeypatch.setattr(serving, "time", clock)
-    monkeypatch.setattr(keys, "time", clock)
+    monkeypatch.setattr(lookup, "time", clock)
 
 
 def test_a_result_expires_however_often_it_is_read_and_is_then_replaced(tmp_path, monkeypatch):
@@ -110,8 +110,8 @@ def test_the_reason_survives_a_worker_reading_the_keys_of_its_run_again(tmp_path
     set_clock(monkeypatch, 1)
     first = keys.KeyMaker(str(cluster.cache.folder), None, 60).of_flow(flow, CallerSettings.capture())
     key = first.calls["abs"].digest
-    assert first.find(key) is None
-    assert "max_age is 1 min" in pickle.loads(pickle.dumps(first)).take_flaw(key)
+    assert lookup.find(first, key) is None
+    assert "max_age is 1 min" in lookup.pop_stale_reason(pickle.loads(pickle.dumps(first)), key)
 
 
 def test_max_age_is_validated_and_is_a_part_of_the_cache(tmp_path):

@@ -4,7 +4,7 @@ import openai
 import pytest
 from cached import Notebook, cached_tasks
 
-from agentflow.execution.cache.fingerprints import code_hash, value_hash
+from agentflow.execution.cache.fingerprints import query_variables, value_hash
 from agentflow.execution.cache.fingerprints.calls import code_digest
 
 SOURCE = """
@@ -81,7 +81,7 @@ def test_a_result_whose_key_has_the_extras_is_found(is_served, monkeypatch, body
     body = f"{body}\nchain.invoke('a first try')"
     with monkeypatch.context() as patch:
         patch.setattr(value_hash, "without_derived", lambda *_: None)
-        patch.setattr(code_hash, "_is_ordinary_word", lambda *_: False)
+        patch.setattr(query_variables, "_is_ordinary_word", lambda *_: False)
         assert not is_served(body, task_seed)
     assert is_served(body, task_seed)
 

@@ -3,6 +3,7 @@
 - `calls` makes the fingerprint of a call, from the digests of its data and of its code.
 - `value_hash` hashes data, which `value_parts` takes apart. `configuration` says what counts of a library's client.
 - `code_hash` hashes code with its helpers and globals. `code_origin` tells installed code from the user's.
+  `query_variables` finds the globals that its strings name, and `bindings` notices later assignments.
 - `loader_inputs` tells `once_per_process` when to load again.
 - `cache_key` lets the user leave something out, and `files` declare a file.
 """

@@ -29,9 +29,10 @@ from agentflow.execution.cache.fingerprints.cache_key import (
     positional_names,
     without_ignored,
 )
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash, variables_named
+from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.code_origin import installed_name, is_local
 from agentflow.execution.cache.fingerprints.files import File
+from agentflow.execution.cache.fingerprints.query_variables import variables_named
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget, flat_digest, is_code
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable, TooLarge
 from agentflow.introspection.bytecode import unknown_opcodes

@@ -12,7 +12,6 @@ import enum
 import functools
 import inspect
 import itertools
-import operator
 import os
 import re
 import sys
@@ -24,7 +23,6 @@ from typing import Any, Final, NamedTuple
 from agentflow._util.live_handles import has_handles
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import TaskHandle
-from agentflow.core.values.value_copies import library_of
 from agentflow.execution.cache.fingerprints.cache_key import ALL_GLOBALS, ignored_by
 from agentflow.execution.cache.fingerprints.code_origin import (
     installed_name,
@@ -34,13 +32,19 @@ from agentflow.execution.cache.fingerprints.code_origin import (
     version_of,
 )
 from agentflow.execution.cache.fingerprints.configuration import cookies_given, part_used
-from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash, is_code
+from agentflow.execution.cache.fingerprints.query_variables import (
+    QUERY_VARIABLE,
+    WORD,
+    Scope,
+    variables_named,
+)
+from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.introspection.cells import is_ipythons_open
 from agentflow.introspection.code_reading import Use, reading_of
-from agentflow.introspection.lazy_imports import resolve_lazy_imports, resolved
+from agentflow.introspection.lazy_imports import resolve_lazy_imports
 from agentflow.introspection.lookup import is_a
-from agentflow.introspection.reach import ABSENT, cells_of, content_of, imported_name, members_along, value_of
+from agentflow.introspection.reach import ABSENT, cells_of, imported_name, members_along, value_of
 
 _LOOKUPS: Final = {
     "builtins": {"eval", "exec", "globals", "__import__"},
@@ -58,8 +62,6 @@ _LOOKUP_NAMES: Final = frozenset({"__globals__", "__subclasses__", "f_globals", 
 _EXPRESSION_READERS: Final = frozenset({"duckdb", "formulaic", "numexpr", "patsy", "statsmodels"})
 """Packages that, like `pandas.eval`, look up the words of a string among their caller's variables."""
 
-_WITHOUT_OPERANDS: Final = frozenset({"_io", "agentflow", "matplotlib", "sqlite3", "statsmodels"})
-"""Packages whose objects are no terms of an expression: open files, clusters, runs, figures, connections and fitted models."""
 
 _GENERATORS: Final = {"random": "getstate", "numpy.random": "get_state"}
 """The modules with a global random generator, and their functions that return its state."""
@@ -71,8 +73,6 @@ _ENVIRONMENT_READERS: Final = {
 }
 """The objects besides `os.environ` through which code can read any environment variable, by `id`."""
 
-_WORD: Final = re.compile(r"[^\W\d]\w*")
-_QUERY_VARIABLE: Final = re.compile(r"@\s*([^\W\d]\w*)")
 
 _RECORDS: Final = frozenset({int, list, set, dict, deque, Counter, defaultdict})
 _WRITERS: Final = frozenset({"append", "appendleft", "extend", "add", "update", "clear"})
@@ -105,60 +105,6 @@ _MODULE_BOOKKEEPING: Final = frozenset(
 _WRAPPER_BOOKKEEPING: Final = frozenset({"__module__", "__annotate__", "__annotations__"})
 
 _DISPATCHER: Final = functools.singledispatch(repr).__code__  # type: ignore[attr-defined]
-
-
-class Scope(NamedTuple):
-    """The globals of a function that evaluates strings, and the pattern of a variable's name in such a string."""
-
-    variables: dict[str, Any]
-    pattern: re.Pattern[str]
-    function: str
-    is_sql: bool = False
-    needs_formula: bool = False
-    """Whether the function uses statsmodels without a sign of formulas, so that words count only if one turns up."""
-
-
-def variables_named(
-    scopes: Iterable[Scope], strings: Iterable[str], *, counts_extras: bool
-) -> dict[tuple[str, str], Any]:
-    """Return the globals that these strings may refer to, keyed by variable name and function name."""
-    text = "\n".join(strings)
-    return {
-        (name, scope.function): resolved(scope.variables, name)
-        for scope in scopes
-        for name in sorted(scope.variables.keys() & scope.pattern.findall(text))
-        if not scope.is_sql or _is_table(scope.variables[name])
-        if counts_extras or not _is_ordinary_word(name, scope, text)
-    }
-
-
-def _is_ordinary_word(name: str, scope: Scope, text: str) -> bool:
-    """Return whether a word only happens to be a variable's name too, as in `cov_type="cluster"`.
-
-    Any other word may become a term, since programs join formulas from pieces.
-    """
-    if scope.needs_formula and "~" not in text:
-        return True
-    value = scope.variables[name]
-    is_no_operand = library_of(type(value)) in _WITHOUT_OPERANDS and not (callable(value) or is_code(value))
-    # `C(name)` marks a column as categorical. Any other function may take such an object.
-    member_or_argument = rf"\b{name}(\.\w|\[)|((?<!\bC)\b\(|[,=]) *{name} *[,)]"
-    if not is_no_operand or re.search(member_or_argument, text):
-        return False
-    # The attribute may be in another piece than the name, as in f"{name}.resid".
-    return set(dir(value)).isdisjoint(re.findall(r"(?:^|}|%s)\.(\w+)", text, re.MULTILINE))
-
-
-def _is_table(value: Any) -> bool:
-    """Return whether SQL could scan a value: a frame, a relation, Arrow data, or arrays as columns."""
-    if issubclass(type(value), dict | list):
-        value = next(iter(value.values() if isinstance(value, dict) else value), None)
-    packages = {str(kind.__module__).partition(".")[0].lstrip("_") for kind in type(value).__mro__}
-    name = type(value).__name__
-    if packages & {"duckdb", "numpy"}:  # a connection or a number is none
-        return name == "DuckDBPyRelation" or any(kind.__name__ == "ndarray" for kind in type(value).__mro__)
-    is_stream = name == "PyCapsule" or hasattr(type(value), "__arrow_c_stream__")
-    return is_stream or bool(packages & {"pandas", "polars", "pyarrow"})
 
 
 class CodeHash(ValueHash):
@@ -337,7 +283,7 @@ class CodeHash(ValueHash):
         if not is_vouched and any(
             name in analysis.names or name in analysis.strings for name in ("query", "eval")
         ):
-            self.scopes.append(Scope(fn.__globals__, _QUERY_VARIABLE, fn.__name__))
+            self.scopes.append(Scope(fn.__globals__, QUERY_VARIABLE, fn.__name__))
         was_unconditional, done = self._is_unconditional, set[object]()
         for use in analysis.uses:
             if use.name in self._ignored or (is_vouched and use.scope != "closure"):
@@ -353,7 +299,7 @@ class CodeHash(ValueHash):
         self._is_unconditional = was_unconditional
         # A method of a model's class, wherever that comes from.
         if "from_formula" in analysis.names and not is_vouched:
-            self.scopes.append(Scope(fn.__globals__, _WORD, fn.__name__))
+            self.scopes.append(Scope(fn.__globals__, WORD, fn.__name__))
         for name in () if is_vouched else analysis.assigned:
             if name not in self._ignored:
                 self.note_written(name, None, "")
@@ -374,7 +320,7 @@ class CodeHash(ValueHash):
 
         `done` holds the variables already hashed.
         """
-        if _reads_one_variable(use, value):
+        if is_environment_lookup(use, value):
             if use.literal not in self._ignored:
                 self.add_environment_variable(use.literal or "")
             return
@@ -394,7 +340,7 @@ class CodeHash(ValueHash):
             signs = " ".join([getattr(value, "__name__", ""), *reading_of(fn.__code__).names])
             needs_formula = package == "statsmodels" and "formula" not in signs
             self.scopes.append(
-                Scope(fn.__globals__, _WORD, fn.__name__, package in ("duckdb", "polars"), needs_formula)
+                Scope(fn.__globals__, WORD, fn.__name__, package in ("duckdb", "polars"), needs_formula)
             )
         if path != () and _is_library(value):
             self.write_installed(version_of(value.__name__))
@@ -492,61 +438,8 @@ class CodeHash(ValueHash):
             self._add_generator(value)
 
 
-class Bindings:
-    """The objects that `CodeHash` finds directly in some functions, and how to read each again. It never changes.
-
-    While they stay the same objects, only a change inside one of them can change the digests of the functions.
-    """
-
-    def __init__(self, functions: list[types.FunctionType]) -> None:
-        self._functions = functions
-        self._readers: list[Callable[[], Any]] = []
-        self._objects: list[Any] = []
-        self._namespaces: dict[int, dict[str, Any]] = {}
-        for fn in functions:
-            self._namespaces[id(fn.__globals__)] = fn.__globals__
-            for name in ("__name__", "__doc__", "__defaults__"):
-                self._note(getattr, fn, name)
-            for cell in fn.__closure__ or ():
-                self._note(content_of, cell)
-            for values in (self._note(getattr, fn, "__kwdefaults__") or {}, self._note(vars, fn)):
-                self._note(len, values)
-                for name in list(values):
-                    self._note(values.get, name, ABSENT)
-            for use in reading_of(self._note(getattr, fn, "__code__")).uses:
-                self._note_use(use, fn)
-        self._edits = list(map(unloaded_edit, self._namespaces.values()))
-
-    def are_same(self, functions: list[types.FunctionType]) -> bool:
-        """Return whether these are the functions, and nothing else has been assigned. It needs no system call."""
-        now = map(operator.call, self._readers)
-        return functions == self._functions and all(map(operator.is_, now, self._objects))
-
-    def are_files_same(self) -> bool:
-        """Return whether no file of the functions, or of the user's modules that they read, has been edited."""
-        return list(map(unloaded_edit, self._namespaces.values())) == self._edits
-
-    def _note_use(self, use: Use, fn: types.FunctionType) -> None:
-        if use.scope != "global" or use.is_store:
-            value = self._note(_bound_to, use, fn)
-        elif (value := self._note(fn.__globals__.get, use.name, ABSENT)) is ABSENT:
-            value = self._note(fn.__builtins__.get, use.name, ABSENT)  # type: ignore[attr-defined, unused-ignore]
-        if _reads_one_variable(use, value):
-            self._note(lambda: (text := os.environ.get(use.literal or "")) and sys.intern(text))
-        for name in use.path or ():
-            if type(value) is not types.ModuleType:
-                break
-            if is_local(value.__name__):
-                self._namespaces[id(vars(value))] = vars(value)
-            value = self._note(vars(value).get, name, ABSENT)
-
-    def _note(self, read: Callable[..., Any], *args: Any) -> Any:
-        self._readers.append(functools.partial(read, *args))
-        self._objects.append(read(*args))
-        return self._objects[-1]
-
-
-def _bound_to(use: Use, fn: types.FunctionType) -> Any:
+def bound_to(use: Use, fn: types.FunctionType) -> Any:
+    """Return the object that a use refers to, or only its type if the use just writes to a log or a counter."""
     try:
         value = _resolve(use, fn, cells_of(fn))
     except Incomparable:
@@ -614,7 +507,7 @@ def _entries_read(table: Any) -> Any:
     }
 
 
-def _reads_one_variable(use: Use, value: Any) -> bool:
+def is_environment_lookup(use: Use, value: Any) -> bool:
     """Return whether a use only looks up the environment variable that its `literal` names."""
     if use.literal is None:
         return False

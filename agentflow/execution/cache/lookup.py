@@ -1,0 +1,120 @@
+"""Looks the keys of a run up in its cache, and checks that the entries are still valid.
+
+A lookup sees the folder as it was at its last `refresh`. An entry that is found under a former key moves to the current one.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Collection, Sequence
+from typing import Final
+
+import msgspec
+
+from agentflow._util.text import seconds
+from agentflow.execution.cache.entry_files import Entry, Found
+from agentflow.execution.cache.file_digests import changed_file
+from agentflow.execution.cache.fingerprints.code_origin import version_of
+from agentflow.execution.cache.keys import RC_PARAMS, CallKey, RunKeys
+from agentflow.execution.cache.observing.facts import broken
+from agentflow.execution.cache.values import CachedValue, Receipt
+
+_MAX_STALE_REASONS: Final = 1 << 16
+
+_stale_reasons: Final[dict[tuple[str, bytes], str]] = {}
+"""Why entries were rejected, by run and key. Any thread changes it, in single operations.
+
+It is not in `RunKeys`, because a worker may read those from the store again between a lookup and the end of its call.
+"""
+
+
+def key_to_find(
+    keys: RunKeys, call: CallKey, inputs: Sequence[bytes], item: bytes | None = None, at: int = 0
+) -> bytes:
+    """Return `call.key`, and prepare `find` and `find_all` to look under the former key too."""
+    key = call.key(inputs, item, at)
+    if key and call.former_digest:
+        former = CallKey(call.former_digest, arguments=call.arguments).key(inputs, item, at)
+        if keys.folder.may_hold(former):
+            keys.former_keys[key] = former, call, inputs
+    return key
+
+
+def find(keys: RunKeys, key: bytes, *, is_used: bool = True) -> CachedValue | None:
+    """Return a reference to the result with this key, if the cache has a valid one."""
+    return find_all(keys, (key,), is_used=is_used).get(key) if key else None
+
+
+def find_all(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool = True) -> dict[bytes, CachedValue]:
+    """Do what `find` does for many keys."""
+    hits = {}
+    for key, found in find_entries(keys, wanted, is_used=is_used).items():
+        if found.entry.run == keys.run:  # a first run makes the same calls as one without a cache
+            continue
+        if reason := stale_reason(keys, found.entry):
+            if len(_stale_reasons) >= _MAX_STALE_REASONS:
+                _stale_reasons.clear()
+            _stale_reasons[keys.run, key] = reason
+        else:
+            hits[key] = _reference(keys, found)
+    return hits
+
+
+def find_again(keys: RunKeys, key: bytes, digest: bytes) -> CachedValue | None:
+    """Return a reference to a value that this run has had, whatever became of the files that its call read."""
+    found = keys.folder.find(key) if key else None
+    if found is None or found.entry.digest != digest:
+        return None
+    knows_its_classes = keys.classes.keys() >= set(found.entry.classes)
+    return _reference(keys, found) if knows_its_classes else None
+
+
+def find_entries(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool) -> dict[bytes, Found]:
+    """Return the entries with these keys, valid or not. One with a former key is moved if it `is_used`."""
+    folder, former_keys = keys.folder, keys.former_keys
+    found = folder.find_all(wanted, is_used=is_used, lists=False)
+    with_former_key = filter(former_keys.__contains__, wanted)
+    current_by_former = {former_keys[key][0]: key for key in with_former_key if key not in found}
+    if not current_by_former:
+        return found
+    moves = []
+    for former, old in folder.find_all(current_by_former, is_used=False, lists=False).items():
+        key = current_by_former[former]
+        _, call, inputs = former_keys[key]
+        encoded = msgspec.msgpack.encode(call.makeup(inputs))
+        moves.append((old, msgspec.structs.replace(old.entry, key=key, call=call.digest, makeup=encoded)))
+        found[key] = old  # it serves unless the move succeeds
+    if is_used and moves:
+        folder.move(moves)
+    return found | folder.find_all(current_by_former.values(), is_used=False, lists=False)
+
+
+def stale_reason(keys: RunKeys, entry: Entry) -> str:
+    """Return why the value of an entry is out of date although its key fits, or ""."""
+    if keys.max_age is not None and (age := time.time() - entry.created) > keys.max_age:
+        return f"its result is {seconds(age)} old, and max_age is {seconds(keys.max_age)}"
+    for version in entry.versions:
+        if version.startswith(RC_PARAMS):
+            if version != keys.chart_version:
+                return "Matplotlib's rcParams changed"
+        elif version_of(package := version.partition(" ")[0]) != version:
+            return f"the version of {package} changed"
+    for digest in entry.classes:
+        if digest not in keys.classes:
+            return "the class of its result changed"
+    if entry.files and (path := changed_file(entry.files, keys.folder)):
+        return f"its result {path} {'changed' if os.path.exists(path) else 'is missing'}"
+    return broken(entry.facts) if entry.facts else ""
+
+
+def pop_stale_reason(keys: RunKeys, key: bytes) -> str:
+    """Return and forget why `find` has rejected an entry, or "". After the call, a missing output could not be seen."""
+    return _stale_reasons.pop((keys.run, key), "")
+
+
+def _reference(keys: RunKeys, found: Found) -> CachedValue:
+    entry = found.entry
+    classes = {digest: keys.classes[digest] for digest in entry.classes} if entry.classes else None
+    receipt = Receipt(entry.digest, entry.token, entry.items, is_hit=True, created=entry.created)
+    return CachedValue(receipt, keys.path, entry.key, size=found.size, packed=found.packed, classes=classes)
