@@ -33,19 +33,8 @@ _WORDS: Final = frozenset({"now", "today"})
 
 _MESSAGES: Final = frozenset(
     {
-        *(
-            "print",
-            "display",
-            "echo",
-            "log",
-            "debug",
-            "info",
-            "warn",
-            "warning",
-            "error",
-            "exception",
-            "critical",
-        ),
+        *("print", "display", "echo"),
+        *("log", "debug", "info", "warn", "warning", "error", "exception", "critical"),
         *("set_description", "set_postfix", "sleep"),
     }
 )

@@ -77,7 +77,8 @@ def doubt_here(ambient: Iterable[Ambient]) -> str:
     Call it before a task, which may fill the variables of a module, and afterwards, for the modules that it imported.
     """
     for each in ambient:
-        if each.process == process_id() or not (each.module == ENVIRONMENT or each.module in sys.modules):
+        is_loaded = each.module == ENVIRONMENT or each.module in sys.modules
+        if each.process == process_id() or not is_loaded:
             continue
         if (agrees := _agrees.get(each.token)) is None:
             if len(_agrees) >= _REMEMBERED:
@@ -113,8 +114,7 @@ def _digest(module: str, names: Sequence[str]) -> bytes:
     whole: Any = os.environ if module == ENVIRONMENT else sys.modules[module]
     variables = whole if module == ENVIRONMENT else vars(whole)
     try:
-        return _Hash(Budget(math.inf)).digest_of(
-            whole if EVERYTHING in names else [*map(variables.get, names)]
-        )
+        values = whole if EVERYTHING in names else [*map(variables.get, names)]
+        return _Hash(Budget(math.inf)).digest_of(values)
     except Incomparable:
         return os.urandom(16)  # it equals no other

@@ -137,9 +137,7 @@ def _read_head(descriptor: int, seen: os.stat_result, key: bytes) -> tuple[Found
         raise Damaged("it has no valid header")
     encoded = data[_HEAD.size : end] if end <= len(data) else read_at(descriptor, entry_bytes, _HEAD.size)
     is_inline = len(data) == seen.st_size
-    if (
-        zlib.crc32(data[_HEAD.size :] if is_inline else encoded) != checksum
-        or (entry := _decode(encoded)).key != key
-    ):
+    checked = data[_HEAD.size :] if is_inline else encoded
+    if zlib.crc32(checked) != checksum or (entry := _decode(encoded)).key != key:
         raise Damaged("its checksum does not match")
     return Found(entry, data[start:] if is_inline else None, seen.st_size, seen.st_mtime), start

@@ -55,9 +55,8 @@ class FarFolder(msgspec.Struct, frozen=True):
 
     def write(self, attempt: AttemptId, value: Any, in_use: Classes) -> Written | None:
         """Hash and write a result. Return None if the program must fetch it for that. `in_use` came with its call."""
-        if type(value) is list and all(
-            each is None for each in value
-        ):  # a chunk that is called for its effects
+        is_chunk_of_nones = type(value) is list and all(item is None for item in value)
+        if is_chunk_of_nones:  # it is called for its effects
             return None
         folder, key = folder_at(self.path), self.keys[attempt]
         try:

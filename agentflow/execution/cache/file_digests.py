@@ -33,12 +33,12 @@ def file_digest(path: bytes, folder: CacheFolder) -> bytes:
     try:
         seen = os.stat(path)
         if stat.S_ISDIR(seen.st_mode):
-            inside = [
-                (name, file_digest(os.path.join(path, name), folder)) for name in sorted(os.listdir(path))
-            ]
+            names = sorted(os.listdir(path))
+            inside = [(name, file_digest(os.path.join(path, name), folder)) for name in names]
             return hashlib.sha256(b"folder" + msgspec.msgpack.encode(inside)).digest()
         if stat.S_ISREG(seen.st_mode):
-            return _contents(path) if seen.st_size < REMEMBERED_BYTES else _remembered(path, seen, folder)
+            is_small = seen.st_size < REMEMBERED_BYTES
+            return _contents(path) if is_small else _remembered(path, seen, folder)
         why = "is not a regular file"
     except FileNotFoundError:
         return b""
@@ -65,7 +65,7 @@ def _remembered(path: bytes, seen: os.stat_result, folder: CacheFolder) -> bytes
         return found.entry.digest
     is_settled = not secs_to_settle(seen.st_mtime_ns, seen.st_ctime_ns)
     digest = _contents(path)
-    if is_settled:
+    if is_settled:  # otherwise it can change again and keep these timestamps
         with suppress(OSError, InvalidConfig):  # the file is then read again next time
             folder.write(Entry(key, digest), (), None)
     return digest

@@ -318,7 +318,8 @@ class CacheFolder:
         if not (tables := self._packs.tables()):
             return
         whole = _joined(tables.values())
-        whole.used[(whole.id == np.uint64(spared)) & (whole.used > 0)] = np.iinfo(np.uint64).max
+        is_spared = (whole.id == np.uint64(spared)) & (whole.used > 0)
+        whole.used[is_spared] = np.iinfo(np.uint64).max  # it counts as the most recently used
         order = _by_recency(whole)
         count = np.searchsorted(whole.size[order].cumsum(), size_bytes, side="right")
         is_kept = np.zeros(len(whole.id), bool)
@@ -337,10 +338,10 @@ class CacheFolder:
         names = names_in(self._values)
         self._upgrade(names)
         unused = {self._values + name for name in names if _VALUE.fullmatch(name)}
-        for table in self._packs.tables().values() if unused else ():
-            unused.difference_update(
-                map(self._value_path, table.id[(table.outside > 0) & (table.used > 0)].tolist())
-            )
+        if unused:
+            for table in self._packs.tables().values():
+                needs_file = (table.outside > 0) & (table.used > 0)
+                unused.difference_update(map(self._value_path, table.id[needs_file].tolist()))
         for folder in (self._values, self._packs.folder):
             unused.update(folder + name for name in names_in(folder) if _INCOMPLETE.fullmatch(name))
         for path in unused:

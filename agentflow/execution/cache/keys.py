@@ -155,20 +155,21 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
         """The watches of its code."""
         return [reach.watch for reach in self.reaches if reach.watch]
 
-    def inputs(self, receipt: Callable[[TaskId], Receipt | None]) -> list[bytes]:
+    def inputs(self, receipt_of: Callable[[TaskId], Receipt | None]) -> list[bytes]:
         """Return what each task of `takes` and `after` adds to the key; empty bytes where that is unknown."""
         if not (self.takes or self.after):
             return []
         return [
-            *(each.digest if each else b"" for each in map(receipt, self.takes)),
-            *(each.token if each else b"" for each in map(receipt, self.after)),
+            *(receipt.digest if receipt else b"" for receipt in map(receipt_of, self.takes)),
+            *(receipt.token if receipt else b"" for receipt in map(receipt_of, self.after)),
         ]
 
     def key(self, inputs: Sequence[bytes], item: bytes | None = None, at: int = 0) -> bytes:
         """Return the key of the result, for a map that of the item at a position; empty if it has none."""
-        if not self.digest or not all(inputs) or item == b"":
+        is_comparable = self.digest and all(inputs) and item != b""
+        if not is_comparable:
             return b""
-        if item and SEED in self.arguments:
+        if item and SEED in self.arguments:  # each position has its own stream of random numbers
             item = digest_of(item, at)
         return digest_of(self.digest, inputs, item) if inputs or item else self.digest
 
@@ -252,8 +253,10 @@ class RunKeys(msgspec.Struct, dict=True):
 
     def note_completed(self, tasks: Iterable[TaskId]) -> None:
         """Finish the watches that no other task of the run still needs."""
-        for task in tasks if self._watched else ():
-            for watch in self.calls[task].watches if task in self.calls else ():
+        if not self._watched:
+            return
+        for task in filter(self.calls.__contains__, tasks):
+            for watch in self.calls[task].watches:
                 waiting = self._watched.get(watch, set())
                 waiting.discard(task)
                 if not waiting:
@@ -330,9 +333,9 @@ class Surveyor(Fingerprinter):
         if self.may_have_extras:
             with_extras, _, _ = next(self.with_extras.thorough([call]))
             if with_extras != current:
-                return (
-                    (with_extras, None) if self._may_read_message_id(call, code) else (current, with_extras)
-                )
+                if self._may_read_message_id(call, code):
+                    return with_extras, None
+                return current, with_extras
         return current, whole
 
     def _may_read_message_id(self, call: Call, code: Sequence[Any]) -> bool:
@@ -357,15 +360,13 @@ class Surveyor(Fingerprinter):
         found: dict[bytes, list[type]] = {}
         for cls in self._classes.values():
             hashed = self.hash_of(cls)
-            # The current digest comes last, since `class_digests` takes that.
-            makers = {
-                self.former: hashed.has_filtered_client,
-                self.with_extras: hashed.may_have_extras,
-                self: True,
-            }
-            for digest in dict.fromkeys(
-                each.code_mark(cls)[1] for each, applies in makers.items() if applies
-            ):
+            digests = []
+            if hashed.has_filtered_client:
+                digests.append(self.former.code_mark(cls)[1])
+            if hashed.may_have_extras:
+                digests.append(self.with_extras.code_mark(cls)[1])
+            digests.append(self.code_mark(cls)[1])  # last, since `class_digests` takes that one
+            for digest in dict.fromkeys(digests):
                 found.setdefault(digest, []).append(cls)
         return {digest: alike[0] for digest, alike in found.items() if digest and len(alike) == 1}
 
@@ -392,13 +393,13 @@ class CallDigests:
         seed: bytes,
     ) -> tuple[bytes, tuple[TaskId, ...]]:
         """Add a task, given the fingerprint of its `anonymous` call, its dependencies, a map's source, and its seed's label."""
-        after = tuple(itertools.filterfalse({*takes, source}.__contains__, before)) if before else ()
+        after: tuple[TaskId, ...] = ()
         data = call.data + seed
-        lineage = data + call.code
+        lineage = data + call.code  # identifies the call together with all that it depends on
         if before:
-            lineage = digest_of(
-                lineage, [self._lineages.get(each, each) for each in (*takes, *after, source)]
-            )
+            after = tuple(itertools.filterfalse({*takes, source}.__contains__, before))
+            parents = [self._lineages.get(parent, parent) for parent in (*takes, *after, source)]
+            lineage = digest_of(lineage, parents)
         self._lineages[task] = lineage
         return digest_of(self._salt, data, call.code, self._repeats.number(lineage)), after
 
@@ -417,9 +418,10 @@ class KeyMaker:
 
     def of_flow(self, flow: Workflow, settings: CallerSettings, repeats: Repeats | None = None) -> RunKeys:
         """Return the keys of a workflow's calls in their current state."""
-        surveyor, (salt, common, doubt) = Surveyor(folder_at(self._path)), _of_settings(settings)
+        surveyor = Surveyor(folder_at(self._path))
+        salt, settings_reach, settings_reason = _of_settings(settings)
         ids, dependencies, nodes = flow.parts()
-        doubts = {node.id: "it has cache=False" for _, node in nodes if not node.cache}
+        opted_out = {node.id: "it has cache=False" for _, node in nodes if not node.cache}
         calls: dict[TaskId, CallKey] = {}
         numbering, seeds = CallDigests(salt, repeats), seeds_of(flow)
         sources = {task: source.id for task, source in flow.expansions.items()}
@@ -429,20 +431,21 @@ class KeyMaker:
         for task, before, call in zip(ids, dependencies, listed, strict=True):
             if call is None:
                 continue
-            if task in doubts or doubt:
+            if task in opted_out or settings_reason:
                 surveyor.reach(call.fn)  # the results of later tasks may hold instances of its classes
-                calls[task] = CallKey(doubt=doubts.get(task, doubt))
+                calls[task] = CallKey(doubt=opted_out.get(task, settings_reason))
                 continue
             call, takes = anonymous(call, is_map=task in sources) if call.has_handles else (call, ())
             tasks.append((call, task, takes, before))
         # The calls of a map share these, in memory and in the run's pickle.
         shared: dict[tuple[int, ...], tuple[str, tuple[Reach, ...]]] = {}
-        found, fn, known_code = surveyor.thorough([each[0] for each in tasks]), None, None
+        fn = known_code = None
+        found = surveyor.thorough([call for call, _, _, _ in tasks])
         for (call, task, takes, before), (fingerprint, digests, code) in zip(tasks, found, strict=True):
             if call.fn is not fn or code is not known_code:
                 fn, known_code = call.fn, code
                 if (key := (id(fn), *map(id, code))) not in shared:
-                    shared[key] = name_of(fn), (common, *map(surveyor.reach, code))
+                    shared[key] = name_of(fn), (settings_reach, *map(surveyor.reach, code))
                 function, reaches = shared[key]
             if fingerprint.doubt:
                 calls[task] = CallKey(doubt=fingerprint.doubt)
@@ -453,17 +456,23 @@ class KeyMaker:
                 seed = seeds[task].label
                 checksums[SEED] = zlib.crc32(seed)
             digest, after = numbering.add(task, fingerprint, takes, before, sources.get(task), seed)
-            former = numbering.former_digest(task, earlier, seed) if earlier else b""
-            calls[task] = CallKey(digest, "", takes, after, function, checksums, reaches, former)
-        rc_params = digest_of(settings.rc_params).hex() if settings.rc_params else ""
+            calls[task] = CallKey(
+                digest=digest,
+                takes=takes,
+                after=after,
+                function=function,
+                arguments=checksums,
+                reaches=reaches,
+                former_digest=numbering.former_digest(task, earlier, seed) if earlier else b"",
+            )
         return RunKeys(
-            self._path,
-            self._max_bytes,
-            flow.name,
-            calls,
-            surveyor.classes(),
-            next(self._runs),
-            rc_params=rc_params,
+            path=self._path,
+            max_bytes=self._max_bytes,
+            workflow=flow.name,
+            calls=calls,
+            classes=surveyor.classes(),
+            run=next(self._runs),
+            rc_params=digest_of(settings.rc_params).hex() if settings.rc_params else "",
             max_age=self._max_age,
         )
 
@@ -480,11 +489,8 @@ def _checksums(call: Call, digests: Sequence[bytes]) -> dict[int | str, int]:
 def _of_settings(settings: CallerSettings) -> tuple[bytes, Reach, str]:
     """Return what library settings add to every key, their reach, and the reason if they are incomparable."""
     if settings.initializer:
-        return (
-            _SALT,
-            Reach(_VERSIONS),
-            "the cache cannot see what initializer= sets up; @af.once_per_process works with it",
-        )
+        reason = "the cache cannot see what initializer= sets up; @af.once_per_process works with it"
+        return _SALT, Reach(_VERSIONS), reason
     if not settings.values:
         return _SALT, Reach(_VERSIONS), ""
     digests = {f"the {kind}": code_digest(values) for kind, values in sorted(settings.values.items())}

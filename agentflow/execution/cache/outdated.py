@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -105,18 +104,16 @@ class _Forecast:
     def _why(
         self, task: TaskId, name: TaskId, call: CallKey, inputs: Sequence[bytes], key: bytes
     ) -> Outdated:
-        if key and (found := lookup.find_entries(self._keys, [key], is_used=False).get(key)) is not None:
-            return Outdated(
-                name, lookup.stale_reason(self._keys, found.entry) or "its entry in the cache is damaged"
-            )
+        if key and (found := lookup.find_entries(self._keys, [key], is_used=False).get(key)):
+            reason = lookup.stale_reason(self._keys, found.entry)
+            return Outdated(name, reason or "its entry in the cache is damaged")
         unknown = [at for at, digest in enumerate(inputs) if not digest]
         if not unknown or not self._has_result(call):
             absent = _ABSENT if name == task else f"{_ABSENT} for its item"
             return Outdated(name, self._changes(task, name, call, inputs) or absent)
         if unknown[-1] >= len(call.takes):
-            return Outdated(
-                name, f"it runs whenever {call.after[unknown[-1] - len(call.takes)]!r} does", False
-            )
+            awaited = call.after[unknown[-1] - len(call.takes)]
+            return Outdated(name, f"it runs whenever {awaited!r} does", certain=False)
         return Outdated(name, f"it runs if the result of {call.takes[unknown[0]]!r} changes", certain=False)
 
     def _changes(self, task: TaskId, name: TaskId, call: CallKey, inputs: Sequence[bytes]) -> str:
@@ -128,8 +125,8 @@ class _Forecast:
     @cached_property
     def _entries(self) -> list[Entry]:
         """The entries of calls, least recently used first."""
-        found = [(each.used, each.entry) for each in self._keys.folder.results() if each.entry.call]
-        return [entry for _, entry in sorted(found, key=lambda each: each[0])]
+        results = sorted(self._keys.folder.results(), key=lambda found: found.used)
+        return [found.entry for found in results if found.entry.call]
 
     @cached_property
     def _calls(self) -> set[bytes]:
@@ -158,13 +155,10 @@ def changes_since(entry: Entry, call: CallKey, inputs: Sequence[bytes], fn: Any)
     if len(old.inputs) != len(inputs):
         changes.append("its dependencies changed")
     else:
-        for at, (other, was, digest) in enumerate(
-            zip((*call.takes, *call.after), old.inputs, inputs, strict=True)
-        ):
-            if digest and was != zlib.crc32(digest):
-                changes.append(
-                    f"the result of {other!r} changed" if at < len(call.takes) else f"{other!r} ran again"
-                )
+        for at, task in enumerate((*call.takes, *call.after)):
+            if inputs[at] and old.inputs[at] != new.inputs[at]:
+                is_taken = at < len(call.takes)
+                changes.append(f"the result of {task!r} changed" if is_taken else f"{task!r} ran again")
     more = f", and {len(changes) - NAMED:,} more" if len(changes) > NAMED else ""
     return ", ".join(changes[:NAMED]) + more
 

@@ -65,11 +65,9 @@ class _Sorted:
             return [(each, bisect_left(self.numbers, each << _PLACE_BITS)) for each in prefixes]
         import numpy as np
 
-        numbers, wanted, shift = (
-            np.asarray(self.numbers),
-            np.fromiter(prefixes, np.uint64),
-            np.uint64(_PLACE_BITS),
-        )
+        numbers = np.asarray(self.numbers)
+        wanted = np.fromiter(prefixes, np.uint64)
+        shift = np.uint64(_PLACE_BITS)
         starts = numbers.searchsorted(wanted << shift)
         is_here = numbers.take(starts, mode="clip") >> shift == wanted
         return zip(wanted[is_here].tolist(), starts[is_here].tolist(), strict=True)
@@ -88,9 +86,8 @@ class PackIndex:
 
     def __init__(self, packs: Mapping[str, Summary], earlier: PackIndex | None = None) -> None:
         self.packs = packs
-        kept = (
-            [each for each in earlier._sorted if not packs.keys().isdisjoint(each.names)] if earlier else []
-        )
+        arrays = earlier._sorted if earlier else []
+        kept = [array for array in arrays if not packs.keys().isdisjoint(array.names)]
         indexed = {name for each in kept for name in each.names}
         added = {name: each for name, each in packs.items() if name not in indexed}
         while kept and len(kept[-1].numbers) < GROWTH * sum(len(each.prefixes) for each in added.values()):

@@ -89,7 +89,10 @@ class PackSet:
                     with suppress(OSError):  # the disk is read-only, so nothing is evicted either
                         pack.set_used(list(copies), time.time_ns())
             missing.difference_update([each.entry.key for each in found])
-            if not (missing and lists) or index is (index := self.refresh()):
+            if not (missing and lists):
+                break
+            searched, index = index, self.refresh()
+            if index is searched:  # the folder has no new pack
                 break
         return found
 
@@ -99,9 +102,8 @@ class PackSet:
 
     def ids_of(self, keys: Collection[bytes]) -> set[int]:
         """Return the ids of all records of some keys."""
-        return {
-            each.record.id for _, copies in self._copies(keys, self.refresh()) for each in copies.values()
-        }
+        by_pack = self._copies(keys, self.refresh())
+        return {copy.record.id for _, copies in by_pack for copy in copies.values()}
 
     def every_copy(self) -> Iterator[Copy]:
         """Yield all intact records."""
@@ -204,7 +206,7 @@ class PackSet:
                     continue
                 try:
                     pack.erase(list(doomed))
-                    if 2 * (pack.table().used > 0).sum() <= pack.count:
+                    if 2 * (pack.table().used > 0).sum() <= pack.count:  # at least half of it is erased
                         sparse.add(os.path.basename(pack.path))
                 except (OSError, Damaged):
                     # A result that may be wrong must not stay, even if others go with it.

@@ -92,12 +92,11 @@ def pack_file(records: Sequence[Record]) -> bytes:
     """Return the contents of a pack."""
     first = _HEAD.size + len(records) * _ROW_AND_USE_BYTES
     starts = itertools.accumulate([len(each.data) for each in records], initial=first)
-    table = b"".join(
-        [
-            _ROW.pack(each.prefix, len(each.data), start, each.id, each.outside)
-            for each, start in zip(records, starts, strict=False)
-        ]
-    )
+    rows = [
+        _ROW.pack(record.prefix, len(record.data), start, record.id, record.outside)
+        for record, start in zip(records, starts, strict=False)
+    ]
+    table = b"".join(rows)
     uses = [_USE.pack(each.used) for each in records]
     head = _HEAD.pack(_MAGIC, zlib.crc32(table), len(records))
     return b"".join([head, table, *uses, *[each.data for each in records]])
@@ -130,9 +129,8 @@ class Pack:
         except (OSError, Damaged):  # a folder that cannot be written still serves its results
             self._descriptor, seen = open_private(path)
         try:
-            magic, self._checksum, self.count = _HEAD.unpack(
-                read_at(self._descriptor, _HEAD.size, 0).ljust(_HEAD.size)
-            )
+            head = read_at(self._descriptor, _HEAD.size, 0).ljust(_HEAD.size)
+            magic, self._checksum, self.count = _HEAD.unpack(head)
             if magic != _MAGIC or _HEAD.size + self.count * _ROW_AND_USE_BYTES > seen.st_size:
                 raise Damaged("it has no valid header")
         except BaseException:
@@ -170,9 +168,8 @@ class Pack:
             # The first records of a file that was cut short are still intact.
             end = min(last + last_length, self.size)
             data = self._read(first, end - first) if first < end else b""
-            for row, (prefix, length, start, record_id, outside), (used,) in zip(
-                span, fields, uses, strict=True
-            ):
+            for row, row_fields, (used,) in zip(span, fields, uses, strict=True):
+                prefix, length, start, record_id, outside = row_fields
                 own = data[start - first : start - first + length]
                 if _checksum(own[_CHECKSUM_BYTES:]) == own[:_CHECKSUM_BYTES] and len(own) > _CHECKSUM_BYTES:
                     found[row] = Record(prefix, record_id, outside, min(used, now), own)

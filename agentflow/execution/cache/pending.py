@@ -83,7 +83,8 @@ class PendingEntries:
         """Write the entries. Return the warnings by attempt, for the caller to remove as it reports them."""
         if self._keys is not None:
             with self._lock:
-                staged, completed, self._staged, self._completed = self._staged, self._completed, {}, []
+                staged, self._staged = self._staged, {}
+                completed, self._completed = self._completed, []
                 if staged:
                     self._write(self._keys, staged)
                 # This comes last, since a watch checks its entries when its last task has completed.
@@ -102,14 +103,13 @@ class PendingEntries:
         for watch, entries in guarded.items():
             watch.guard(entries)
 
-    def _report_failure(self, keys: RunKeys, staged: list[Staged], note: str) -> None:
-        for each in staged:
-            if each.fn is not None:
-                self.warn(keys, each.attempt, each.fn, note)
+    def _report_failure(self, keys: RunKeys, entries: list[Staged], reason: str) -> None:
+        for entry in entries:
+            if entry.fn is not None:
+                self.warn(keys, entry.attempt, entry.fn, reason)
+            receipt = msgspec.structs.replace(entry.receipt, token=b"", note=reason)
             try:
-                put_receipt(
-                    self._objects, each.attempt, msgspec.structs.replace(each.receipt, token=b"", note=note)
-                )
+                put_receipt(self._objects, entry.attempt, receipt)
             except StorageFailed:  # the same disk may be full; only `explain` is then too hopeful
                 continue
 

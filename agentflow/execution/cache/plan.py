@@ -50,12 +50,11 @@ def plan_flow(maker: KeyMaker, flow: Workflow, settings: CallerSettings, repeats
         plan = Plan(keys, {}, {})
         keys.folder.refresh()
         for tasks in _by_depth(flow, keys):
-            calls = zip(tasks, map(keys.calls.__getitem__, tasks), strict=True)
-            wanted = {
-                task: key
-                for task, call in calls
-                if (key := lookup.key_to_find(keys, call, call.inputs(plan.receipt)))
-            }
+            wanted = {}
+            for task in tasks:
+                call = keys.calls[task]
+                if key := lookup.key_to_find(keys, call, call.inputs(plan.receipt)):
+                    wanted[task] = key
             found = lookup.find_all(keys, set(wanted.values()))
             plan.wanted.update(wanted)
             plan.hits.update({task: found[key] for task, key in wanted.items() if key in found})
@@ -84,5 +83,6 @@ def in_order(flow: Workflow) -> Iterator[tuple[TaskId, tuple[TaskId, ...], Trigg
     ids, dependencies, nodes = flow.parts()
     rules = {node.id: node.when for _, node in nodes}
     before = dict(zip(ids, dependencies, strict=True))
-    for task in TaskDependencyGraph.from_workflow(flow).get_execution_order() if any(dependencies) else ids:
+    order = TaskDependencyGraph.from_workflow(flow).get_execution_order() if any(dependencies) else ids
+    for task in order:
         yield task, before[task], rules.get(task, TriggerRule.ALL_SUCCESS)

@@ -38,7 +38,8 @@ def open_private(path: str, flags: int = os.O_RDONLY) -> tuple[int, os.stat_resu
         raise Damaged("this user may not open it") from None
     try:
         seen = os.fstat(descriptor)
-        if not (stat.S_ISREG(seen.st_mode) and (type(path) is TrustedPath or _is_private(descriptor, seen))):
+        is_trusted = type(path) is TrustedPath
+        if not (stat.S_ISREG(seen.st_mode) and (is_trusted or _is_private(descriptor, seen))):
             raise Damaged("others can have written it")
     except BaseException:
         os.close(descriptor)
@@ -109,11 +110,12 @@ def is_mine(seen: os.stat_result) -> bool:
 
 def _is_private(file: int | Path, seen: os.stat_result) -> bool:
     """Return whether only this user can write a file. Windows has access lists instead, which are not checked."""
-    return sys.platform == "win32" or (
-        is_mine(seen)
-        and not seen.st_mode & stat.S_IWOTH
-        and (not seen.st_mode & stat.S_IWGRP or (is_own_group(seen.st_gid) and not has_access_list(file)))
-    )
+    if sys.platform == "win32":
+        return True
+    if not is_mine(seen) or seen.st_mode & stat.S_IWOTH:
+        return False
+    group_can_write = seen.st_mode & stat.S_IWGRP
+    return not group_can_write or (is_own_group(seen.st_gid) and not has_access_list(file))
 
 
 def check_private(folder: str) -> None:
@@ -121,14 +123,11 @@ def check_private(folder: str) -> None:
     path = Path(folder)
     seen = path.stat()
     if type(folder) is not TrustedPath and not _is_private(path, seen):
-        fact, advice = (
-            (
-                f"others can write to {path}",
-                "run chmod -R go-rwx on it if you trust what is there, or name another folder",
-            )
-            if is_mine(seen)
-            else (f"{path} belongs to another user", "name a folder of your own")
-        )
+        if is_mine(seen):
+            fact = f"others can write to {path}"
+            advice = "run chmod -R go-rwx on it if you trust what is there, or name another folder"
+        else:
+            fact, advice = f"{path} belongs to another user", "name a folder of your own"
         raise InvalidConfig(
             f"{fact}, and reading a cached result can run code; {advice}. On a drive with fixed permissions, as under WSL, "
             "pass cache=af.Cache(folder, trusted=True) if you trust everyone who can write to it",

@@ -96,7 +96,9 @@ def _memos_of(code: Any, fingerprinter: Fingerprinter) -> tuple[Memo, ...]:
 
 def _functions(flow: Workflow) -> Iterable[Any]:
     calls = calls_in(flow)
-    return [calls[0].fn] if type(calls) is CallColumns else {id(each.fn): each.fn for each in calls}.values()
+    if type(calls) is CallColumns:  # a map has one function
+        return [calls[0].fn]
+    return {id(call.fn): call.fn for call in calls}.values()
 
 
 def _of_installed(fn: Any) -> Hints:

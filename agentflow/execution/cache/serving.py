@@ -79,14 +79,14 @@ def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Chec
         if kind not in CALLS:
             continue
         if table.cache and (call := table.cache.calls.get(_task_at(table, kind, at), _NO_KEY)).digest:
-            found[attempt] = shared.get(id(call.reaches)) or shared.setdefault(
-                id(call.reaches), Checks(call.ambient, [each.hints for each in call.reaches])
-            )
+            if (key := id(call.reaches)) not in shared:
+                shared[key] = Checks(call.ambient, [reach.hints for reach in call.reaches])
+            found[attempt] = shared[key]
         elif table.hints:
             hints = table.hints_at(at)
-            found[attempt] = shared.get(id(hints)) or shared.setdefault(
-                id(hints), Checks([], hints, is_cached=False)
-            )
+            if (key := id(hints)) not in shared:
+                shared[key] = Checks([], hints, is_cached=False)
+            found[attempt] = shared[key]
     return found
 
 
@@ -182,9 +182,10 @@ class Serving:
         wanted = {}
         rows = zip(self._attempts, self._kinds, *columns_of(self._orders, "number", "inputs"), strict=True)
         for at, (attempt, kind, number, inputs) in enumerate(rows):
+            is_first_attempt = number == 1 and attempt >= 0
             if inputs and not own.isdisjoint(dict(inputs).values()):
                 found[attempt] = None
-            elif number != 1 or attempt < 0 or self._missing[at] or self._tasks[at] in keys.served:
+            elif not is_first_attempt or self._missing[at] or self._tasks[at] in keys.served:
                 continue
             elif kind in CALLS:
                 wanted[attempt] = self._key(at)
@@ -218,14 +219,16 @@ class Serving:
 
     def _find_items(self, at: int) -> CachedValue | None:
         """Return the items of a map if no task will read them, since the results for all of them are in the cache."""
-        keys, (attempt, source) = self._keys, self._source(at)
-        found = self._reference(attempt) if source.items is not None else lookup.find(keys, items_key(source))
+        keys = self._keys
+        attempt, source = self._source(at)
+        if source.items is not None:  # the results of another map, whose receipt has the digest of each
+            found = self._reference(attempt)
+        else:
+            found = lookup.find(keys, items_key(source))
         if found is None:
             return None
         call, inputs, items = self._calls[at], self._inputs(at), found.receipt.items or ()
-        wanted = {
-            lookup.key_to_find(keys, call, inputs, item, position) for position, item in enumerate(items)
-        }
+        wanted = {lookup.key_to_find(keys, call, inputs, item, index) for index, item in enumerate(items)}
         return found if len(lookup.find_all(keys, wanted)) == len(wanted) else None
 
     def _reference(self, attempt: AttemptId) -> CachedValue | None:
@@ -292,6 +295,7 @@ class Serving:
         if kind in _GATHERS:
             return gathered([self._receipt_of(attempt) for attempt in self._results_of_items(at)])
         if kind is _CALL:
+            # A task without a function only passes on which executions it has waited for.
             tokens = [self._receipt_of(attempt).token for _, attempt in self._orders[at].inputs]
             return Receipt(NO_VALUE, b"" if self._missing[at] else combined(tokens))
         return _UNKNOWN
@@ -299,23 +303,26 @@ class Serving:
     def _examine_call(self, at: int, result: Any, secs: float, findings: Findings) -> Receipt | _Storable:
         call, inputs = self._calls[at], self._inputs(at)
         value = _written(result) or self._plain(result)  # what was written need not be fetched
-        (digest, files, is_built_in), key = self._digest(value), call.key(inputs, *self._item(at))
+        digest, files, is_built_in = self._digest(value)
+        key = call.key(inputs, *self._item(at))
         if not key or self._missing[at]:
             return Receipt(digest, note=self._why_no_key(at, inputs))
         code = self._codes.get(id(call.reaches)) or self._check(at, secs)
-        if why := code.doubt or findings.doubt or _why_not_value(value, findings, code):
-            return Receipt(digest, note=why, flaw=lookup.pop_stale_reason(self._keys, key))
+        if reason := code.doubt or findings.doubt or _why_not_value(value, findings, code):
+            return Receipt(digest, note=reason, flaw=lookup.pop_stale_reason(self._keys, key))
+        checksums = Makeup(code.parts, call.arguments, tuple(map(zlib.crc32, inputs)))
         entry = Entry(
-            key,
-            digest,
+            key=key,
+            digest=digest,
             secs=secs,
             files=files,
-            makeup=msgspec.msgpack.encode(Makeup(code.parts, call.arguments, tuple(map(zlib.crc32, inputs)))),
+            makeup=msgspec.msgpack.encode(checksums),
             call=call.digest,
             versions=(self._keys.chart_version,) if findings.has_chart else (),
             facts=findings.facts and _undeclared(findings.facts, files, call),
         )
-        return _Storable(entry, value, code.guards, None if value is None else code.fn, is_built_in)
+        fn_to_warn_of = None if value is None else code.fn
+        return _Storable(entry, value, code.guards, fn=fn_to_warn_of, is_built_in=is_built_in)
 
     def _examine_items(self, at: int, result: Any) -> Receipt | _Storable:
         call, (_, source) = self._calls[at], self._source(at)
@@ -326,7 +333,8 @@ class Serving:
         files: dict[bytes, bytes] = {}
         for position, item in enumerate(items):
             digest, inside, _ = self._digest(item)
-            digest = digest or (source.token and digest_of(source.token, position))
+            if not digest and source.token:  # an incomparable item is known by its place in a cached list
+                digest = digest_of(source.token, position)
             counts[digest] += 1
             digests.append(digest and digest_of(digest, counts[digest]))
             files.update(inside)
@@ -363,18 +371,20 @@ class Serving:
                 watches = [
                     watch for watch in watches if not (changes[watch] and unwrapped(watch.code) in snapshot)
                 ]
-        guards = [watch for watch in watches if not watch.is_frozen]
         code = _Code(
-            fn, isinstance(fn, InBatches), self._doubt(call, watches, secs), call.makeup(()).parts, guards
+            fn=fn,
+            is_chunk=isinstance(fn, InBatches),
+            doubt=self._why_not_code(call, watches, secs),
+            parts=call.makeup(()).parts,
+            guards=[watch for watch in watches if not watch.is_frozen],
         )
         return self._codes.setdefault(id(call.reaches), code)
 
-    def _doubt(self, call: CallKey, watches: list[Watch], secs: float) -> str:
+    def _why_not_code(self, call: CallKey, watches: list[Watch], secs: float) -> str:
         for reach in call.reaches:
             watch = reach.watch if reach.watch in watches else None
-            if part := changed_file(reach.files, self._keys.folder) or (
-                watch and watch.change(secs, self._ended)
-            ):
+            file = changed_file(reach.files, self._keys.folder)
+            if part := file or (watch and watch.change(secs, self._ended)):
                 return f"{part} changed after the task was submitted"
             if part := reach.effect or (watch and watch.effect):
                 return f"{part} is changed by the call, and would not be by a cached result"
@@ -396,16 +406,15 @@ class Serving:
     def _stage(self, at: int, storable: _Storable, result: Any) -> Receipt:
         """Pickle the plain value of a result for the cache, and return its receipt."""
         entry, value, guards, fn, is_built_in = msgspec.structs.astuple(storable)
-        keys, written = self._keys, value if type(value) is Written else None
-        token, flaw = (
-            written.entry.token if written else new_token(),
-            lookup.pop_stale_reason(keys, entry.key),
-        )
+        keys = self._keys
+        written = value if type(value) is Written else None
+        token = written.entry.token if written else new_token()
+        flaw = lookup.pop_stale_reason(keys, entry.key)
         try:
             packed = written.packed if written else pack(value, keys.class_digests, is_built_in=is_built_in)
         except Exception as error:
-            note = f"its result, {a_kind(value)}, cannot be pickled ({shorten(str(error), 200)})"
-            return Receipt(entry.digest, items=entry.items, note=note, flaw=flaw)
+            reason = f"its result, {a_kind(value)}, cannot be pickled ({shorten(str(error), 200)})"
+            return _unstored_receipt(entry, reason, flaw)
         whole = msgspec.structs.replace(
             entry,
             digest=entry.digest or token,  # an incomparable value equals only itself
@@ -424,12 +433,13 @@ class Serving:
             elif (record := record_of_written(whole, written.size)).size > (keys.max_bytes or math.inf):
                 record = None
         except (OSError, InvalidConfig) as error:
-            return Receipt(entry.digest, items=entry.items, note=why_unwritten(error, keys.path), flaw=flaw)
+            return _unstored_receipt(entry, why_unwritten(error, keys.path), flaw)
         if record is None:
-            note = f"its result is larger than the cache's limit of {keys.max_bytes:,} bytes"
-            return Receipt(entry.digest, items=entry.items, note=note, flaw=flaw)
-        attempt, receipt = self._attempts[at], Receipt(whole.digest, token, entry.items, flaw=flaw)
-        self._staged[entry.key] = Staged(record, attempt, receipt, fn, guards, self._ended)
+            reason = f"its result is larger than the cache's limit of {keys.max_bytes:,} bytes"
+            return _unstored_receipt(entry, reason, flaw)
+        attempt = self._attempts[at]
+        receipt = Receipt(whole.digest, token, entry.items, flaw=flaw)
+        self._staged[entry.key] = Staged(record, attempt, receipt, fn=fn, watches=guards, ended=self._ended)
         if type(result) is EngineValue:
             cached = CachedValue(receipt, keys.path, entry.key, classes=keys.classes)
             result.load_cached = functools.partial(cached.load, attempt)
@@ -481,6 +491,10 @@ def _task_at(table: CallTable, kind: TaskKind, position: int) -> TaskId:
     return "" if kind is TaskKind.JOIN else table.name_at(position).removesuffix(ITEMS_SUFFIX)
 
 
+def _unstored_receipt(entry: Entry, reason: str, flaw: str) -> Receipt:
+    return Receipt(entry.digest, items=entry.items, note=reason, flaw=flaw)
+
+
 def _why_not_value(value: Any, findings: Findings, code: _Code) -> str:
     is_chunk = code.is_chunk and type(value) is not Written
     is_none = all(each is None for each in value) if is_chunk else value is None
@@ -498,9 +512,8 @@ def _undeclared(
     facts: Sequence[Fact], files: Sequence[tuple[bytes, bytes]], call: CallKey
 ) -> tuple[Fact, ...]:
     """Drop the facts about the `files` of a result and of its call. They count by their contents, and not by their stamps."""
-    declared = {
-        os.fsdecode(path) for each in (files, *(reach.files for reach in call.reaches)) for path, _ in each
-    }
+    of_call = [file for reach in call.reaches for file in reach.files]
+    declared = {os.fsdecode(path) for path, _ in (*files, *of_call)}
     return tuple(
         each
         for each in facts

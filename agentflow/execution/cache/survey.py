@@ -87,7 +87,7 @@ class Survey(CodeHash):
     @property
     def written(self) -> list[tuple[str, WrittenVariable | None]]:
         """The variables that the code only writes, by name; None stands for one that every call writes."""
-        return [each for each in self._written if each[0] not in self.parts]
+        return [(name, variable) for name, variable in self._written if name not in self.parts]
 
     def note_written(self, name: str, read: Callable[[], Any] | None, method: str) -> None:  # noqa: D102
         self._written.append((f"`{name}`", None if read is None else WrittenVariable(read, method)))
@@ -162,16 +162,14 @@ class Survey(CodeHash):
     def reach(self, code: Any, digest: bytes) -> Reach:
         """Return the findings that a run keeps, given the code that was surveyed and its digest."""
         rest = {UNNAMED: self._checksum} if self._checksum else {}
-        watch = self._watch(code, digest) if digest and type(code) is not File else None
-        ambient = ambient_of(self._reads) if digest else ()
-        effect = next((name for name, each in self.written if each is None), "")
+        needs_watch = digest and type(code) is not File  # `files` shows the change of a file
         return Reach(
-            self.parts | rest,
-            tuple(self.files.items()),
-            watch,
-            ambient,
+            parts=self.parts | rest,
+            files=tuple(self.files.items()),
+            watch=self._watch(code, digest) if needs_watch else None,
+            ambient=ambient_of(self._reads) if digest else (),
             hints=hints_of(self, self.memos),
-            effect=effect,
+            effect=next((name for name, variable in self.written if variable is None), ""),
         )
 
     def _watch(self, code: Any, digest: bytes) -> Watch:
@@ -222,9 +220,8 @@ def _for_checksum(tag: bytes, data: Any) -> Any:
 @functools.lru_cache(64)
 def _surveyed(template: NumberTemplate) -> tuple[bytes, bytes, dict[str, int]]:
     """Return what a template adds to a checksum before and after its number, and what it adds to the parts."""
-    head, tail = (
-        b"".join(_for_checksum(*each) for each in half) for half in (template.before, template.after)
-    )
+    head = b"".join(_for_checksum(tag, data) for tag, data in template.before)
+    tail = b"".join(_for_checksum(tag, data) for tag, data in template.after)
     return head, tail, dict(part for name in template.installed for part in _version_part(name).items())
 
 
@@ -248,12 +245,12 @@ def _inputs_of(helper: Any, ignored: frozenset[str], folder: CacheFolder | None,
     except Incomparable:
         digest = os.urandom(16)  # it equals no other
     return Inputs(
-        digest,
-        {name: each for name, each in survey.parts.items() if not name.startswith("the version of ")},
-        tuple(each.digest for each in ambient_of(survey._reads)),
-        any(module == ENVIRONMENT for module, _ in survey._reads),
-        any(type(each) is MEMOIZED for each in survey._memoized if each is not helper),
-        hints_of_names(survey.installed).is_opaque,
+        digest=digest,
+        variables={name: crc for name, crc in survey.parts.items() if not name.startswith("the version of ")},
+        ambient=tuple(ambient.digest for ambient in ambient_of(survey._reads)),
+        reads_environment=any(module == ENVIRONMENT for module, _ in survey._reads),
+        has_helpers=any(type(other) is MEMOIZED for other in survey._memoized if other is not helper),
+        is_opaque=hints_of_names(survey.installed).is_opaque,
     )
 
 
@@ -277,9 +274,8 @@ def changed_parts(old: dict[str, int], new: dict[str, int]) -> list[str]:
     >>> changed_parts({"f": 1, "g": 2}, {"f": 1, "g": 3, "h": 4}), changed_parts({"f": 1}, {"f": 1, "h": 4})
     (['g'], ['h'])
     """
-    return [name for name in new if old.get(name, new[name]) != new[name]] or [
-        name for name in new if name not in old
-    ]
+    changed = [name for name in new if name in old and old[name] != new[name]]
+    return changed or [name for name in new if name not in old]
 
 
 class Watch:
@@ -391,7 +387,7 @@ class Watch:
         """Remove entries again if the first check after their task finds a change. Each is a key and when its task ended."""
         if not self.is_frozen:
             with self._lock:
-                self._unconfirmed += [each for each in entries if each[1] >= self._confirmed_at]
+                self._unconfirmed += [(key, ended) for key, ended in entries if ended >= self._confirmed_at]
             if self._change:
                 self._resolve()
 

@@ -14,13 +14,12 @@ from collections.abc import Callable, Iterable, Mapping
 from types import FunctionType
 from typing import Final, NotRequired, TypedDict
 
-from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow
-from agentflow.core.scheduling.argument_search import ATOMS
+from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in, has_uniform_arguments
 from agentflow.errors.tracebacks import level_of_caller
-from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, Mark
+from agentflow.execution.cache.fingerprints.calls import WITHOUT_CODE, Fingerprint, Fingerprinter, Mark
 from agentflow.execution.cache.keys import CallDigests, CallKey, anonymous, combined, digest_of
 from agentflow.execution.cache.plan import in_order
 from agentflow.execution.task_context.task_seeds import seeds_of
@@ -33,7 +32,6 @@ FORMAT: Final = 2
 Format 1 (bytes, or a dict of bytes by task) missed some changes and is not trusted.
 """
 
-_WITHOUT_CODE: Final = ATOMS | {TaskHandle, MapHandle}
 _NO_MARK: Final = (b"", b"", "the earlier run has no fingerprints that this version of agentflow can compare")
 
 
@@ -55,7 +53,7 @@ def marks_of(flow: Workflow, fingerprinter: Fingerprinter | None = None) -> Code
     fingerprinter = fingerprinter or Fingerprinter()
     marks: dict[TaskId, Mark] = {}
     mark: Mark = _NO_MARK
-    fn, is_plain = None, _WITHOUT_CODE.issuperset
+    fn, is_plain = None, WITHOUT_CODE.issuperset
     calls = calls_in(flow)
     pairs: Iterable[tuple[TaskId, Call]]
     if type(calls) is CallColumns:
@@ -96,7 +94,8 @@ def has_other_code(marks: CodeMarks | None, task: TaskId, call: Call, fingerprin
         return False
     earlier = [each["others"].get(task, each["usual"]) for each in (marks, *marks.get("retries", ()))]
     now, *before = (fingerprinter.complete(mark, call) for mark in (fingerprinter.mark(call), *earlier))
-    return not now.doubt and all(not each.doubt and each.code != now.code for each in before)
+    is_comparable = not any(fingerprint.doubt for fingerprint in (now, *before))
+    return is_comparable and all(fingerprint.code != now.code for fingerprint in before)
 
 
 def unchanged(
@@ -138,11 +137,11 @@ def unchanged(
     """
     new.validate()
     fingerprinter = Fingerprinter(is_thorough=True)
-    was, now = marks_of(old) if was is None else was, marks_of(new, fingerprinter) if now is None else now
-    earlier, *retried = (
-        _Keys(old, marks, call_of or old.calls.get, fingerprinter)
-        for marks in (was, *(was.get("retries", ()) if _is_readable(was) else ()))
-    )
+    was = marks_of(old) if was is None else was
+    now = marks_of(new, fingerprinter) if now is None else now
+    call_of = call_of or old.calls.get
+    retries = was.get("retries", []) if _is_readable(was) else []
+    earlier, *retried = (_Keys(old, marks, call_of, fingerprinter) for marks in (was, *retries))
     task_with = {
         key: task for task, key in earlier.keys.items() if all(each.keys.get(task) == key for each in retried)
     }
@@ -150,21 +149,20 @@ def unchanged(
     same = {task: task_with[key] for task, key in later.keys.items() if key in task_with}
     if maps is not None and not retried:
         for task, key in later.map_keys.items():
-            alike = (
-                each
-                for each in (same.get(task, task), *earlier.map_keys)
-                if earlier.map_keys.get(each) == key
-            )
-            if (found := next((each for each in alike if each not in maps.values()), None)) is not None:
-                maps[task] = found
+            # The same task is preferred, and no earlier map serves two.
+            for candidate in (same.get(task, task), *earlier.map_keys):
+                if earlier.map_keys.get(candidate) == key and candidate not in maps.values():
+                    maps[task] = candidate
+                    break
     if doubts is not None:
         # An incomparable call has no key, so only its id tells which earlier task the user expects it to be.
         for task, after in later.fingerprints.items():
             before = earlier.fingerprints.get(task)
-            if task in same or before is None or not (reason := after.doubt or before.doubt):
+            if task in same or before is None:
                 continue
+            reason = after.doubt or before.doubt
             has_other_data = before.data and after.data and before.data != after.data
-            if not has_other_data and all(each in same for each in new.tasks[task].dependencies):
+            if reason and not has_other_data and same.keys() >= set(new.tasks[task].dependencies):
                 doubts[task] = reason
     return same
 
@@ -202,9 +200,8 @@ class _Keys:
             calls[task] = CallKey(digest, takes=takes, after=after)
         for task, _, rule in in_order(flow):
             if (known := calls.get(task)) is not None:
-                taken, awaited = (
-                    [self.keys.get(each, b"") for each in part] for part in (known.takes, known.after)
-                )
+                taken = [self.keys.get(parent, b"") for parent in known.takes]
+                awaited = [self.keys.get(parent, b"") for parent in known.after]
                 key = known.key([*taken, *sorted(awaited)])
                 if key and task in sources:
                     self.map_keys[task] = key

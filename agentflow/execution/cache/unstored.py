@@ -54,9 +54,8 @@ def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> t
     text = (
         f"{name}() is not stored in the cache: {reason}. If it is meant to run every time, pass cache=False"
     )
-    return (
-        TaskWarning(sendable(text), classes, sendable(file), line, str(getattr(inner, "__module__", ""))),
-    )
+    module = str(getattr(inner, "__module__", ""))
+    return (TaskWarning(sendable(text), classes, sendable(file), line, module),)
 
 
 def warn_of_no_cache() -> None:

@@ -170,7 +170,7 @@ class Loader:
         known = self._recent.get(attempt)
         if isinstance(known, StoredValue):
             return known
-        if known is None:
+        if known is None:  # the first request is only noted
             self._recent.add(attempt, True, CACHE_BYTES >> 10)
             return StoredValue(value.load(attempt))
         kept = keep(value.load(attempt), value.size)

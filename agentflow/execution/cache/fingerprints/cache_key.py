@@ -84,11 +84,9 @@ def cache_key(*, ignore: str | Collection[str] = (), version: int | str | None =
 
 def how_to_ignore(variable: str) -> str:
     """Return the advice to leave a variable out of the key, or, without one, to vouch for the function."""
-    if variable:
-        return (
-            f'If it does not affect the result, decorate the function with @af.cache_key(ignore="{variable}")'
-        )
-    return "To vouch for the function, decorate it with @af.cache_key(version=1)"
+    if not variable:
+        return "To vouch for the function, decorate it with @af.cache_key(version=1)"
+    return f'If it does not affect the result, decorate the function with @af.cache_key(ignore="{variable}")'
 
 
 def ignored_by(fn: types.FunctionType) -> tuple[str, ...]:

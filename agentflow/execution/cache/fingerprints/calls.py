@@ -47,7 +47,7 @@ _SEARCHED_ITEMS: Final = 32
 _SEARCHED_OBJECTS: Final = 512
 """The search for code in a deferred argument visits this many objects, and `_SEARCHED_ITEMS` per container."""
 
-_WITHOUT_CODE: Final = ATOMS | {TaskHandle, MapHandle}
+WITHOUT_CODE: Final = ATOMS | {TaskHandle, MapHandle}
 _PYTHON: Final = f"{sys.implementation.name} {sys.version_info[:3]}".encode()
 
 
@@ -137,13 +137,12 @@ class Fingerprinter:
         Calls that differ only in deferred data get the same object.
         """
         values = (*call.args, *call.kwargs.values())
-        if self._budget.left > 0 and not (is_code(call.fn) and _WITHOUT_CODE.issuperset(map(type, values))):
+        if self._budget.left > 0 and not (is_code(call.fn) and WITHOUT_CODE.issuperset(map(type, values))):
             try:
                 data, hashes, _ = self._hash_data(call)
             except TooLarge:
-                self._budget.left -= (
-                    ARGUMENT_BYTES // 16
-                )  # charge for the attempt, or a map would try every large item
+                # Charge for the attempt, or a map would try every large item.
+                self._budget.left -= ARGUMENT_BYTES // 16
             except Incomparable as error:
                 return b"", b"", error.reason("an argument")
             else:
@@ -189,9 +188,8 @@ class Fingerprinter:
             return []
         columns: list[Iterable[bytes]] = []
         mutable_columns, has_mutable_constant = 0, False
-        for values, hashed, digest in zip(
-            zip(*map(_parts, calls), strict=True), hashes, digests, strict=True
-        ):
+        value_columns = zip(*map(_parts, calls), strict=True)
+        for values, hashed, digest in zip(value_columns, hashes, digests, strict=True):
             distinct = dict(zip(map(id, values), values, strict=True))
             if len(distinct) == 1:
                 columns.append(itertools.repeat(digest))
@@ -346,9 +344,9 @@ class Fingerprinter:
         found: list[Any] = []
         for value in _parts(call):
             kind = type(value)
-            if kind in _WITHOUT_CODE or (
-                kind in _SEARCHED and _WITHOUT_CODE.issuperset(map(type, _first(value)))
-            ):
+            if kind in WITHOUT_CODE:
+                continue
+            if kind in _SEARCHED and WITHOUT_CODE.issuperset(map(type, _first(value))):
                 continue
             known = self._found.get(id(value))
             if known is None:
@@ -393,13 +391,13 @@ def _code_in(hashes: Iterable[ArgumentHash]) -> list[Any]:
 
 
 def _join(marks: list[_CodeMark]) -> tuple[bytes, str]:
-    digest = hashlib.sha256(b"".join([_PYTHON, *(mark[1] for mark in marks)])).digest()
+    digest = hashlib.sha256(b"".join([_PYTHON, *(part for _, part, _ in marks)])).digest()
     if unknown := unknown_opcodes():
         return digest, (
             f"this Python has opcodes that agentflow does not know, such as {unknown[0]}, so it cannot tell what a "
             "function depends on; upgrade agentflow, or use an earlier Python"
         )
-    return digest, next((mark[2] for mark in marks if mark[2]), "")
+    return digest, next((reason for _, _, reason in marks if reason), "")
 
 
 def _overlap(groups: list[Any]) -> bool:
@@ -426,7 +424,7 @@ def _search(value: Any, installed: set[bytes]) -> Iterator[Any]:
     for each in waiting:
         kind = type(each)
         inside: Iterable[Any] = ()
-        if kind in _WITHOUT_CODE:
+        if kind in WITHOUT_CODE:
             continue
         if kind in _SEARCHED:
             inside = _first(each)
@@ -445,7 +443,7 @@ def _search(value: Any, installed: set[bytes]) -> Iterator[Any]:
                 yield kind
             inside = _first(getattr(each, "__dict__", ())) if kind.__dictoffset__ else ()
         if len(waiting) < _SEARCHED_OBJECTS:
-            waiting += [part for part in inside if type(part) not in _WITHOUT_CODE]
+            waiting += [part for part in inside if type(part) not in WITHOUT_CODE]
 
 
 def _strings_in(value: Any) -> list[str]:
@@ -458,7 +456,7 @@ def _strings_in(value: Any) -> list[str]:
         holders = {
             id(each): each
             for each in level
-            if type(each) not in _WITHOUT_CODE and id(each) not in seen and not is_code(each)
+            if type(each) not in WITHOUT_CODE and id(each) not in seen and not is_code(each)
             if library_of(type(each)) not in ("numpy", "pandas")
         }
         seen.update(holders)

@@ -92,14 +92,8 @@ _CLASS_BOOKKEEPING: Final = frozenset(
 )
 _MODULE_BOOKKEEPING: Final = frozenset(
     {
-        "__name__",
-        "__package__",
-        "__file__",
-        "__path__",
-        "__cached__",
-        "__spec__",
-        "__loader__",
-        "__builtins__",
+        *("__name__", "__package__", "__file__", "__path__"),
+        *("__cached__", "__spec__", "__loader__", "__builtins__"),
     }
 )
 _WRAPPER_BOOKKEEPING: Final = frozenset({"__module__", "__annotate__", "__annotations__"})
@@ -159,9 +153,8 @@ class CodeHash(ValueHash):
     def _evaluable_strings(self) -> Iterable[str]:
         """Return the strings so far, without the docstrings that no code reads."""
         strings = set(_strings(self._plain))
-        if self.counts_extras or any(
-            reading_of(fn.__code__).names & {"__doc__", "getdoc"} for fn in self.functions
-        ):
+        docstring_uses = (reading_of(fn.__code__).names & {"__doc__", "getdoc"} for fn in self.functions)
+        if self.counts_extras or any(docstring_uses):
             return strings
         return strings - {fn.__doc__ for fn in self.functions}
 
@@ -185,9 +178,12 @@ class CodeHash(ValueHash):
             self._add_module(value)
         elif callable(value) and self._add_library_function(value):
             return
-        elif kind is types.FunctionType or issubclass(kind, type):
+        elif kind is types.FunctionType:
             if self.is_new(value):
-                self.add_function(value) if kind is types.FunctionType else self.add_class(value)
+                self.add_function(value)
+        elif issubclass(kind, type):
+            if self.is_new(value):
+                self.add_class(value)
         elif kind is types.CodeType:
             self.write(b"code", reading_of(value).digest)
         elif kind is TaskHandle:
@@ -280,9 +276,8 @@ class CodeHash(ValueHash):
             resolve_lazy_imports(fn)
         self._plain.append(analysis.strings)
         self.add_unloaded_edit(fn.__globals__)
-        if not is_vouched and any(
-            name in analysis.names or name in analysis.strings for name in ("query", "eval")
-        ):
+        may_query = any(name in analysis.names or name in analysis.strings for name in ("query", "eval"))
+        if may_query and not is_vouched:
             self.scopes.append(Scope(fn.__globals__, QUERY_VARIABLE, fn.__name__))
         was_unconditional, done = self._is_unconditional, set[object]()
         for use in analysis.uses:
@@ -297,12 +292,12 @@ class CodeHash(ValueHash):
                 error.locate(use.name, "a module" if use.scope == "import" else a_kind(value), fn.__name__)
                 self.refuse(fn, error)
         self._is_unconditional = was_unconditional
-        # A method of a model's class, wherever that comes from.
-        if "from_formula" in analysis.names and not is_vouched:
-            self.scopes.append(Scope(fn.__globals__, WORD, fn.__name__))
-        for name in () if is_vouched else analysis.assigned:
-            if name not in self._ignored:
-                self.note_written(name, None, "")
+        if not is_vouched:
+            if "from_formula" in analysis.names:  # a method of a model's class, wherever that comes from
+                self.scopes.append(Scope(fn.__globals__, WORD, fn.__name__))
+            for name in analysis.assigned:
+                if name not in self._ignored:
+                    self.note_written(name, None, "")
         if "rvs" in analysis.names and "random_state" not in analysis.strings:
             self._add_scipy_draw()
 
@@ -339,9 +334,8 @@ class CodeHash(ValueHash):
             # `smf` is statsmodels.formula.api, and its functions are named `from_formula`.
             signs = " ".join([getattr(value, "__name__", ""), *reading_of(fn.__code__).names])
             needs_formula = package == "statsmodels" and "formula" not in signs
-            self.scopes.append(
-                Scope(fn.__globals__, WORD, fn.__name__, package in ("duckdb", "polars"), needs_formula)
-            )
+            is_sql = package in ("duckdb", "polars")
+            self.scopes.append(Scope(fn.__globals__, WORD, fn.__name__, is_sql, needs_formula))
         if path != () and _is_library(value):
             self.write_installed(version_of(value.__name__))
             self._add_library_state(value, path or (), is_imported=use.scope == "import")
@@ -359,7 +353,10 @@ class CodeHash(ValueHash):
             read = None if is_certain else functools.partial(_current_value, use._replace(path=names), fn)
             self.note_written(names[-1] if names else use.name, read, method)
         elif (variable := (use.scope, use.name, (use.path or ())[: -len(path) or None])) not in done:
-            used = part_used(value, path[0]) if path else _entries_read(value) if use.is_lookup else value
+            if path:
+                used = part_used(value, path[0])
+            else:
+                used = _entries_read(value) if use.is_lookup else value
             if used is value:
                 done.add(variable)
             self.variables.append(used)
@@ -513,7 +510,9 @@ def is_environment_lookup(use: Use, value: Any) -> bool:
         return False
     if value is os:
         return use.path in (("environ",), ("environ", "get"), ("getenv",))
-    return use.path in ((), ("get",)) if value is os.environ else value is os.getenv and use.path == ()
+    if value is os.environ:
+        return use.path in ((), ("get",))
+    return value is os.getenv and use.path == ()
 
 
 def _is_library(value: Any) -> bool:

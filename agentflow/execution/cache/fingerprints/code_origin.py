@@ -52,10 +52,10 @@ def installed_name(thing: Any) -> str:
     if isinstance(thing, type) and thing.__flags__ & (_HEAP_TYPE | _IMMUTABLE_TYPE) != _HEAP_TYPE:
         # A class written in C need not be an attribute of its module; `NoneType` is not.
         return f"{version_of(module)}:{name}"
+    if is_local(module):
+        return ""
     # A wrapper that replaces a library's function has its name, but the user's globals.
-    if is_local(module) or (
-        type(thing) is types.FunctionType and is_local(thing.__globals__.get("__name__"))
-    ):
+    if type(thing) is types.FunctionType and is_local(thing.__globals__.get("__name__")):
         return ""
     home = sys.modules.get(module)
     if type(thing) is types.BuiltinFunctionType and not hasattr(home, name.partition(".")[0]):

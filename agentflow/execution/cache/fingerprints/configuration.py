@@ -38,17 +38,18 @@ _first_logins: Final[weakref.WeakKeyDictionary[Any, list[Any]]] = weakref.WeakKe
 def configuration_of(value: Any) -> tuple[Any, ...] | None:
     """Return the parts of an object that using it does not change, or None if no rule applies."""
     kind = type(value)
-    base = next(each for each in kind.__mro__ if not is_local(each.__module__))
+    base = _installed_base(kind)
     rule = _rule_for(base)
     if isinstance(rule, tuple):
-        return None if base is not kind and list(slots_of(kind)) else _attributes_except(value, rule)
+        may_have_own_slots = base is not kind and list(slots_of(kind))
+        return None if may_have_own_slots else _attributes_except(value, rule)
     # A function would not see what the user's subclass adds.
     return rule(value) if rule and base is kind else None
 
 
 def client_parts(kind: type, parts: tuple[Any, ...]) -> tuple[Any, ...] | None:
     """Return the `parts_of` a client without its timeouts, its retries and the cookies of servers; None for other objects."""
-    filters = _filters_for(next(each for each in kind.__mro__ if not is_local(each.__module__)))
+    filters = _filters_for(_installed_base(kind))
     return None if filters is None else _filtered(parts, filters)
 
 
@@ -69,7 +70,7 @@ def _filtered(part: Any, filters: _Filters) -> Any:
 
 def without_derived(value: Any, parts: tuple[Any, ...]) -> tuple[Any, ...] | None:
     """Return the `parts_of` an object without what its library has added, or None if no rule applies."""
-    names = _derived_in(next(each for each in type(value).__mro__ if not is_local(each.__module__)))
+    names = _derived_in(_installed_base(type(value)))
     if "id" in names and (value.id is None or "id" in getattr(value, "model_fields_set", names)):
         return None  # the id was not generated
     return _without(parts, names) if names else None
@@ -147,6 +148,10 @@ def _derived_in(kind: type) -> tuple[str, ...]:
     return next((names for pattern, names in _DERIVED.items() if _matches(kind, pattern)), ())
 
 
+def _installed_base(kind: type) -> type:
+    return next(base for base in kind.__mro__ if not is_local(base.__module__))
+
+
 def _matches(kind: type, pattern: str) -> bool:
     """Return whether a class belongs to a library, and has or inherits such a name."""
     return not is_local(kind.__module__) and any(
@@ -169,9 +174,8 @@ def _attributes_except(value: Any, names: tuple[str, ...]) -> tuple[Any, ...]:
 
 def _custom_adapters(adapters: Any) -> Any:
     """Leave out the adapters of a session if all are the usual one, which is mounted only for its retries and pool size."""
-    return (
-        None if all(type(each).__module__ == "requests.adapters" for each in adapters.values()) else adapters
-    )
+    are_usual = all(type(adapter).__module__ == "requests.adapters" for adapter in adapters.values())
+    return None if are_usual else adapters
 
 
 def _pool_options(options: dict[str, Any]) -> tuple[Any, ...]:

@@ -73,11 +73,9 @@ class File(str):
         origin = path._origin if isinstance(path, File) else None
         if origin is None and not os.path.isabs(name):
             origin = _Origin(name, os.getcwd(), socket.gethostname())
-        return (
-            cls._known(name, stamp)
-            if origin is None
-            else cls._found_from(origin, (*stamp[:2], origin.folder))
-        )
+        if origin is None:
+            return cls._known(name, stamp)
+        return cls._found_from(origin, (*stamp[:2], origin.folder))
 
     @classmethod
     def _known(cls, name: str, stamp: Stamp) -> Self:

@@ -43,9 +43,9 @@ from agentflow.execution.cache.fingerprints.value_parts import (
     parts_of,
 )
 from agentflow.introspection.lookup import is_a
+from agentflow.introspection.reach import SCALARS
 from agentflow.objects.copying import CopyContext
 
-_SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 _HANDLES: Final = (TaskHandle, MapHandle)
 _TEXTS: Final = frozenset({str, bytes})
 _ROWS: Final = frozenset({list, tuple, dict})
@@ -137,7 +137,7 @@ class ValueHash:
     def add(self, value: Any) -> None:
         """Add a value to the hash."""
         kind = type(value)
-        if kind in _SCALARS:
+        if kind in SCALARS:
             if kind in _TEXTS:  # check the budget before `marshal` copies it
                 self._budget.require(len(value))
             self.write_plain(value)
@@ -150,7 +150,7 @@ class ValueHash:
             return
         self.is_built_in = False
         if kind in _templates:
-            self.write_number(_templates[kind], _number_bytes(value))
+            self.write_number(_templates[kind], _marshalled(value))
         elif kind is ArrayData:
             self._add_array(value.array)
         elif kind is Place:
@@ -205,7 +205,7 @@ class ValueHash:
         self.write(kind.__name__.encode(), b"%d" % len(value))
         if kind in (set, frozenset):
             is_flat = self._are_scalars(items)
-            items = sorted(items, key=_scalar_order if is_flat else self._trial_digest)
+            items = sorted(items, key=_marshalled if is_flat else self._trial_digest)
         if self._are_scalars(items) or self._take_rows(items):
             self.write_plain(items)
         else:
@@ -213,7 +213,7 @@ class ValueHash:
                 self.add(item)
 
     def _are_scalars(self, items: Collection[Any]) -> bool:
-        if not _SCALARS.issuperset(map(type, items)):
+        if not SCALARS.issuperset(map(type, items)):
             return False
         # Check the budget before `marshal` copies the texts.
         if self._budget.left < math.inf and not _TEXTS.isdisjoint(map(type, items)):
@@ -311,9 +311,9 @@ def flat_digest(value: Any) -> bytes:
             head = _head_of(kind.__name__, len(value))
             if kind is dict:
                 value = [*value, *value.values()]
-            if not _SCALARS.issuperset(map(type, value)):
+            if not SCALARS.issuperset(map(type, value)):
                 return b""
-        elif kind not in _SCALARS:
+        elif kind not in SCALARS:
             return b""
         data = marshal.dumps(value, _MARSHAL_VERSION)
     except Exception:  # as for a text of 2 GB; a `ValueHash` gives the reason
@@ -338,12 +338,8 @@ def _is_numpy_number(value: Any) -> bool:
     )
 
 
-def _number_bytes(number: Any) -> bytes:
-    return marshal.dumps(number, _MARSHAL_VERSION)  # it takes any buffer for bytes
-
-
-def _scalar_order(item: Any) -> bytes:
-    return marshal.dumps(item, _MARSHAL_VERSION)
+def _marshalled(scalar: Any) -> bytes:
+    return marshal.dumps(scalar, _MARSHAL_VERSION)  # it takes any buffer for bytes, a NumPy number too
 
 
 def is_code(value: Any) -> bool:
@@ -387,10 +383,10 @@ class ArgumentHash(ValueHash):
             # A library's `__deepcopy__` is trusted. The user's own may share anything.
             copier = next((base for base in type(each).__mro__ if "__deepcopy__" in vars(base)), None)
             is_array = type(each) is ArrayData
-            probe = (
-                each.array[None][:0] if is_array else each
-            )  # an empty view shows whether it is file-backed
-            if is_local(copier.__module__) if copier else context.copy_all(probe) is probe:
+            # An empty view shows whether an array is file-backed.
+            probe = each.array[None][:0] if is_array else each
+            may_be_shared = is_local(copier.__module__) if copier else context.copy_all(probe) is probe
+            if may_be_shared:
                 kind = "an array in a file" if is_array else a_kind(each)
                 raise Incomparable(
                     f"{kind} is shared with the task, and was not hashed when the earlier run was submitted",
@@ -441,7 +437,7 @@ class NumberTemplate:
     """
 
     def __init__(self, kind: type) -> None:
-        recorder, data = _Recorder(), _number_bytes(kind(1))
+        recorder, data = _Recorder(), _marshalled(kind(1))
         recorder.add_object(kind(1))
         at = recorder.writes.index((b"plain", data))
         self.before, self.after = recorder.writes[:at], recorder.writes[at + 1 :]

@@ -117,9 +117,8 @@ def has_identity(value: Any) -> bool:
         return kind is object
     library = library_of(kind)
     if library == "pandas":
-        return is_a(value, "pandas", "DataFrame", "Series") or is_a(
-            value, "pandas.api.extensions", "ExtensionArray"
-        )
+        is_table = is_a(value, "pandas", "DataFrame", "Series")
+        return is_table or is_a(value, "pandas.api.extensions", "ExtensionArray")
     if library == "numpy":
         return not is_a(value, "numpy", "generic", "dtype")
     return library not in ("logging", "pyarrow", "pytz", "zoneinfo") and not issubclass(kind, METHODS)

@@ -12,15 +12,8 @@ from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.memoized import MEMOIZED
 
 _BOOKKEEPERS: Final = (
-    *(
-        "importlib.",
-        "_frozen_importlib",
-        "importlib_metadata.",
-        "inspect.",
-        "linecache.",
-        "logging.",
-        "loguru.",
-    ),
+    *("importlib.", "_frozen_importlib", "importlib_metadata."),
+    *("inspect.", "linecache.", "logging.", "loguru."),
     *("filelock.", "matplotlib.font_manager.", "multiprocessing.util.", "numba.", "threadpoolctl."),
     *(f"agentflow.{each}." for each in ("executors", "locks", "objects", "remote", "storage", "transport")),
     "agentflow.serialization.",
@@ -87,7 +80,7 @@ def caller(skipped: int = 0) -> Caller:
             if module == "asyncio.events":  # what runs the event loop has no part in this
                 break
             if _keeps_books(module):
-                return Caller(between, None, True, [])
+                return Caller(between, user=None, is_bookkeeping=True, memos=[])
             between.append(frame)
         frame = frame.f_back
     return Caller(between, user, False, memos)

@@ -43,7 +43,7 @@ class Catalogs:
     def replace(self, connection: Any, name: str) -> None:
         """Note that the call defines a name anew."""
         unused = self._of(connection)
-        unused -= {each for each in unused if each[0].lower() == name.lower()}
+        unused -= {(other, sql) for other, sql in unused if other.lower() == name.lower()}
 
     def behind(self, connection: Any, sql: str) -> Iterator[tuple[str, str]]:
         """Yield the name and SQL of each definition that a query is the first to use. Data in memory has no SQL."""
@@ -51,7 +51,7 @@ class Catalogs:
             if len(_mentions(name, sql)) == 1:  # otherwise the new one may be made from the old one
                 self.replace(connection, name)
         unused = self._of(connection)
-        used = {each for each in unused if not each[0] or _mentions(each[0], sql)}
+        used = {(name, definition) for name, definition in unused if not name or _mentions(name, sql)}
         unused -= used
         for name, definition in used:
             yield name, definition
@@ -73,9 +73,8 @@ class Catalogs:
         elif connection in self._outdated:
             self._outdated.discard(connection)
             # What has no SQL and was not there before is the call's own.
-            self._unused[connection].update(
-                each for each in connection.sql(_DEFINITIONS).fetchall() if each[1]
-            )
+            definitions = connection.sql(_DEFINITIONS).fetchall()
+            self._unused[connection].update((name, sql) for name, sql in definitions if sql)
         return self._unused[connection]
 
 

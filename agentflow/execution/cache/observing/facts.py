@@ -72,7 +72,7 @@ _WITHOUT_STAMP: Final[dict[Aspect, Callable[[str], bytes]]] = {
     Aspect.MATCHES: lambda path: _of_names(_matches(path)),
 }
 _OF_CONTENTS: Final = (Aspect.CONTENTS, Aspect.OUTPUT)
-_OF_DATA: Final = (*_OF_CONTENTS, Aspect.DATABASE)
+DATA_ASPECTS: Final = (*_OF_CONTENTS, Aspect.DATABASE)
 _NO_FILE: Final = (ABSENT, FOLDER, OTHER)
 
 
@@ -106,7 +106,7 @@ def look(aspect: Aspect, path: str, *, hashes: bool = True) -> Fact:
     """Return a fact that is true now. Without `hashes`, a file is read only if an edit need not change its stamp yet."""
     state, seen = _examine(aspect, path)
     fact = Fact(aspect, os.fsencode(path), state)
-    if seen is None or aspect not in _OF_DATA:
+    if seen is None or aspect not in DATA_ASPECTS:
         return fact
     is_contents = aspect in _OF_CONTENTS
     wait_secs = secs_to_settle(seen.st_mtime_ns, seen.st_ctime_ns if is_contents else 0)
@@ -122,10 +122,9 @@ def settled(facts: Iterable[Fact], spare_secs: float) -> tuple[Fact, ...]:
     found, spare_bytes = [], spare_secs * HASH_BYTES_PER_SEC
     for fact in facts:
         if fact.digest and fact.state is not None:  # the stamp may have been too recent when it was taken
-            is_trusted = (
-                not _size_and_wait(fact.state)[1] and _remembered(fact.path, fact.state) == fact.digest
-            )
-            fact = fact if is_trusted else msgspec.structs.replace(fact, state=None)
+            _, wait_secs = _size_and_wait(fact.state)
+            if wait_secs or _remembered(fact.path, fact.state) != fact.digest:
+                fact = msgspec.structs.replace(fact, state=None)
         elif spare_secs and is_stamp(fact) and (size := _size_and_wait(fact.state)[0]) <= spare_bytes:
             spare_bytes -= size
             fact = msgspec.structs.replace(fact, digest=_digest(fact.path, fact.state))
@@ -138,16 +137,18 @@ def broken(facts: Iterable[Fact]) -> str:
     for fact in facts:
         path = os.fsdecode(fact.path)
         now = state_of(fact.aspect, path)
-        if now == fact.state or (
-            fact.digest and now[:1].isdigit() and _digest(fact.path, now) == fact.digest
-        ):
+        if now == fact.state:
             continue
+        if fact.digest and now[:1].isdigit() and _digest(fact.path, now) == fact.digest:
+            continue  # it has another stamp, but the same contents
         if fact.aspect is Aspect.WORKING_DIRECTORY:
             return "the working directory changed"
         if fact.aspect in (Aspect.NAMES, Aspect.MATCHES):
             return f"the files {'in' if fact.aspect is Aspect.NAMES else 'that match'} {shown(path)} changed"
-        change = "is missing" if now == ABSENT else "was created" if fact.state == ABSENT else "changed"
-        return f"{'its output ' * (fact.aspect is Aspect.OUTPUT)}{shown(path)} {change}"
+        subject = f"its output {shown(path)}" if fact.aspect is Aspect.OUTPUT else shown(path)
+        if now == ABSENT:
+            return f"{subject} is missing"
+        return f"{subject} was created" if fact.state == ABSENT else f"{subject} changed"
     return ""
 
 
@@ -167,9 +168,8 @@ def files_of(source: str) -> tuple[str, list[str]]:
 
 
 def _matches(pattern: str) -> list[str]:
-    return [
-        each for each in glob.iglob(pattern, recursive=True, include_hidden=True) if not _NOISE.search(each)
-    ]
+    paths = glob.iglob(pattern, recursive=True, include_hidden=True)
+    return [path for path in paths if not _NOISE.search(path)]
 
 
 def _of_names(names: Iterable[str]) -> bytes:
@@ -197,7 +197,10 @@ def secs_to_settle(*times_ns: int) -> float:
 
 
 def _digest(path: bytes, stamp: bytes | None) -> bytes:
-    return (_remembered.__wrapped__ if _size_and_wait(stamp)[1] else _remembered)(path, stamp)
+    _, wait_secs = _size_and_wait(stamp)
+    if wait_secs:  # the file can still change and keep this stamp
+        return _remembered.__wrapped__(path, stamp)
+    return _remembered(path, stamp)
 
 
 @functools.lru_cache(4096)

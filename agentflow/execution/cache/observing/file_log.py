@@ -80,7 +80,10 @@ def is_file_name(value: Any) -> bool:
 def may_hold_path(values: Iterable[Any]) -> bool:
     """Return False, quickly, if none of some `leaves` can be a path."""
     for each in values:
-        if ("." in each or "/" in each) if type(each) is str else isinstance(each, (str, PurePath)):
+        if type(each) is str:
+            if "." in each or "/" in each:
+                return True
+        elif isinstance(each, (str, PurePath)):
             return True
     return False
 
@@ -290,9 +293,8 @@ class FileLog:
 
     def _add_listing(self, folder: str, opened: list[str]) -> None:
         is_named = folder in self._named and folder != os.getcwd()
-        if not is_named and any(
-            os.path.dirname(each) == folder for each in self._named if os.path.isfile(each)
-        ):
+        folders_of_named = (os.path.dirname(path) for path in self._named if os.path.isfile(path))
+        if not is_named and folder in folders_of_named:
             is_whole = False  # it was given its files there, so something else has probably made the listing
         else:
             # Jupyter lists the working directory every few seconds, and so does Python for its imports.

@@ -29,41 +29,12 @@ from agentflow.introspection.code_reading import reading_of
 
 _TRANSPARENT: Final = frozenset(
     {
-        *(
-            "agentflow",
-            "IPython",
-            "PIL",
-            "duckdb",
-            "h5py",
-            "joblib",
-            "matplotlib",
-            "networkx",
-            "numpy",
-            "openpyxl",
-        ),
-        *(
-            "pandas",
-            "polars",
-            "pyarrow",
-            "scipy",
-            "seaborn",
-            "sklearn",
-            "sqlalchemy",
-            "statsmodels",
-            "xarray",
-        ),
-        *(
-            "aiohttp",
-            "dateutil",
-            "httpx",
-            "loguru",
-            "msgspec",
-            "pytz",
-            "requests",
-            "tenacity",
-            "tqdm",
-            "yaml",
-        ),
+        *("agentflow", "IPython", "joblib", "loguru", "tenacity", "tqdm"),
+        *("networkx", "numpy", "scipy", "sklearn", "statsmodels"),
+        *("duckdb", "h5py", "openpyxl", "pandas", "polars", "pyarrow", "sqlalchemy", "xarray"),
+        *("PIL", "matplotlib", "seaborn"),
+        *("aiohttp", "httpx", "requests"),
+        *("dateutil", "msgspec", "pytz", "yaml"),
         *(sys.stdlib_module_names - {"ctypes", "_ctypes", "dbm", "shelve"}),
     }
 )

@@ -25,32 +25,12 @@ from agentflow.execution.cache.observing.randomness import NUMPY_SEED_BITS, PYTH
 from agentflow.execution.global_state.numpy_generator import NUMPY
 
 _PATH_KEYWORDS: Final = frozenset(
-    [
-        "base_dir",
-        "database",
-        "dest",
-        "f",
-        "file",
-        "file_glob",
-        "file_globs",
-        "file_name",
-        "filename",
-        "filename_or_obj",
-        "fp",
-        "input_file",
-        "name",
-        "output_file",
-        "path",
-        "path_or_buffer",
-        "path_or_paths",
-        "paths",
-        "root_path",
-        "sink",
-        "source",
-        "store",
-        "uri",
-        "where",
-    ]
+    {
+        *("f", "fp", "file", "file_glob", "file_globs", "file_name", "filename", "filename_or_obj"),
+        *("base_dir", "path", "path_or_buffer", "path_or_paths", "paths", "root_path"),
+        *("input_file", "source", "output_file", "dest", "sink"),
+        *("database", "name", "store", "uri", "where"),
+    }
 )
 _PATH_MODULES: Final = {"genericpath", "ntpath", "os", "pathlib", "posixpath"}
 _PATH_WORD: Final = re.compile(r"[^\s*-][^\s*]*[./\\][^\s*]+")
@@ -115,9 +95,9 @@ def _paths(seen: Observer, sources: Any) -> Iterator[tuple[str, Caller]]:
 
 
 def _argument(at: int, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    return (
-        args[at] if at < len(args) else next((kwargs[key] for key in kwargs if key in _PATH_KEYWORDS), None)
-    )
+    if at < len(args):
+        return args[at]
+    return next((kwargs[key] for key in kwargs if key in _PATH_KEYWORDS), None)
 
 
 def _mode(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -146,8 +126,8 @@ def _open(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
 
 def _open_descriptor(seen: Observer, path: Any, flags: int, mode: int = 0, *, dir_fd: Any = None) -> None:
     if dir_fd is None and not os.path.isdir(path):
-        writes = flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL)
-        _open(seen, path, "a" if flags & os.O_APPEND else "w" if writes else "r")
+        access = "w" if flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL) else "r"
+        _open(seen, path, "a" if flags & os.O_APPEND else access)
 
 
 def _stat(seen: Observer, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
@@ -178,7 +158,8 @@ def _list(seen: Observer, path: Any = None) -> None:
         if _is_globbing(by):
             continue
         seen.files.read(Aspect.NAMES, found, by.memos)
-        if by.user and not by.between and "scandir" in by.user.f_code.co_names and os.path.isdir(found):
+        user_scans = by.user and not by.between and "scandir" in by.user.f_code.co_names
+        if user_scans and os.path.isdir(found):
             for name in os.listdir(found):  # `DirEntry.stat` cannot be hooked
                 seen.files.read(Aspect.METADATA, os.path.join(found, name), by.memos)
 
@@ -206,9 +187,8 @@ def _change(seen: Observer, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -
 
 def _copy(seen: Observer, src: Any, dst: Any, *_: Any, **__: Any) -> None:
     _reads(0)(seen, src)
-    _change(
-        seen, os.path.join(dst, os.path.basename(src)) if os.path.isdir(dst) and os.path.isfile(src) else dst
-    )
+    is_into_folder = os.path.isdir(dst) and os.path.isfile(src)
+    _change(seen, os.path.join(dst, os.path.basename(src)) if is_into_folder else dst)
 
 
 def _make_folder(seen: Observer, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
@@ -272,10 +252,9 @@ def _reads(at: int) -> Hook:
 
     def hook(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
         source = _argument(at, args, kwargs)
-        for path, by in _paths(
-            seen, None if isinstance(source, bytes) else source
-        ):  # bytes are the data itself
-            seen.files.read_all(path, by.memos)
+        if not isinstance(source, bytes):  # bytes are the data itself
+            for path, by in _paths(seen, source):
+                seen.files.read_all(path, by.memos)
 
     return hook
 
@@ -380,7 +359,8 @@ def _duckdb_register(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
 
 def _duckdb_reads(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
     """Note a source, which may follow a connection."""
-    _reads(0)(seen, *(each for each in args if isinstance(each, str | os.PathLike | list | tuple)), **kwargs)
+    sources = [value for value in args if isinstance(value, str | os.PathLike | list | tuple)]
+    _reads(0)(seen, *sources, **kwargs)
 
 
 # --- Randomness -------------------------------------------------------------------------------------------------

@@ -22,12 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from agentflow._util.system.forks import free_in_children
 from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.cache.observing.callers import (
-    KNOWN_MEMOS,
-    Definition,
-    definition_of,
-    name_of_code,
-)
+from agentflow.execution.cache.observing.callers import KNOWN_MEMOS, Definition, definition_of, name_of_code
 from agentflow.execution.cache.observing.facts import shown
 from agentflow.execution.cache.observing.memo_files import forget_outdated, outdated_in
 from agentflow.execution.submission.definitions import links_to_data
@@ -132,15 +127,16 @@ def memo_of(
     takes_arguments = any(each.__code__.co_argcount or each.__code__.co_kwonlyargcount for each in own)
     methods = [each for each in called if "." in each.__qualname__.rpartition(">.")[2] and takes_arguments]
     inputs = survey([fn, *methods])
-    holders = {
-        id(each): (weakref.ref(each), survey(attributes))
-        for each in (objects if takes_arguments and not is_loader else ())
-        if (attributes := _attributes(each, names))
-    }
+    holders = {}
+    if takes_arguments and not is_loader:
+        for holder in objects:
+            if attributes := _attributes(holder, names):
+                holders[id(holder)] = weakref.ref(holder), survey(attributes)
     own_names = {f"`{each.__code__.co_qualname.rpartition('>.')[2]}`" for each in (*own, *methods)}
     reads_variables = bool(holders or inputs.variables.keys() - own_names)
-    if is_loader and not (reads_files or inputs.is_opaque) and not (inputs.has_helpers and reads_variables):
-        return None
+    may_read_files = reads_files or inputs.is_opaque
+    if is_loader and not may_read_files and not (inputs.has_helpers and reads_variables):
+        return None  # a loader runs again by itself when its variables change
 
     def is_unchanged() -> bool:
         alive = [(each, before) for ref, before in holders.values() if (each := ref()) is not None]
@@ -148,20 +144,18 @@ def memo_of(
             survey(_attributes(each, names)).digest == before.digest for each, before in alive
         )
 
-    name = getattr(helper, "__qualname__", type(fn).__name__)
-    loader = helper._identity() if is_loader else None
     return Memo(
-        helper.__module__,
-        name,
-        definitions,
-        tuple(name_of_code(each.__code__) for each in own[-1:]),
-        reads_files,
-        reads_variables,
-        inputs,
-        loader,
-        helper,
-        holders,
-        is_unchanged,
+        module=helper.__module__,
+        name=getattr(helper, "__qualname__", type(fn).__name__),
+        definitions=definitions,
+        names=tuple(name_of_code(inner.__code__) for inner in own[-1:]),
+        reads_files=reads_files,
+        reads_variables=reads_variables,
+        inputs=inputs,
+        loader=helper._identity() if is_loader else None,
+        helper=helper,
+        holders=holders,
+        is_unchanged=is_unchanged,
     )
 
 
@@ -235,8 +229,9 @@ class MemoUse:
             else:
                 self._missing.append(memo)
                 is_empty = False
-            for name in memo.names if is_empty else ():
-                forget_outdated(name)
+            if is_empty:
+                for name in memo.names:
+                    forget_outdated(name)
 
     def native_loads(self) -> list[str]:
         """Return the names of the helpers that may use native code and may have run since the start. Any thread may ask."""

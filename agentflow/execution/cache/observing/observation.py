@@ -18,7 +18,7 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.cache.fingerprints.cache_key import function_in, ignored_by_task, positional_names
 from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.observing.catalogs import Catalogs
-from agentflow.execution.cache.observing.facts import Aspect, Fact, settled
+from agentflow.execution.cache.observing.facts import DATA_ASPECTS, Aspect, Fact, settled
 from agentflow.execution.cache.observing.file_log import (
     FileLog,
     is_file_name,
@@ -183,9 +183,8 @@ class Observation:
             listener.set(None)
         self._batch, self._is_alone = batch or BatchObserver(), batch is None
         code = self._code = self._batch.prepare(hints)
-        self.doubt = (
-            code.may_read_clock and clock_doubt(call.func, call.args, call.keywords, hints)
-        ) or code.doubt
+        clock_reason = code.may_read_clock and clock_doubt(call.func, call.args, call.keywords, hints)
+        self.doubt = clock_reason or code.doubt
         self._call, self._hints, self._is_cached = call, hints, is_cached
         self._given: list[str] = []
         self._declared: set[str] = set()
@@ -308,10 +307,8 @@ class Observation:
 
     def _open_window(self) -> Window:
         if self._window is None:
-            places = [
-                *places_in(self._arguments()),
-                *(place for each in self._hints for place in each.places),
-            ]
+            places = list(places_in(self._arguments()))
+            places += [place for hint in self._hints for place in hint.places]
             window = WATCH.open(name_of(self._call.func), [*self._name(), *map(os.path.abspath, places)])
             self._window = vars(self).setdefault("_first_window", window)
             if window is not self._window:  # another thread of the call was faster
@@ -326,7 +323,7 @@ class Observation:
         memos = self._code.memos
         if self._files is None and self._window is None and not memos:
             return Findings((), doubt, randomness, self.has_chart)
-        spare_secs = (time.monotonic() - self._began) * HASHING_SHARE * self._is_cached
+        spare_secs = (time.monotonic() - self._began) * HASHING_SHARE if self._is_cached else 0.0
         files = self.files
         if not all(map(files.has_read, self._given + self._code.names)):
             self._name()
@@ -353,9 +350,7 @@ class Observation:
         if self._program and window.gap:
             return f"the files of the program {self._program} cannot be observed ({window.gap}); {_DECLARE}"
         reader = next((each.reader for each in self._hints if each.reader), "")
-        if reader and not any(
-            each.aspect in (Aspect.CONTENTS, Aspect.DATABASE, Aspect.OUTPUT) for each in facts
-        ):
+        if reader and not any(fact.aspect in DATA_ASPECTS for fact in facts):
             why = window.gap or "none was in the working directory or in a folder that the call names"
             return f"the files of {reader}() were not seen ({why}); {_DECLARE}"
         return ""

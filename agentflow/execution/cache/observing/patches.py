@@ -113,9 +113,8 @@ class Hooks:
             self.release(holder, lingers=lingers)
 
     def _patch(self, modules: list[str]) -> None:
-        is_installed(
-            __file__
-        )  # its first call imports modules, which a hook cannot while a task imports them
+        # Its first call imports modules, which a hook cannot while a task imports them.
+        is_installed(__file__)
         self._patches.undo_later(self, self._restore)
         proxies: dict[int, Proxy] = {}
         for name in modules:
@@ -384,9 +383,8 @@ def rebind(replacements: Mapping[int, Any]) -> None:
         if replacements.keys().isdisjoint(map(id, list(space.values()))):
             continue
         if not _is_extension(space):
-            space.update(
-                {key: replacements[id(old)] for key, old in space.copy().items() if id(old) in replacements}
-            )
+            new = {key: replacements[id(old)] for key, old in space.copy().items() if id(old) in replacements}
+            space.update(new)
 
 
 def _is_extension(namespace: Mapping[str, Any]) -> bool:

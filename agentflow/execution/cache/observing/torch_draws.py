@@ -140,9 +140,8 @@ def _reaches_torch() -> bool:
 
 def _has_torch(module: Any) -> bool:
     is_module = issubclass(type(module), types.ModuleType)
-    return is_module and "torch" in object.__getattribute__(
-        module, "__dict__"
-    )  # `vars` would load a lazy one
+    # `vars` would load a lazy module.
+    return is_module and "torch" in object.__getattribute__(module, "__dict__")
 
 
 def _modules_of(value: Any) -> Iterator[str]:
