@@ -46,6 +46,7 @@ _QUERY: Final = re.compile(r"""[<>]=?\s*(['"](?:now|today)['"])""")
 _STREAMS: Final = frozenset({"stderr", "stdout", "tqdm"})
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class ClockUse(NamedTuple):
     """What asks for the time, and the parameter of the task's function that takes its place if it is passed."""
 

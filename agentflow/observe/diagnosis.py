@@ -89,16 +89,10 @@ def _storage(backend: BackendView, run: RunId, task: TaskId) -> Iterator[Finding
         AgentflowError
     ):  # the store is closed or unavailable, and the explanation stands without this
         receipt = receipt_of(backend.calls.objects, backend.read(attempt))
-        if receipt is not None and receipt.flaw:
-            yield Finding(
-                "outdated", f"Its cached result was out of date: {receipt.flaw}.", {"change": receipt.flaw}
-            )
-        if receipt is not None and receipt.note:
-            yield Finding(
-                "not_stored",
-                f"Its result was not stored in the cache: {receipt.note}.",
-                {"why": receipt.note},
-            )
+        if receipt is not None and (change := receipt.stale_reason):
+            yield Finding("outdated", f"Its cached result was out of date: {change}.", {"change": change})
+        if receipt is not None and (why := receipt.unstored_reason):
+            yield Finding("not_stored", f"Its result was not stored in the cache: {why}.", {"why": why})
         elif receipt is not None and receipt.token:
             yield Finding("stored", "Its result was stored in the cache.", {})
 

@@ -67,7 +67,7 @@ def observed(job: Callable[[], object]) -> None:
     file_log._data_path.cache_clear()
     observation = Observation(functools.partial(job), [Hints()])
     findings = observation.close(job())
-    assert not findings.doubt, findings
+    assert not findings.uncacheable_reason, findings
 
 
 def measure(way: str, rounds: int) -> dict[str, tuple[float, float]]:

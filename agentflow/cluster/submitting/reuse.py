@@ -21,11 +21,11 @@ from agentflow.core.scheduling.handles import find_handles
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.cache.fingerprints.calls import code_digest
-from agentflow.execution.cache.observing.facts import broken
-from agentflow.execution.cache.observing.observation import Findings, clock_doubt
+from agentflow.execution.cache.observing.facts import describe_change
+from agentflow.execution.cache.observing.observation import Findings, clock_reason
 from agentflow.execution.cache.reused_items import item_keys
 from agentflow.execution.cache.run_facts import RunHints, findings_of, keep_findings
-from agentflow.execution.cache.unchanged import CodeMarks, unchanged, warn_of_doubts
+from agentflow.execution.cache.unchanged import CodeMarks, unchanged, warn_computed_again
 from agentflow.execution.cache.unstored import is_intended
 from agentflow.execution.cache.values import CachedValue, receipt_of
 from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep, kept_tasks
@@ -94,7 +94,7 @@ def reusable(
 
     doubts: dict[TaskId, str] = {}
     maps: dict[TaskId, TaskId] = {}
-    same = unchanged(run.flow, flow, was=run.marks, now=marks, call_of=call_of, doubts=doubts, maps=maps)
+    same = unchanged(run.flow, flow, was=run.marks, now=marks, call_of=call_of, reasons=doubts, maps=maps)
     results = _Results(run, made, tables, is_observed=("facts", run.key) in objects)
 
     # No fingerprint covers the globals that an initializer sets in another process.
@@ -104,15 +104,15 @@ def reusable(
         """Return whether an earlier result, perhaps that of an item, is still what a task would compute."""
         call = flow.calls[task]
         doubt = (
-            USES_HANDLE if is_given_handle else clock_doubt(call.fn, call.args, call.kwargs, hints.of(task))
+            USES_HANDLE if is_given_handle else clock_reason(call.fn, call.args, call.kwargs, hints.of(task))
         )
         if not doubt:
             findings = results.findings(
                 earlier, may_use_files=any(each.may_use_files for each in hints.of(task))
             )
-            if not findings.doubt:
-                return not broken(findings.facts)
-            doubt = findings.doubt
+            if not findings.uncacheable_reason:
+                return not describe_change(findings.facts)
+            doubt = findings.uncacheable_reason
         if not is_intended(doubt):
             doubts[task] = doubt
         return False
@@ -157,11 +157,11 @@ def reusable(
         [task for task in current if task in gone],
     )
     if any(found) and (kind := _other_settings(table.settings, settings)):
-        warn_of_doubts(
+        warn_computed_again(
             dict.fromkeys([*found.tasks, *found.items], f"the earlier run had other settings ({kind})")
         )
         return Reusable()
-    warn_of_doubts({task: reason for task, reason in doubts.items() if same.get(task, task) in made})
+    warn_computed_again({task: reason for task, reason in doubts.items() if same.get(task, task) in made})
     if again := [task for task in completed if task in repeated]:
         _log.warning(
             "%s has freed results that are needed. They are computed again, with everything derived from them: %s. "
@@ -215,7 +215,7 @@ class _Results:
         """Return what was observed of the call that made a task's result."""
         attempt, unknown = (
             self._run.attempts[self._run.position[task]],
-            Findings(doubt=_UNOBSERVED * may_use_files),
+            Findings(uncacheable_reason=_UNOBSERVED * may_use_files),
         )
         if attempt < 0:  # it was skipped
             return Findings()
@@ -224,10 +224,11 @@ class _Results:
             if parts := list(filter(None, inner)):
                 # A run that takes the result over has only this attempt.
                 facts = tuple(dict.fromkeys(fact for each in parts for fact in each.facts))
-                keep_findings(self._objects, attempt, Findings(facts, max(each.doubt for each in parts)))
+                reason = max(part.uncacheable_reason for part in parts)
+                keep_findings(self._objects, attempt, Findings(facts, reason))
             found = findings_of(self._objects, attempt)
         except ObjectLost:
-            return Findings(doubt=_UNOBSERVED)
+            return Findings(uncacheable_reason=_UNOBSERVED)
         if found is not None:
             return found
         receipt = receipt_of(self._objects, attempt)

@@ -213,7 +213,7 @@ def _keys(old: CallTable, flow: Workflow | None) -> RunKeys | None:
     if (keys := old.cache) is None:
         return None
     if flow is None:
-        unknown = CallKey(doubt="its run was retried with redefined code")
+        unknown = CallKey(uncacheable_reason="its run was retried with redefined code")
         return msgspec.structs.replace(keys, calls=dict.fromkeys(keys.calls, unknown))
     new = keys.maker().of_flow(flow, old.settings)
     return msgspec.structs.replace(keys, calls=new.calls, classes=keys.classes | new.classes)

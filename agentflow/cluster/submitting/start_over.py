@@ -140,11 +140,11 @@ class _Map:
     def report_moves(self, seed: TaskSeed) -> list[tuple[Entry, list[bytes]]]:
         """Log a warning if items are computed again because they have moved. Return the order, if it must be written."""
         key = digest_of(
-            "order", self._name, self._plan.keys.calls[self._tasks[0]].makeup(()).parts, seed.label
+            "order", self._name, self._plan.keys.calls[self._tasks[0]].checksums(()).parts, seed.label
         )
         items = [(task, item) for task in self._tasks for item in self._identities(task)]
         new, old = [item for _, item in items], []
-        if found := self._folder.find_all([key], lists=False).get(key):
+        if found := self._folder.find_all([key], refreshes=False).get(key):
             with suppress(OSError, Damaged):  # it was evicted meanwhile, which costs only the message
                 old = msgspec.msgpack.decode(self._folder.packed_value(key, found.entry.digest))
         left = Counter(was for was, item in itertools.zip_longest(old, new) if was and was != item)
@@ -215,7 +215,7 @@ class _Map:
                 yield (value, following), _Item(task, label)
 
     def _steps(self, items: dict[bytes, _Item]) -> dict[bytes, _Step]:
-        found = self._folder.find_all(items, lists=False)
+        found = self._folder.find_all(items, refreshes=False)
         return {
             key: msgspec.msgpack.decode(each.packed, type=_Step) for key, each in found.items() if each.packed
         }
@@ -234,7 +234,7 @@ class _Map:
         self, items: dict[bytes, _Item], steps: dict[bytes, _Step], added: Sequence[Any]
     ) -> _Finding | None:
         """Return why the results at the end of a trail do not serve, if they are enough and were slow."""
-        found = self._folder.find_all([each.key for each in steps.values()], is_used=False, lists=False)
+        found = self._folder.find_all([each.key for each in steps.values()], is_used=False, refreshes=False)
         oldest = time.time() - (self._plan.keys.max_age or time.time())  # the user has asked for expiry
         entries = {key: each.entry for key, each in found.items() if each.entry.created >= oldest}
         if 2 * len(entries) < TRAIL_ITEMS:

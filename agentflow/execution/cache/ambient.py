@@ -36,6 +36,7 @@ _agrees: dict[bytes, bool] = {}
 """This process's verdicts, by `Ambient.token`. Of several threads the first decides, before its task changes anything."""
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class Ambient(msgspec.Struct, frozen=True, array_like=True):
     """The digest of some variables of a module or of the environment, and the process that took it.
 
@@ -71,36 +72,38 @@ def ambient_of(reads: Iterable[tuple[str, str]]) -> tuple[Ambient, ...]:
     )
 
 
-def doubt_here(ambient: Iterable[Ambient]) -> str:
+def ambient_mismatch(ambient: Iterable[Ambient]) -> str:
     """Return how this process differs, or "". It imports nothing, and compares each module only once.
 
     Call it before a task, which may fill the variables of a module, and afterwards, for the modules that it imported.
     """
-    for each in ambient:
-        is_loaded = each.module == ENVIRONMENT or each.module in sys.modules
-        if each.process == process_id() or not is_loaded:
+    for recorded in ambient:
+        is_loaded = recorded.module == ENVIRONMENT or recorded.module in sys.modules
+        if recorded.process == process_id() or not is_loaded:
             continue
-        if (agrees := _agrees.get(each.token)) is None:
+        if (agrees := _agrees.get(recorded.token)) is None:
             if len(_agrees) >= _REMEMBERED:
                 _agrees.clear()
-            agrees = _agrees.setdefault(each.token, _digest(each.module, each.names) == each.digest)
+            digest_here = _digest(recorded.module, recorded.names)
+            agrees = _agrees.setdefault(recorded.token, digest_here == recorded.digest)
         if agrees:
             continue
-        if each.module != ENVIRONMENT:
+        if recorded.module != ENVIRONMENT:
             return (
-                f"the module {each.module} is different in the process that ran it; reload it after an edit, and pass "
+                f"the module {recorded.module} is different in the process that ran it; reload it after an edit, and pass "
                 "values as arguments instead of assigning to its variables"
             )
-        which = "" if EVERYTHING in each.names else f" ({', '.join(each.names)})"
+        which = "" if EVERYTHING in recorded.names else f" ({', '.join(recorded.names)})"
         return f"the environment{which} is different in the process that ran it; pass the values as arguments"
     return ""
 
 
 def is_untouched(ambient: Iterable[Ambient], changed: Iterable[str]) -> bool:
-    """Return whether the submitting process still has these variables, given the parts that a `Watch` saw change."""
+    """Return whether the submitting process still has these variables, given the parts that a `CodeWatch` saw change."""
     names = {part.strip("`") for part in changed if part}
     return all(
-        names.isdisjoint(each.names) and _digest(each.module, each.names) == each.digest for each in ambient
+        names.isdisjoint(state.names) and _digest(state.module, state.names) == state.digest
+        for state in ambient
     )
 
 

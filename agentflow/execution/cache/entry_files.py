@@ -29,6 +29,7 @@ _HEAD: Final = struct.Struct("<8sIIQ")
 _MAGIC: Final = b"afcache1"
 
 
+# Stored in the cache as an array: the order of its fields must stay.
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What the cache knows about a result, without its value.
 
@@ -50,8 +51,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
         The digests of the user's classes that the pickle refers to.
     files : tuple
         The path and digest of each `File` in the value.
-    makeup : bytes
-        The encoded `Makeup` of the key.
+    checksums : bytes
+        The encoded `KeyChecksums` of the key.
     call : bytes
         The `digest` of its `CallKey`.
     facts : tuple of Fact, optional
@@ -71,7 +72,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     versions: tuple[str, ...] = ()
     classes: tuple[bytes, ...] = ()
     files: tuple[tuple[bytes, bytes], ...] = ()
-    makeup: bytes = b""
+    checksums: bytes = b""
     call: bytes = b""
     facts: tuple[Fact, ...] | None = None
 
@@ -101,9 +102,9 @@ def entry_file(entry: Entry, value: Sequence[bytes | memoryview]) -> list[bytes 
 
 def read_entry(path: str, key: bytes) -> Found:
     """Return the entry in a file, or raise `OSError` or `Damaged`."""
-    descriptor, seen = open_private(path)
+    descriptor, status = open_private(path)
     try:
-        return _read_head(descriptor, seen, key)[0]
+        return _read_head(descriptor, status, key)[0]
     finally:
         os.close(descriptor)
 
@@ -112,11 +113,11 @@ def read_packed(path: str, key: bytes) -> Any:
     """Return a private buffer with the value in a file, or raise `OSError` or `Damaged`."""
     import numpy as np
 
-    descriptor, seen = open_private(path)
+    descriptor, status = open_private(path)
     with open(descriptor, "rb", buffering=0) as file:
-        start = _read_head(descriptor, seen, key)[1]
+        start = _read_head(descriptor, status, key)[1]
         # Not a map: a result must not change if the file is damaged later. NumPy's memory need not be zeroed.
-        left = whole = np.empty(seen.st_size - start, np.uint8).data
+        left = whole = np.empty(status.st_size - start, np.uint8).data
         file.seek(start)
         while len(left):
             if not (count := file.readinto(left)):
@@ -125,7 +126,7 @@ def read_packed(path: str, key: bytes) -> Any:
     return whole
 
 
-def _read_head(descriptor: int, seen: os.stat_result, key: bytes) -> tuple[Found, int]:
+def _read_head(descriptor: int, status: os.stat_result, key: bytes) -> tuple[Found, int]:
     """Return an open file's entry and the offset of its value, or raise `Damaged`."""
     data = read_at(descriptor, _CHECKED_BYTES, 0)
     if len(data) < _HEAD.size:
@@ -133,11 +134,11 @@ def _read_head(descriptor: int, seen: os.stat_result, key: bytes) -> tuple[Found
     magic, checksum, entry_bytes, value_bytes = _HEAD.unpack_from(data)
     end = _HEAD.size + entry_bytes
     start = end + -end % ALIGNED
-    if magic != _MAGIC or start + value_bytes != seen.st_size:
+    if magic != _MAGIC or start + value_bytes != status.st_size:
         raise Damaged("it has no valid header")
     encoded = data[_HEAD.size : end] if end <= len(data) else read_at(descriptor, entry_bytes, _HEAD.size)
-    is_inline = len(data) == seen.st_size
+    is_inline = len(data) == status.st_size
     checked = data[_HEAD.size :] if is_inline else encoded
     if zlib.crc32(checked) != checksum or (entry := _decode(encoded)).key != key:
         raise Damaged("its checksum does not match")
-    return Found(entry, data[start:] if is_inline else None, seen.st_size, seen.st_mtime), start
+    return Found(entry, data[start:] if is_inline else None, status.st_size, status.st_mtime), start

@@ -13,7 +13,7 @@ import msgspec
 
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.folder import folder_at
-from agentflow.execution.cache.keys import Surveyor, combined
+from agentflow.execution.cache.keys import Surveyor, combine_digests
 from agentflow.execution.cache.values import Packed, new_token, pack
 from agentflow.ids import AttemptId
 from agentflow.serialization.pickling import unpack
@@ -65,9 +65,9 @@ class FarFolder(msgspec.Struct, frozen=True):
             known = {id(cls): digest for digest, cls in classes.items()}
             data, code, _ = Surveyor(folder).of_value(value)
             # Other code and files have their digests in the program only.
-            if not data or not all(id(each) in known for each in code):
+            if not data or not all(id(piece) in known for piece in code):
                 return None
-            entry = Entry(key, combined([data, *(known[id(each)] for each in code)]), new_token())
+            entry = Entry(key, combine_digests([data, *(known[id(piece)] for piece in code)]), new_token())
             packed = pack(value, known) if key else Packed([])
             size = folder.write_value(entry, packed.parts) if key else 0
             return Written(entry, Packed([], packed.versions, packed.classes), size)

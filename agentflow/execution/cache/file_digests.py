@@ -31,14 +31,14 @@ def file_digest(path: bytes, folder: CacheFolder) -> bytes:
         If it cannot be read, or is a device or a pipe.
     """
     try:
-        seen = os.stat(path)
-        if stat.S_ISDIR(seen.st_mode):
+        status = os.stat(path)
+        if stat.S_ISDIR(status.st_mode):
             names = sorted(os.listdir(path))
             inside = [(name, file_digest(os.path.join(path, name), folder)) for name in names]
             return hashlib.sha256(b"folder" + msgspec.msgpack.encode(inside)).digest()
-        if stat.S_ISREG(seen.st_mode):
-            is_small = seen.st_size < REMEMBERED_BYTES
-            return _contents(path) if is_small else _remembered(path, seen, folder)
+        if stat.S_ISREG(status.st_mode):
+            is_small = status.st_size < REMEMBERED_BYTES
+            return _contents(path) if is_small else _remembered(path, status, folder)
         why = "is not a regular file"
     except FileNotFoundError:
         return b""
@@ -58,12 +58,12 @@ def changed_file(files: Iterable[tuple[bytes, bytes]], folder: CacheFolder) -> s
     return ""
 
 
-def _remembered(path: bytes, seen: os.stat_result, folder: CacheFolder) -> bytes:
-    version = (path, seen.st_ino, seen.st_size, seen.st_mtime_ns, seen.st_ctime_ns)
+def _remembered(path: bytes, status: os.stat_result, folder: CacheFolder) -> bytes:
+    version = (path, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
     key = hashlib.sha256(ascii(version).encode()).digest()
     if (found := folder.find(key)) is not None:
         return found.entry.digest
-    is_settled = not secs_to_settle(seen.st_mtime_ns, seen.st_ctime_ns)
+    is_settled = not secs_to_settle(status.st_mtime_ns, status.st_ctime_ns)
     digest = _contents(path)
     if is_settled:  # otherwise it can change again and keep these timestamps
         with suppress(OSError, InvalidConfig):  # the file is then read again next time

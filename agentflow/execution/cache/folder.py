@@ -29,7 +29,7 @@ from agentflow._util.system.portable_files import make_folder
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.entry_files import Entry, Found, entry_file, read_entry, read_packed
 from agentflow.execution.cache.pack_set import Copy, PackSet
-from agentflow.execution.cache.packs import Record, Table
+from agentflow.execution.cache.packs import PackTable, Record
 from agentflow.execution.cache.private_files import (
     check_private,
     is_mine,
@@ -139,7 +139,7 @@ class CacheFolder:
             if records:
                 self._packs.add(list(records.values()))
             for name, record in records.items():
-                if record.outside:
+                if record.file_size:
                     with suppress(FileNotFoundError):  # another program has given it the same name
                         os.replace(self._values + name, self._value_path(record.id))
                 else:
@@ -161,14 +161,14 @@ class CacheFolder:
         return self._packs.may_hold(key)
 
     def find_all(
-        self, keys: Collection[bytes], *, is_used: bool = True, lists: bool = True
+        self, keys: Collection[bytes], *, is_used: bool = True, refreshes: bool = True
     ) -> dict[bytes, Found]:
         """Do what `find` does for many keys, reading each pack once.
 
-        Unless it `lists` the folder after a miss, it may not find what was written since the last `refresh`.
+        Unless it `refreshes` after a miss, it may not find what was written since the last `refresh`.
         """
         try:
-            return self._latest(self._packs.find(keys, is_used=is_used, lists=lists))
+            return self._latest(self._packs.find(keys, is_used=is_used, refreshes=refreshes))
         except OSError:  # the results are computed instead, and writing them reports the error
             return {}
 
@@ -199,7 +199,7 @@ class CacheFolder:
         found: dict[bytes, Found] = {}
         for record, entry, packed in copies:
             is_newest = entry.key not in found or found[entry.key].entry.created < entry.created
-            if is_newest and (not record.outside or self._has_value(record, entry)):
+            if is_newest and (not record.file_size or self._has_value(record, entry)):
                 found[entry.key] = Found(entry, packed, record.size, record.used / 1e9)
         return found
 
@@ -232,13 +232,13 @@ class CacheFolder:
         self, entry: Entry, value: Sequence[bytes | memoryview], max_bytes: int | None
     ) -> Record | None:
         """Return the record to `publish`, or None if the entry alone exceeds the limit. A large value is written now."""
-        file, packed, outside = None, None, 0
+        file, packed, file_size = None, None, 0
         if sum(map(len, value)) <= INLINE_BYTES:
             packed = b"".join(value)
         else:
             file = entry_file(entry, value)
-            outside = sum(map(len, file))
-        record = Record.of(entry, packed, record_id=_id_of(entry), outside=outside, used=time.time_ns())
+            file_size = sum(map(len, file))
+        record = Record.of(entry, packed, record_id=_id_of(entry), file_size=file_size, used=time.time_ns())
         if max_bytes is not None and record.size > max_bytes:
             return None
         if file:
@@ -269,7 +269,7 @@ class CacheFolder:
         try:
             check_private(self._packs.folder)
             # Only these are erased. Two programs that write a key at the same time must not erase each other's records.
-            replaced = self._packs.ids_of(records) - {each.id for each in records.values()}
+            replaced = self._packs.ids_of(records) - {record.id for record in records.values()}
             self._packs.add(list(records.values()))
         except BaseException:
             self.discard(records.values())
@@ -295,7 +295,7 @@ class CacheFolder:
     def discard(self, records: Iterable[Record]) -> None:
         """Delete the values of records that are in no pack."""
         for record in records:
-            if record.outside:
+            if record.file_size:
                 unlink(self._value_path(record.id))
 
     def remove(self, *keys: bytes) -> None:
@@ -324,10 +324,10 @@ class CacheFolder:
         count = np.searchsorted(whole.size[order].cumsum(), size_bytes, side="right")
         is_kept = np.zeros(len(whole.id), bool)
         is_kept[order[: max(int(count), 1)]] = True
-        has_file = whole.outside > 0
+        has_file = whole.file_size > 0
         for record_id in np.setdiff1d(whole.id[has_file], whole.id[has_file & is_kept]).tolist():
             unlink(self._value_path(record_id))
-        ends = np.cumsum([len(each.id) for each in tables.values()])
+        ends = np.cumsum([len(table.id) for table in tables.values()])
         for name, rows in zip(tables, np.split(is_kept, ends[:-1]), strict=True):
             if not rows.all():
                 self._packs.merge([name], np.flatnonzero(rows).tolist())
@@ -340,7 +340,7 @@ class CacheFolder:
         unused = {self._values + name for name in names if _VALUE.fullmatch(name)}
         if unused:
             for table in self._packs.tables().values():
-                needs_file = (table.outside > 0) & (table.used > 0)
+                needs_file = (table.file_size > 0) & (table.used > 0)
                 unused.difference_update(map(self._value_path, table.id[needs_file].tolist()))
         for folder in (self._values, self._packs.folder):
             unused.update(folder + name for name in names_in(folder) if _INCOMPLETE.fullmatch(name))
@@ -352,7 +352,7 @@ class CacheFolder:
 
 def record_of_written(entry: Entry, size: int) -> Record:
     """Return the record to `publish` for a file of `write_value`."""
-    return Record.of(entry, None, record_id=_id_of(entry), outside=size, used=time.time_ns())
+    return Record.of(entry, None, record_id=_id_of(entry), file_size=size, used=time.time_ns())
 
 
 def _id_of(entry: Entry) -> int:
@@ -362,17 +362,18 @@ def _id_of(entry: Entry) -> int:
 
 def _record_of_old(found: Found) -> Record:
     entry, packed, size, used = found
-    outside = size if packed is None else 0
-    return Record.of(entry, packed, record_id=_id_of(entry), outside=outside, used=max(int(used * 1e9), 1))
+    file_size = size if packed is None else 0
+    used_ns = max(int(used * 1e9), 1)  # 0 would mean erased
+    return Record.of(entry, packed, record_id=_id_of(entry), file_size=file_size, used=used_ns)
 
 
-def _joined(tables: Iterable[Table]) -> Table:
+def _joined(tables: Iterable[PackTable]) -> PackTable:
     import numpy as np
 
-    return Table(*map(np.concatenate, zip(*tables, strict=True)))
+    return PackTable(*map(np.concatenate, zip(*tables, strict=True)))
 
 
-def _by_recency(table: Table) -> Any:
+def _by_recency(table: PackTable) -> Any:
     """Return the rows of the entries, most recently used first, without erased records and second copies."""
     import numpy as np
 

@@ -33,7 +33,7 @@ from agentflow.execution.cache.ambient import Ambient
 from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, code_digest
 from agentflow.execution.cache.folder import CacheFolder, folder_at
 from agentflow.execution.cache.observing.hints import Hints, names_in
-from agentflow.execution.cache.survey import Reach, Survey, Watch
+from agentflow.execution.cache.survey import CodeWatch, Reach, Survey
 from agentflow.execution.cache.values import Receipt
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import seeds_of
@@ -109,7 +109,8 @@ def digest_of(*parts: Any) -> bytes:
     return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
 
 
-class Makeup(msgspec.Struct, frozen=True, array_like=True):
+# Stored in the cache as an array: the order of its fields must stay.
+class KeyChecksums(msgspec.Struct, frozen=True, array_like=True):
     """Checksums of what went into a key, by which `outdated` names a change. Arguments are by position or keyword."""
 
     parts: dict[str, int]
@@ -117,19 +118,20 @@ class Makeup(msgspec.Struct, frozen=True, array_like=True):
     inputs: tuple[int, ...]
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class CallKey(msgspec.Struct, frozen=True, array_like=True):
     """The part of a key that is known at submission.
 
     Attributes
     ----------
     digest : bytes
-        The digest of the call; empty if it is never cached, for the reason in `doubt`.
+        The digest of the call; empty if it is never cached, for the reason in `uncacheable_reason`.
     takes, after : tuple of str
         The tasks whose values it takes, in order, and those that it only waits for. A map's source is in neither.
     function : str
         The name of its function.
     arguments : dict
-        As in `Makeup`. Position 0 is the function.
+        As in `KeyChecksums`. Position 0 is the function.
     reaches : tuple of Reach
         What its code reaches.
     former_digest : bytes
@@ -137,7 +139,7 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
     """
 
     digest: bytes = b""
-    doubt: str = ""
+    uncacheable_reason: str = ""
     takes: tuple[TaskId, ...] = ()
     after: tuple[TaskId, ...] = ()
     function: str = ""
@@ -148,10 +150,10 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
     @property
     def ambient(self) -> list[Ambient]:
         """What it reads from the process that runs it."""
-        return [each for reach in self.reaches for each in reach.ambient]
+        return [ambient for reach in self.reaches for ambient in reach.ambient]
 
     @property
-    def watches(self) -> list[Watch]:
+    def watches(self) -> list[CodeWatch]:
         """The watches of its code."""
         return [reach.watch for reach in self.reaches if reach.watch]
 
@@ -173,10 +175,10 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
             item = digest_of(item, at)
         return digest_of(self.digest, inputs, item) if inputs or item else self.digest
 
-    def makeup(self, inputs: Sequence[bytes]) -> Makeup:
-        """Return the makeup of the key."""
+    def checksums(self, inputs: Sequence[bytes]) -> KeyChecksums:
+        """Return the checksums of what went into the key."""
         parts = {name: checksum for reach in self.reaches for name, checksum in reach.parts.items()}
-        return Makeup(parts, self.arguments, tuple(map(zlib.crc32, inputs)))
+        return KeyChecksums(parts, self.arguments, tuple(map(zlib.crc32, inputs)))
 
 
 class Checks(NamedTuple):
@@ -187,6 +189,7 @@ class Checks(NamedTuple):
     is_cached: bool = True
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class RunKeys(msgspec.Struct, dict=True):
     """What a run needs to use a cache. It is stored with the run's calls.
 
@@ -263,9 +266,9 @@ class RunKeys(msgspec.Struct, dict=True):
                     watch.finish()
 
     @functools.cached_property
-    def _watched(self) -> dict[Watch, set[TaskId]]:
+    def _watched(self) -> dict[CodeWatch, set[TaskId]]:
         """The tasks that have not completed, for each watch that has entries to confirm."""
-        found: dict[Watch, set[TaskId]] = {}
+        found: dict[CodeWatch, set[TaskId]] = {}
         for _, group in itertools.groupby(self.calls, lambda task: id(self.calls[task].reaches)):
             tasks = list(group)
             for watch in self.calls[tasks[0]].watches:
@@ -290,15 +293,16 @@ def items_key(source: Receipt) -> bytes:
     return digest_of(_SALT, "items", source.digest) if source.token else b""
 
 
-def combined(digests: Sequence[bytes]) -> bytes:
+def combine_digests(digests: Sequence[bytes]) -> bytes:
     """Return a digest of several, or empty bytes if one of them is unknown."""
     return digest_of("all", digests) if all(digests) else b""
 
 
-def gathered(parts: Sequence[Receipt], *, is_hit: bool = False) -> Receipt:
+def map_receipt(parts: Sequence[Receipt], *, is_hit: bool = False) -> Receipt:
     """Return the receipt of the list of a map's results."""
-    digests = tuple(each.digest for each in parts)
-    return Receipt(combined(digests), combined([each.token for each in parts]), digests, is_hit=is_hit)
+    digests = tuple(part.digest for part in parts)
+    token = combine_digests([part.token for part in parts])
+    return Receipt(combine_digests(digests), token, items=digests, is_hit=is_hit)
 
 
 class Surveyor(Fingerprinter):
@@ -328,7 +332,8 @@ class Surveyor(Fingerprinter):
         whole = None
         if self.has_filtered_client(call, code):
             whole, _, _ = next(self.former.thorough([call]))
-            if not whole.doubt and any("cookies" in names_in(self.hash_of(each)) for each in code):
+            is_comparable = not whole.incomparable_reason
+            if is_comparable and any("cookies" in names_in(self.hash_of(piece)) for piece in code):
                 return whole, None  # code that reads cookies depends on them
         if self.may_have_extras:
             with_extras, _, _ = next(self.with_extras.thorough([call]))
@@ -341,9 +346,9 @@ class Surveyor(Fingerprinter):
     def _may_read_message_id(self, call: Call, code: Sequence[Any]) -> bool:
         """Return whether a call holds a message of LangChain, whose random id counts for code that names it."""
         surveys = list(map(self.hash_of, code))
-        installed = (name for each in (*surveys, *self._hash_data(call)[1]) for name in each.installed)
+        installed = (name for part in (*surveys, *self._hash_data(call)[1]) for name in part.installed)
         has_message = any(name.startswith(b"langchain_core.messages") for name in installed)
-        return has_message and any("id" in names_in(each) for each in surveys)
+        return has_message and any("id" in names_in(survey) for survey in surveys)
 
     def reach(self, code: Any) -> Reach:
         """Return what a piece of code reaches."""
@@ -392,7 +397,7 @@ class CallDigests:
         source: TaskId | None,
         seed: bytes,
     ) -> tuple[bytes, tuple[TaskId, ...]]:
-        """Add a task, given the fingerprint of its `anonymous` call, its dependencies, a map's source, and its seed's label."""
+        """Add a task, given the fingerprint of its `number_inputs` call, its dependencies, a map's source, and its seed's label."""
         after: tuple[TaskId, ...] = ()
         data = call.data + seed
         lineage = data + call.code  # identifies the call together with all that it depends on
@@ -406,7 +411,7 @@ class CallDigests:
     def former_digest(self, task: TaskId, call: Fingerprint, seed: bytes) -> bytes:
         """Return the `former_digest` of the task that was added last, given its former fingerprint."""
         number = self._repeats.number_again(self._lineages[task] + call.data + call.code)
-        return b"" if call.doubt else digest_of(self._salt, call.data + seed, call.code, number)
+        return b"" if call.incomparable_reason else digest_of(self._salt, call.data + seed, call.code, number)
 
 
 class KeyMaker:
@@ -433,9 +438,9 @@ class KeyMaker:
                 continue
             if task in opted_out or settings_reason:
                 surveyor.reach(call.fn)  # the results of later tasks may hold instances of its classes
-                calls[task] = CallKey(doubt=opted_out.get(task, settings_reason))
+                calls[task] = CallKey(uncacheable_reason=opted_out.get(task, settings_reason))
                 continue
-            call, takes = anonymous(call, is_map=task in sources) if call.has_handles else (call, ())
+            call, takes = number_inputs(call, is_map=task in sources) if call.has_handles else (call, ())
             tasks.append((call, task, takes, before))
         # The calls of a map share these, in memory and in the run's pickle.
         shared: dict[tuple[int, ...], tuple[str, tuple[Reach, ...]]] = {}
@@ -447,11 +452,11 @@ class KeyMaker:
                 if (key := (id(fn), *map(id, code))) not in shared:
                     shared[key] = name_of(fn), (settings_reach, *map(surveyor.reach, code))
                 function, reaches = shared[key]
-            if fingerprint.doubt:
-                calls[task] = CallKey(doubt=fingerprint.doubt)
+            if fingerprint.incomparable_reason:
+                calls[task] = CallKey(uncacheable_reason=fingerprint.incomparable_reason)
                 continue
             fingerprint, earlier = surveyor.fingerprints(call, fingerprint, code)
-            seed, checksums = b"", _checksums(call, digests)
+            seed, checksums = b"", _argument_checksums(call, digests)
             if task in seeds:
                 seed = seeds[task].label
                 checksums[SEED] = zlib.crc32(seed)
@@ -477,7 +482,7 @@ class KeyMaker:
         )
 
 
-def _checksums(call: Call, digests: Sequence[bytes]) -> dict[int | str, int]:
+def _argument_checksums(call: Call, digests: Sequence[bytes]) -> dict[int | str, int]:
     """Return the `arguments` of a `CallKey`, given the digests of the function and the arguments."""
     if not call.kwargs and len(digests) > 1:
         return dict(enumerate(map(zlib.crc32, digests)))
@@ -494,18 +499,18 @@ def _of_settings(settings: CallerSettings) -> tuple[bytes, Reach, str]:
     if not settings.values:
         return _SALT, Reach(_VERSIONS), ""
     digests = {f"the {kind}": code_digest(values) for kind, values in sorted(settings.values.items())}
-    doubt = next((f"{kind} cannot be compared" for kind, digest in digests.items() if not digest), "")
+    reason = next((f"{kind} cannot be compared" for kind, digest in digests.items() if not digest), "")
     parts = {kind: zlib.crc32(digest) for kind, digest in digests.items()}
-    return digest_of(_SALT, digests), Reach(_VERSIONS | parts), doubt
+    return digest_of(_SALT, digests), Reach(_VERSIONS | parts), reason
 
 
-def anonymous(call: Call, *, is_map: bool) -> tuple[Call, tuple[TaskId, ...]]:
+def number_inputs(call: Call, *, is_map: bool) -> tuple[Call, tuple[TaskId, ...]]:
     """Replace the handles of a call by numbered ones. Return it, and the tasks in the order of their numbers."""
     numbered: dict[TaskId, TaskHandle] = {}
 
     def number(handle: TaskHandle | MapHandle) -> Any:
         if isinstance(handle, MapHandle) and handle.static:
-            return [number(each) for each in handle]
+            return [number(item) for item in handle]
         return numbered.setdefault(handle.id, TaskHandle(_INPUTS, str(len(numbered))))
 
     item = (TaskHandle(_INPUTS, "item"),) if is_map else ()

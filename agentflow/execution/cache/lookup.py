@@ -17,7 +17,7 @@ from agentflow.execution.cache.entry_files import Entry, Found
 from agentflow.execution.cache.file_digests import changed_file
 from agentflow.execution.cache.fingerprints.code_origin import version_of
 from agentflow.execution.cache.keys import RC_PARAMS, CallKey, RunKeys
-from agentflow.execution.cache.observing.facts import broken
+from agentflow.execution.cache.observing.facts import describe_change
 from agentflow.execution.cache.values import CachedValue, Receipt
 
 _MAX_STALE_REASONS: Final = 1 << 16
@@ -73,21 +73,21 @@ def find_again(keys: RunKeys, key: bytes, digest: bytes) -> CachedValue | None:
 def find_entries(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool) -> dict[bytes, Found]:
     """Return the entries with these keys, valid or not. One with a former key is moved if it `is_used`."""
     folder, former_keys = keys.folder, keys.former_keys
-    found = folder.find_all(wanted, is_used=is_used, lists=False)
+    found = folder.find_all(wanted, is_used=is_used, refreshes=False)
     with_former_key = filter(former_keys.__contains__, wanted)
     current_by_former = {former_keys[key][0]: key for key in with_former_key if key not in found}
     if not current_by_former:
         return found
     moves = []
-    for former, old in folder.find_all(current_by_former, is_used=False, lists=False).items():
+    for former, old in folder.find_all(current_by_former, is_used=False, refreshes=False).items():
         key = current_by_former[former]
         _, call, inputs = former_keys[key]
-        encoded = msgspec.msgpack.encode(call.makeup(inputs))
-        moves.append((old, msgspec.structs.replace(old.entry, key=key, call=call.digest, makeup=encoded)))
+        encoded = msgspec.msgpack.encode(call.checksums(inputs))
+        moves.append((old, msgspec.structs.replace(old.entry, key=key, call=call.digest, checksums=encoded)))
         found[key] = old  # it serves unless the move succeeds
     if is_used and moves:
         folder.move(moves)
-    return found | folder.find_all(current_by_former.values(), is_used=False, lists=False)
+    return found | folder.find_all(current_by_former.values(), is_used=False, refreshes=False)
 
 
 def stale_reason(keys: RunKeys, entry: Entry) -> str:
@@ -105,7 +105,7 @@ def stale_reason(keys: RunKeys, entry: Entry) -> str:
             return "the class of its result changed"
     if entry.files and (path := changed_file(entry.files, keys.folder)):
         return f"its result {path} {'changed' if os.path.exists(path) else 'is missing'}"
-    return broken(entry.facts) if entry.facts else ""
+    return describe_change(entry.facts) if entry.facts else ""
 
 
 def pop_stale_reason(keys: RunKeys, key: bytes) -> str:

@@ -13,7 +13,14 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.signatures import PassesKeywords
 from agentflow.execution.cache import lookup
 from agentflow.execution.cache.entry_files import Entry
-from agentflow.execution.cache.keys import CallKey, Makeup, RunKeys, combined, gathered, items_key
+from agentflow.execution.cache.keys import (
+    CallKey,
+    KeyChecksums,
+    RunKeys,
+    combine_digests,
+    items_key,
+    map_receipt,
+)
 from agentflow.execution.cache.plan import AFTER_FAILURE, in_order
 from agentflow.execution.cache.serving import NO_VALUE
 from agentflow.execution.cache.survey import changed_parts
@@ -59,13 +66,14 @@ class _Forecast:
     def pass_on(self, task: TaskId, before: Sequence[TaskId]) -> None:
         """Account for a task without a function."""
         if task not in self._flow.sources:
-            self._receipts[task] = Receipt(NO_VALUE, combined([self._receipt(each).token for each in before]))
+            tokens = [self._receipt(parent).token for parent in before]
+            self._receipts[task] = Receipt(NO_VALUE, combine_digests(tokens))
 
     def of(self, task: TaskId) -> Iterator[Outdated]:
         """Yield a task, or those items of a map, that would run."""
         call, source = self._keys.calls[task], self._flow.expansions.get(task)
-        if call.doubt:
-            yield Outdated(task, call.doubt)
+        if call.uncacheable_reason:
+            yield Outdated(task, call.uncacheable_reason)
             return
         inputs = call.inputs(self._receipt)
         if source is None:
@@ -86,7 +94,7 @@ class _Forecast:
             else:
                 yield self._why(task, name, call, inputs, key)
         if len(found) == len(items):
-            self._receipts[task] = found[0] if source is None else gathered(found)
+            self._receipts[task] = found[0] if source is None else map_receipt(found)
 
     def _has_result(self, call: CallKey) -> bool:
         return call.digest in self._calls or call.former_digest in self._calls
@@ -146,7 +154,7 @@ def changes_since(entry: Entry, call: CallKey, inputs: Sequence[bytes], fn: Any)
     """Name what differs between a call of `fn` and that of an entry, apart from inputs that are not known yet."""
     if entry.facts is None:
         return "its result is from an earlier agentflow, which did not record the files that it used"
-    old, new = msgspec.msgpack.decode(entry.makeup, type=Makeup), call.makeup(inputs)
+    old, new = msgspec.msgpack.decode(entry.checksums, type=KeyChecksums), call.checksums(inputs)
     changes = [f"{part} changed" for part in changed_parts(old.parts, new.parts)]
     for which in {**old.arguments, **new.arguments}:
         # Another function or file is an argument that differs too, but its name says more.

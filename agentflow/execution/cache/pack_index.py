@@ -22,23 +22,23 @@ MANY_KEYS: Final = 32
 _PLACE_BITS: Final = 32
 
 
-class Summary(NamedTuple):
+class PackSummary(NamedTuple):
     """The size of a pack, that of the values in files of their own, and an array with the prefix of each row."""
 
     size: int
-    outside: int
+    file_size: int
     prefixes: Any
 
 
 class _Sorted:
     """The rows of some packs, ordered by prefix. Each number is a prefix, followed by a place among all those rows."""
 
-    def __init__(self, packs: Mapping[str, Summary]) -> None:
+    def __init__(self, packs: Mapping[str, PackSummary]) -> None:
         import numpy as np
 
         self.names = list(packs)
-        self._starts = [0, *itertools.accumulate(len(each.prefixes) for each in packs.values())]
-        numbers = np.concatenate([each.prefixes for each in packs.values()], dtype=np.uint64)
+        self._starts = [0, *itertools.accumulate(len(pack.prefixes) for pack in packs.values())]
+        numbers = np.concatenate([pack.prefixes for pack in packs.values()], dtype=np.uint64)
         numbers <<= np.uint64(_PLACE_BITS)
         numbers |= np.arange(len(numbers), dtype=np.uint32)
         numbers.sort()
@@ -62,7 +62,7 @@ class _Sorted:
     def _search(self, prefixes: Collection[int]) -> Iterable[tuple[int, int]]:
         """Return the prefixes that may be here, each with the position at which its numbers would begin."""
         if len(prefixes) < MANY_KEYS or not self.numbers:
-            return [(each, bisect_left(self.numbers, each << _PLACE_BITS)) for each in prefixes]
+            return [(prefix, bisect_left(self.numbers, prefix << _PLACE_BITS)) for prefix in prefixes]
         import numpy as np
 
         numbers = np.asarray(self.numbers)
@@ -84,23 +84,23 @@ class PackIndex:
         An index whose work is reused.
     """
 
-    def __init__(self, packs: Mapping[str, Summary], earlier: PackIndex | None = None) -> None:
+    def __init__(self, packs: Mapping[str, PackSummary], earlier: PackIndex | None = None) -> None:
         self.packs = packs
         arrays = earlier._sorted if earlier else []
         kept = [array for array in arrays if not packs.keys().isdisjoint(array.names)]
-        indexed = {name for each in kept for name in each.names}
-        added = {name: each for name, each in packs.items() if name not in indexed}
-        while kept and len(kept[-1].numbers) < GROWTH * sum(len(each.prefixes) for each in added.values()):
+        indexed = {name for array in kept for name in array.names}
+        added = {name: pack for name, pack in packs.items() if name not in indexed}
+        while kept and len(kept[-1].numbers) < GROWTH * sum(len(pack.prefixes) for pack in added.values()):
             added.update({name: packs[name] for name in kept.pop().names if name in packs})
         self._sorted: list[_Sorted] = [*kept, _Sorted(added)] if added else kept
 
     @property
     def size_bytes(self) -> int:
         """The size of the packs and their values, including erased entries."""
-        return sum(each.size + each.outside for each in self.packs.values())
+        return sum(pack.size + pack.file_size for pack in self.packs.values())
 
     def rows_with(self, keys: Iterable[bytes]) -> dict[str, list[int]]:
         """Return the rows that may hold these keys, in ascending order, by the name of their pack."""
         prefixes = set(map(prefix_of, keys)) if self._sorted else ()
-        found = (pair for each in self._sorted for pair in each.rows_with(prefixes))
+        found = (pair for array in self._sorted for pair in array.rows_with(prefixes))
         return {name: rows for name, rows in found if name in self.packs}

@@ -20,8 +20,8 @@ from typing import Final, NamedTuple, TypeVar
 from agentflow._util.system.forks import free_in_children
 from agentflow._util.system.portable_files import retry_in_use
 from agentflow.execution.cache.entry_files import Entry
-from agentflow.execution.cache.pack_index import PackIndex, Summary
-from agentflow.execution.cache.packs import Pack, Record, Table, pack_file
+from agentflow.execution.cache.pack_index import PackIndex, PackSummary
+from agentflow.execution.cache.packs import Pack, PackTable, Record, pack_file
 from agentflow.execution.cache.private_files import (
     names_in,
     stale_as_missing,
@@ -76,10 +76,10 @@ class PackSet:
 
     # --- Reading --------------------------------------------------------------------------------------------
 
-    def find(self, keys: Collection[bytes], *, is_used: bool, lists: bool = True) -> list[Copy]:
+    def find(self, keys: Collection[bytes], *, is_used: bool, refreshes: bool = True) -> list[Copy]:
         """Return the records of some keys. If they are `is_used`, they are the last to be evicted.
 
-        Unless it `lists` the folder after a miss, it may not find what was written since the last `refresh`.
+        Unless it `refreshes` after a miss, it may not find what was written since the last `refresh`.
         """
         missing, found, index = set(keys), list[Copy](), self._index
         for _ in range(2):
@@ -88,8 +88,8 @@ class PackSet:
                 if is_used:
                     with suppress(OSError):  # the disk is read-only, so nothing is evicted either
                         pack.set_used(list(copies), time.time_ns())
-            missing.difference_update([each.entry.key for each in found])
-            if not (missing and lists):
+            missing.difference_update([copy.entry.key for copy in found])
+            if not (missing and refreshes):
                 break
             searched, index = index, self.refresh()
             if index is searched:  # the folder has no new pack
@@ -110,7 +110,7 @@ class PackSet:
         for _, copies in self._read(_all_rows, _decoded, self.refresh()):
             yield from copies.values()
 
-    def tables(self) -> dict[str, Table]:
+    def tables(self) -> dict[str, PackTable]:
         """Return the tables of the intact packs, by name."""
         tables = self._read(_all_rows, lambda pack, _: pack.table(), self.refresh())
         return {os.path.basename(pack.path): table for pack, table in tables}
@@ -118,7 +118,7 @@ class PackSet:
     def _copies(self, keys: Collection[bytes], index: PackIndex) -> Iterator[tuple[Pack, dict[int, Copy]]]:
         """Yield each open pack that has records of these keys, with those by row."""
         for pack, found in self._read(lambda index: index.rows_with(keys), _decoded, index):
-            if copies := {row: each for row, each in found.items() if each.entry.key in keys}:
+            if copies := {row: copy for row, copy in found.items() if copy.entry.key in keys}:
                 yield pack, copies
 
     def _read(
@@ -171,10 +171,10 @@ class PackSet:
             before, names = names, self._names(_PACK)
         return PackIndex({name: known[name] for name in names if name in known}, earlier), frozenset(damaged)
 
-    def _summary(self, name: str) -> Summary:
+    def _summary(self, name: str) -> PackSummary:
         with stale_as_missing(), Pack(self.folder + name) as pack:
             table = pack.table()
-            return Summary(pack.size, int(table.outside.sum()), table.prefix.copy())
+            return PackSummary(pack.size, int(table.file_size.sum()), table.prefix.copy())
 
     def _names(self, pattern: re.Pattern[str]) -> set[str]:
         return set(filter(pattern.fullmatch, names_in(self.folder)))
@@ -187,8 +187,8 @@ class PackSet:
 
         name, data = _new_name(), pack_file(records)
         write_atomically(self.folder + name, [data])
-        prefixes = np.array([each.prefix for each in records], np.uint32)
-        summary = Summary(len(data), sum([each.outside for each in records]), prefixes)
+        prefixes = np.array([record.prefix for record in records], np.uint32)
+        summary = PackSummary(len(data), sum([record.file_size for record in records]), prefixes)
         with self._lock:
             self._index = PackIndex({**self._index.packs, name: summary}, self._index)
 
@@ -199,20 +199,20 @@ class PackSet:
         while True:
             count = len(erased)
             for pack, copies in self._copies(keys, self.refresh()):
-                doomed = {
-                    row: each.record for row, each in copies.items() if ids is None or each.record.id in ids
+                to_erase = {
+                    row: copy.record for row, copy in copies.items() if ids is None or copy.record.id in ids
                 }
-                if not doomed:
+                if not to_erase:
                     continue
                 try:
-                    pack.erase(list(doomed))
+                    pack.erase(list(to_erase))
                     if 2 * (pack.table().used > 0).sum() <= pack.count:  # at least half of it is erased
                         sparse.add(os.path.basename(pack.path))
                 except (OSError, Damaged):
                     # A result that may be wrong must not stay, even if others go with it.
                     if not unlink(pack.path):
                         continue
-                erased += doomed.values()
+                erased += to_erase.values()
             if len(erased) == count:
                 break
             self._cancel_merges()
@@ -260,9 +260,9 @@ class PackSet:
         for name in names:
             with suppress(Damaged), Pack(self.folder + name) as pack:  # a damaged pack is dropped
                 pack.table()
-                for each in pack.records(range(pack.count) if kept is None else kept).values():
-                    if each.id not in records or records[each.id].used < each.used:
-                        records[each.id] = each
+                for record in pack.records(range(pack.count) if kept is None else kept).values():
+                    if record.id not in records or records[record.id].used < record.used:
+                        records[record.id] = record
         return list(records.values())
 
     def _cancel_merges(self) -> None:
@@ -276,20 +276,20 @@ def _new_name() -> str:
 
 
 def _all_rows(index: PackIndex) -> dict[str, range]:
-    return {name: range(len(each.prefixes)) for name, each in index.packs.items()}
+    return {name: range(len(pack.prefixes)) for name, pack in index.packs.items()}
 
 
 def _decoded(pack: Pack, rows: Sequence[int]) -> dict[int, Copy]:
     records = pack.records(rows)
-    return {row: Copy(each, *contents) for row, each in records.items() if (contents := each.decode())}
+    return {row: Copy(record, *contents) for row, record in records.items() if (contents := record.decode())}
 
 
-def _crowded(packs: Mapping[str, Summary]) -> list[str]:
+def _crowded(packs: Mapping[str, PackSummary]) -> list[str]:
     """Return `MERGED_PACKS` packs of the smallest size class that has so many, or none."""
     least = 0
     for tier in reversed(range(_TIERS)):
         limit = FULL_BYTES // MERGED_PACKS**tier
-        names = [name for name, each in packs.items() if least <= each.size < limit]
+        names = [name for name, pack in packs.items() if least <= pack.size < limit]
         if len(names) >= MERGED_PACKS:
             return names[:MERGED_PACKS]
         least = limit

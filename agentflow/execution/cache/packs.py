@@ -29,7 +29,7 @@ _HEAD: Final = struct.Struct("<8sII")
 """The magic bytes, the checksum of the table, and the number of records."""
 
 _ROW: Final = struct.Struct("<IIQQQ")
-_COLUMNS: Final = [("prefix", "<u4"), ("length", "<u4"), ("start", "<u8"), ("id", "<u8"), ("outside", "<u8")]
+_COLUMNS: Final = [("prefix", "<u4"), ("length", "<u4"), ("start", "<u8"), ("id", "<u8"), ("file", "<u8")]
 _USE: Final = struct.Struct("<Q")
 """Nanoseconds since the epoch; 0 for an erased record."""
 
@@ -55,7 +55,7 @@ class Record(msgspec.Struct, frozen=True, gc=False):
         The `prefix_of` its key.
     id : int
         Identifies this write of the entry. A copy in another pack has the same.
-    outside : int
+    file_size : int
         The size of the file that holds the value; 0 if the record does.
     used : int
         The time of its last use, in nanoseconds since the epoch.
@@ -65,20 +65,20 @@ class Record(msgspec.Struct, frozen=True, gc=False):
 
     prefix: int
     id: int
-    outside: int
+    file_size: int
     used: int
     data: bytes
 
     @classmethod
-    def of(cls, entry: Entry, packed: bytes | None, *, record_id: int, outside: int, used: int) -> Self:
+    def of(cls, entry: Entry, packed: bytes | None, *, record_id: int, file_size: int, used: int) -> Self:
         """Return the record of an entry."""
         body = _encode((entry, packed))
-        return cls(prefix_of(entry.key), record_id, outside, used, _checksum(body) + body)
+        return cls(prefix_of(entry.key), record_id, file_size, used, _checksum(body) + body)
 
     @property
     def size(self) -> int:
         """The bytes that the entry takes on disk."""
-        return _ROW_AND_USE_BYTES + len(self.data) + self.outside
+        return _ROW_AND_USE_BYTES + len(self.data) + self.file_size
 
     def decode(self) -> tuple[Entry, bytes | None] | None:
         """Return the entry and its packed value; None if a later release wrote an entry that this one cannot read."""
@@ -91,23 +91,23 @@ class Record(msgspec.Struct, frozen=True, gc=False):
 def pack_file(records: Sequence[Record]) -> bytes:
     """Return the contents of a pack."""
     first = _HEAD.size + len(records) * _ROW_AND_USE_BYTES
-    starts = itertools.accumulate([len(each.data) for each in records], initial=first)
+    starts = itertools.accumulate([len(record.data) for record in records], initial=first)
     rows = [
-        _ROW.pack(record.prefix, len(record.data), start, record.id, record.outside)
+        _ROW.pack(record.prefix, len(record.data), start, record.id, record.file_size)
         for record, start in zip(records, starts, strict=False)
     ]
     table = b"".join(rows)
-    uses = [_USE.pack(each.used) for each in records]
+    uses = [_USE.pack(record.used) for record in records]
     head = _HEAD.pack(_MAGIC, zlib.crc32(table), len(records))
-    return b"".join([head, table, *uses, *[each.data for each in records]])
+    return b"".join([head, table, *uses, *[record.data for record in records]])
 
 
-class Table(NamedTuple):
+class PackTable(NamedTuple):
     """The fields of a pack's records as NumPy arrays, including the erased ones, whose `used` is 0."""
 
     prefix: Any
     id: Any
-    outside: Any
+    file_size: Any
     used: Any
     size: Any
 
@@ -125,18 +125,18 @@ class Pack:
 
     def __init__(self, path: str) -> None:
         try:
-            self._descriptor, seen = open_private(path, os.O_RDWR)
+            self._descriptor, status = open_private(path, os.O_RDWR)
         except (OSError, Damaged):  # a folder that cannot be written still serves its results
-            self._descriptor, seen = open_private(path)
+            self._descriptor, status = open_private(path)
         try:
             head = read_at(self._descriptor, _HEAD.size, 0).ljust(_HEAD.size)
             magic, self._checksum, self.count = _HEAD.unpack(head)
-            if magic != _MAGIC or _HEAD.size + self.count * _ROW_AND_USE_BYTES > seen.st_size:
+            if magic != _MAGIC or _HEAD.size + self.count * _ROW_AND_USE_BYTES > status.st_size:
                 raise Damaged("it has no valid header")
         except BaseException:
             os.close(self._descriptor)
             raise
-        self.path, self.size = path, seen.st_size
+        self.path, self.size = path, status.st_size
         self._uses_at = _HEAD.size + self.count * _ROW.size
 
     def __enter__(self) -> Self:
@@ -145,7 +145,7 @@ class Pack:
     def __exit__(self, *_: object) -> None:
         os.close(self._descriptor)
 
-    def table(self) -> Table:
+    def table(self) -> PackTable:
         """Return the table, or raise `Damaged`."""
         import numpy as np
 
@@ -155,8 +155,8 @@ class Pack:
             raise Damaged("its checksum does not match")
         # A damaged time must not keep an entry for ever.
         used = np.frombuffer(data, "<u8", self.count, rows.nbytes).clip(max=time.time_ns())
-        size = rows["outside"] + rows["length"] + _ROW_AND_USE_BYTES
-        return Table(rows["prefix"], rows["id"], rows["outside"], used, size)
+        size = rows["file"] + rows["length"] + _ROW_AND_USE_BYTES
+        return PackTable(rows["prefix"], rows["id"], rows["file"], used, size)
 
     def records(self, rows: Sequence[int]) -> dict[int, Record]:
         """Return the intact records in some rows, which are in ascending order, or raise `Damaged`."""
@@ -169,10 +169,10 @@ class Pack:
             end = min(last + last_length, self.size)
             data = self._read(first, end - first) if first < end else b""
             for row, row_fields, (used,) in zip(span, fields, uses, strict=True):
-                prefix, length, start, record_id, outside = row_fields
+                prefix, length, start, record_id, file_size = row_fields
                 own = data[start - first : start - first + length]
                 if _checksum(own[_CHECKSUM_BYTES:]) == own[:_CHECKSUM_BYTES] and len(own) > _CHECKSUM_BYTES:
-                    found[row] = Record(prefix, record_id, outside, min(used, now), own)
+                    found[row] = Record(prefix, record_id, file_size, min(used, now), own)
         return found
 
     def set_used(self, rows: Sequence[int], used: int) -> None:
@@ -184,7 +184,7 @@ class Pack:
         """Overwrite some of the rows that `records` has returned."""
         for span in _spans(rows):
             fields = self._rows(span)
-            self._write(fields[0][2], bytes(sum(each[1] for each in fields)))
+            self._write(fields[0][2], bytes(sum(row[1] for row in fields)))
         self.set_used(rows, 0)
 
     def _rows(self, span: range) -> list[tuple[int, int, int, int, int]]:

@@ -16,7 +16,7 @@ from agentflow.core.control.commands import TaskWarning
 from agentflow.errors import InvalidConfig, StorageFailed
 from agentflow.execution.cache.keys import RunKeys
 from agentflow.execution.cache.packs import Record
-from agentflow.execution.cache.survey import Watch
+from agentflow.execution.cache.survey import CodeWatch
 from agentflow.execution.cache.unstored import warnings_about
 from agentflow.execution.cache.values import Receipt, put_receipt
 from agentflow.ids import AttemptId, TaskId
@@ -30,7 +30,7 @@ class Staged(msgspec.Struct, frozen=True, gc=False):
     attempt: AttemptId
     receipt: Receipt
     fn: Any
-    watches: list[Watch]
+    watches: list[CodeWatch]
     ended: float
 
 
@@ -93,13 +93,13 @@ class PendingEntries:
 
     def _write(self, keys: RunKeys, staged: dict[bytes, Staged]) -> None:
         try:
-            keys.folder.publish({key: each.record for key, each in staged.items()}, keys.max_bytes)
+            keys.folder.publish({key: entry.record for key, entry in staged.items()}, keys.max_bytes)
         except (OSError, InvalidConfig) as error:
             self._report_failure(keys, list(staged.values()), why_unwritten(error, keys.path))
-        guarded: dict[Watch, list[tuple[bytes, float]]] = {}
-        for key, each in staged.items():
-            for watch in each.watches:
-                guarded.setdefault(watch, []).append((key, each.ended))
+        guarded: dict[CodeWatch, list[tuple[bytes, float]]] = {}
+        for key, entry in staged.items():
+            for watch in entry.watches:
+                guarded.setdefault(watch, []).append((key, entry.ended))
         for watch, entries in guarded.items():
             watch.guard(entries)
 
@@ -107,7 +107,7 @@ class PendingEntries:
         for entry in entries:
             if entry.fn is not None:
                 self.warn(keys, entry.attempt, entry.fn, reason)
-            receipt = msgspec.structs.replace(entry.receipt, token=b"", note=reason)
+            receipt = msgspec.structs.replace(entry.receipt, token=b"", unstored_reason=reason)
             try:
                 put_receipt(self._objects, entry.attempt, receipt)
             except StorageFailed:  # the same disk may be full; only `explain` is then too hopeful
@@ -115,7 +115,7 @@ class PendingEntries:
 
 
 def why_unwritten(error: Exception, path: str) -> str:
-    """Return the `Receipt.note` for an error in writing to the cache."""
+    """Return the `Receipt.unstored_reason` for an error in writing to the cache."""
     if isinstance(error, FileNotFoundError):
         return f"its worker does not see the folder {path}"
     return f"its worker cannot write to {path} ({error})"

@@ -37,14 +37,14 @@ def open_private(path: str, flags: int = os.O_RDONLY) -> tuple[int, os.stat_resu
             raise FileNotFoundError(path) from None
         raise Damaged("this user may not open it") from None
     try:
-        seen = os.fstat(descriptor)
+        status = os.fstat(descriptor)
         is_trusted = type(path) is TrustedPath
-        if not (stat.S_ISREG(seen.st_mode) and (is_trusted or _is_private(descriptor, seen))):
+        if not (stat.S_ISREG(status.st_mode) and (is_trusted or _is_private(descriptor, status))):
             raise Damaged("others can have written it")
     except BaseException:
         os.close(descriptor)
         raise
-    return descriptor, seen
+    return descriptor, status
 
 
 @contextmanager
@@ -103,27 +103,27 @@ def unlink(path: str) -> bool:
     return True
 
 
-def is_mine(seen: os.stat_result) -> bool:
+def is_mine(status: os.stat_result) -> bool:
     """Return whether a file belongs to this user."""
-    return sys.platform == "win32" or seen.st_uid == os.geteuid()
+    return sys.platform == "win32" or status.st_uid == os.geteuid()
 
 
-def _is_private(file: int | Path, seen: os.stat_result) -> bool:
+def _is_private(file: int | Path, status: os.stat_result) -> bool:
     """Return whether only this user can write a file. Windows has access lists instead, which are not checked."""
     if sys.platform == "win32":
         return True
-    if not is_mine(seen) or seen.st_mode & stat.S_IWOTH:
+    if not is_mine(status) or status.st_mode & stat.S_IWOTH:
         return False
-    group_can_write = seen.st_mode & stat.S_IWGRP
-    return not group_can_write or (is_own_group(seen.st_gid) and not has_access_list(file))
+    group_can_write = status.st_mode & stat.S_IWGRP
+    return not group_can_write or (is_own_group(status.st_gid) and not has_access_list(file))
 
 
 def check_private(folder: str) -> None:
     """Raise `InvalidConfig` unless only this user can write to a folder."""
     path = Path(folder)
-    seen = path.stat()
-    if type(folder) is not TrustedPath and not _is_private(path, seen):
-        if is_mine(seen):
+    status = path.stat()
+    if type(folder) is not TrustedPath and not _is_private(path, status):
+        if is_mine(status):
             fact = f"others can write to {path}"
             advice = "run chmod -R go-rwx on it if you trust what is there, or name another folder"
         else:

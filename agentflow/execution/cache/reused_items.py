@@ -1,6 +1,6 @@
 """Lets workers take the results of a dynamic map from an earlier run, since its items are unknown at submission.
 
-Stored payloads refer to `ReusedItems` by name.
+Stored payloads refer to `ReusedItems` and its attributes by name.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.fingerprints.files import File
-from agentflow.execution.cache.keys import Repeats, combined, digest_of
+from agentflow.execution.cache.keys import Repeats, combine_digests, digest_of
 from agentflow.ids import AttemptId
 from agentflow.objects.base import ObjectStore
 
@@ -45,7 +45,7 @@ def item_keys(items: Iterable[Any]) -> list[bytes]:
     for item in items:
         data, code, _ = fingerprinter.of_value(item)
         # What the code in an item read during the earlier run was not recorded. A `File` has its stamp of that time.
-        files = [ascii((each, each.stamp)).encode() if type(each) is File else b"" for each in code]
-        digest = combined([data, *files])
+        files = [ascii((file, file.stamp)).encode() if type(file) is File else b"" for file in code]
+        digest = combine_digests([data, *files])
         keys.append(digest and digest_of(digest, repeats.number(digest)))
     return keys

@@ -35,6 +35,7 @@ FACT_BYTES: Final = 250
 """The typical size of a fact. Measuring one takes longer than reading a small file."""
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class RunHints(msgspec.Struct, frozen=True, array_like=True):
     """The hints of a workflow's tasks. The tasks of a large map share the `usual` ones."""
 
@@ -44,7 +45,7 @@ class RunHints(msgspec.Struct, frozen=True, array_like=True):
     @property
     def needs_observation(self) -> bool:
         """Whether any task does."""
-        return any(each.needs_observation for hints in (self.usual, *self.others.values()) for each in hints)
+        return any(hint.needs_observation for hints in (self.usual, *self.others.values()) for hint in hints)
 
     def of(self, task: TaskId) -> tuple[Hints, ...]:
         """Return the hints of a task."""
@@ -53,20 +54,20 @@ class RunHints(msgspec.Struct, frozen=True, array_like=True):
 
 def needs_observation(flow: Workflow, fingerprinter: Fingerprinter) -> bool:
     """Return False if all that a workflow's calls reach is understood to only compute. `fingerprinter` has their marks."""
-    code = {id(each): each for each in fingerprinter.hashed_code()}
+    code = {id(piece): piece for piece in fingerprinter.hashed_code()}
     hashes = list(map(fingerprinter.hash_of, code.values()))
-    installed = fingerprinter.installed_in_arguments().union(*(each.installed for each in hashes))
+    installed = fingerprinter.installed_in_arguments().union(*(hashed.installed for hashed in hashes))
     return (
         hints_of_names(installed, set[str]().union(*map(names_in, hashes))).may_use_files
-        or any(each.is_partial for each in hashes)
-        or any(memo.may_be_outdated for each in code.values() for memo in _memos_of(each, fingerprinter))
+        or any(hashed.is_partial for hashed in hashes)
+        or any(memo.may_be_outdated for piece in code.values() for memo in _memos_of(piece, fingerprinter))
         or any(_of_installed(fn).may_use_files for fn in _functions(flow) if id(fn) not in code)
     )
 
 
 def hints_of_flow(flow: Workflow, fingerprinter: Fingerprinter) -> RunHints:
     """Return the hints of a workflow's calls, given the object that has taken their marks."""
-    of_code = {id(each): _of_code(each, fingerprinter) for each in fingerprinter.hashed_code()}
+    of_code = {id(piece): _of_code(piece, fingerprinter) for piece in fingerprinter.hashed_code()}
     own: dict[int, tuple[Hints, ...]] = {}
     for fn in _functions(flow):
         own[id(fn)] = (of_code.get(id(fn)) or of_code.get(id(function_in(fn))) or _of_installed(fn),)
@@ -110,7 +111,7 @@ def _of_installed(fn: Any) -> Hints:
 
 def keep_findings(objects: ObjectStore, attempt: AttemptId, findings: Findings | None) -> None:
     """Store the findings of an attempt, if they limit the use of its value."""
-    if findings is not None and (findings.facts or findings.doubt):
+    if findings is not None and (findings.facts or findings.uncacheable_reason):
         objects.put(("facts", attempt), StoredValue(findings), FACT_BYTES * (1 + len(findings.facts)))
 
 

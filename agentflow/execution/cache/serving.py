@@ -24,7 +24,7 @@ from agentflow.core.nodes.order_range import columns_of
 from agentflow.core.scheduling.handles import Call, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.execution.cache import lookup
-from agentflow.execution.cache.ambient import doubt_here, is_untouched
+from agentflow.execution.cache.ambient import ambient_mismatch, is_untouched
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.far_writes import Written
 from agentflow.execution.cache.file_digests import changed_file
@@ -33,13 +33,13 @@ from agentflow.execution.cache.folder import record_of_written
 from agentflow.execution.cache.keys import (
     CallKey,
     Checks,
-    Makeup,
+    KeyChecksums,
     RunKeys,
     Surveyor,
-    combined,
+    combine_digests,
     digest_of,
-    gathered,
     items_key,
+    map_receipt,
 )
 from agentflow.execution.cache.observing.facts import ABSENT, Aspect, Fact
 from agentflow.execution.cache.observing.file_log import is_within
@@ -47,7 +47,7 @@ from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.memos import detached
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.pending import PendingEntries, Staged, why_unwritten
-from agentflow.execution.cache.survey import Watch
+from agentflow.execution.cache.survey import CodeWatch
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
 from agentflow.execution.placement.contents import is_sent_by_value
 from agentflow.execution.submission.arguments import unwrapped
@@ -64,7 +64,7 @@ NO_VALUE: Final = digest_of("a task without a function")
 _CALL: Final = TaskKind.CALL
 _GATHERS: Final = (TaskKind.GATHER, TaskKind.OPTIONAL_GATHER)
 _UNKNOWN: Final = Receipt()
-_UNOBSERVED: Final = Findings(doubt="what it did was not observed")
+_UNOBSERVED: Final = Findings(uncacheable_reason="what it did was not observed")
 _NO_KEY: Final = CallKey()
 """Stands for the key of a task without a function."""
 
@@ -94,25 +94,25 @@ def for_copies(checks: Mapping[AttemptId, Checks]) -> dict[AttemptId, Checks]:
     """Adapt checks to calls on a snapshot in this process, whose memoized helpers have caches of their own."""
 
     def adapted(hints: Hints) -> Hints:
-        memos = [detached(each) if is_sent_by_value(each.helper) else each for each in hints.reading_memos]
+        memos = [detached(memo) if is_sent_by_value(memo.helper) else memo for memo in hints.reading_memos]
         return msgspec.structs.replace(hints, reading_memos=tuple(memos))
 
-    distinct = {id(each): each for each in checks.values()}
-    made = {key: each._replace(hints=list(map(adapted, each.hints))) for key, each in distinct.items()}
-    return {attempt: made[id(each)] for attempt, each in checks.items()}
+    distinct = {id(old): old for old in checks.values()}
+    made = {key: old._replace(hints=list(map(adapted, old.hints))) for key, old in distinct.items()}
+    return {attempt: made[id(old)] for attempt, old in checks.items()}
 
 
-class _Code(msgspec.Struct, frozen=True):
-    """What calls with the same `reaches` share once they have ended. `doubt` is the reason to store none of them.
+class _CheckedCode(msgspec.Struct, frozen=True):
+    """What calls with the same `reaches` share once they have ended. `uncacheable_reason` is the reason to store none of them.
 
     `guards` are the watches that may take their entries back later.
     """
 
     fn: Any
     is_chunk: bool
-    doubt: str
+    uncacheable_reason: str
     parts: dict[str, int]
-    guards: list[Watch]
+    guards: list[CodeWatch]
 
 
 class _Storable(msgspec.Struct, frozen=True, gc=False):
@@ -120,7 +120,7 @@ class _Storable(msgspec.Struct, frozen=True, gc=False):
 
     entry: Entry
     value: Any
-    guards: list[Watch]
+    guards: list[CodeWatch]
     fn: Any = None
     is_built_in: bool = False
 
@@ -155,7 +155,7 @@ class Serving:
         self._workflow = sendable(table.cache.workflow)
         self._ended = time.monotonic()
         self._receipts: dict[AttemptId, Receipt] = {}
-        self._codes: dict[int, _Code] = {}
+        self._codes: dict[int, _CheckedCode] = {}
         self._staged: dict[bytes, Staged] = {}
 
     # --- Before the calls -----------------------------------------------------------------------------------
@@ -164,9 +164,9 @@ class Serving:
         """Return the key of each call's result; empty if it has none."""
         return {attempt: self._key(at) for at, attempt in enumerate(self._attempts)}
 
-    def watches(self) -> list[list[Watch]]:
-        """Return what to `glance` at after each call in this process, since its result is recorded only later."""
-        shared = {id(call.reaches): call.watches for call in self._unlike_calls()}
+    def watches(self) -> list[list[CodeWatch]]:
+        """Return the watches to check after each call in this process, since its result is recorded only later."""
+        shared = {id(call.reaches): call.watches for call in self._one_call_per_code()}
         return [shared[id(call.reaches)] for call in self._calls]
 
     def find(self) -> dict[AttemptId, CachedValue | None]:
@@ -176,8 +176,8 @@ class Serving:
         """
         keys, first, own = self._keys, self._orders[0], set(self._attempts)
         keys.refresh_for(first.batch or first.attempt)
-        for call in self._unlike_calls():
-            doubt_here(call.ambient)
+        for call in self._one_call_per_code():
+            ambient_mismatch(call.ambient)
         found: dict[AttemptId, CachedValue | None] = {}
         wanted = {}
         rows = zip(self._attempts, self._kinds, *columns_of(self._orders, "number", "inputs"), strict=True)
@@ -202,7 +202,7 @@ class Serving:
             return None
         return lookup.find_again(self._keys, self._key(0), self._receipt_of(attempt).digest)
 
-    def _unlike_calls(self) -> Iterable[CallKey]:
+    def _one_call_per_code(self) -> Iterable[CallKey]:
         return {id(call.reaches): call for call in self._calls}.values()
 
     def _key(self, at: int) -> bytes:
@@ -214,7 +214,7 @@ class Serving:
             if (part := self._reference(attempt)) is None:
                 return None
             parts.append(part)
-        receipt = gathered([part.receipt for part in parts], is_hit=True)
+        receipt = map_receipt([part.receipt for part in parts], is_hit=True)
         return CachedValue(receipt, size=sum(part.size for part in parts), parts=tuple(parts))
 
     def _find_items(self, at: int) -> CachedValue | None:
@@ -259,13 +259,13 @@ class Serving:
         examined = list(map(self._examine, range(len(values)), values, secs, findings))
         self._surveyor = None  # a result to which it still referred would be copied for the store
         receipts = [
-            self._stage(at, each, values[at]) if isinstance(each, _Storable) else each
-            for at, each in enumerate(examined)
+            self._stage(at, item, values[at]) if isinstance(item, _Storable) else item
+            for at, item in enumerate(examined)
         ]
         for at, receipt in enumerate(receipts):
-            if receipt.note and self._kinds[at] in CALLS:
+            if receipt.unstored_reason and self._kinds[at] in CALLS:
                 if values[at] is not None:  # otherwise it is called for its effects, and needs no warning
-                    pending.warn(keys, self._attempts[at], self._call_at(at).fn, receipt.note)
+                    pending.warn(keys, self._attempts[at], self._call_at(at).fn, receipt.unstored_reason)
                 if written := _written(values[at]):
                     keys.folder.discard([record_of_written(written.entry, written.size)])
             put_receipt(self._objects, self._attempts[at], receipt)
@@ -289,15 +289,16 @@ class Serving:
                 return self._examine_items(at, value)
             if kind is TaskKind.JOIN:
                 digest, _, _ = self._digest(_written(value) or self._plain(value))
-                return Receipt(digest, note="it returned a workflow, whose tasks are cached instead")
+                reason = "it returned a workflow, whose tasks are cached instead"
+                return Receipt(digest, unstored_reason=reason)
         except ObjectLost:  # its first reader has it recomputed
             return _UNKNOWN
         if kind in _GATHERS:
-            return gathered([self._receipt_of(attempt) for attempt in self._results_of_items(at)])
+            return map_receipt([self._receipt_of(attempt) for attempt in self._results_of_items(at)])
         if kind is _CALL:
             # A task without a function only passes on which executions it has waited for.
             tokens = [self._receipt_of(attempt).token for _, attempt in self._orders[at].inputs]
-            return Receipt(NO_VALUE, b"" if self._missing[at] else combined(tokens))
+            return Receipt(NO_VALUE, b"" if self._missing[at] else combine_digests(tokens))
         return _UNKNOWN
 
     def _examine_call(self, at: int, result: Any, secs: float, findings: Findings) -> Receipt | _Storable:
@@ -306,17 +307,19 @@ class Serving:
         digest, files, is_built_in = self._digest(value)
         key = call.key(inputs, *self._item(at))
         if not key or self._missing[at]:
-            return Receipt(digest, note=self._why_no_key(at, inputs))
+            return Receipt(digest, unstored_reason=self._why_no_key(at, inputs))
         code = self._codes.get(id(call.reaches)) or self._check(at, secs)
-        if reason := code.doubt or findings.doubt or _why_not_value(value, findings, code):
-            return Receipt(digest, note=reason, flaw=lookup.pop_stale_reason(self._keys, key))
-        checksums = Makeup(code.parts, call.arguments, tuple(map(zlib.crc32, inputs)))
+        reason = code.uncacheable_reason or findings.uncacheable_reason
+        if reason := reason or _why_not_value(value, findings, code):
+            stale_reason = lookup.pop_stale_reason(self._keys, key)
+            return Receipt(digest, unstored_reason=reason, stale_reason=stale_reason)
+        checksums = KeyChecksums(code.parts, call.arguments, tuple(map(zlib.crc32, inputs)))
         entry = Entry(
             key=key,
             digest=digest,
             secs=secs,
             files=files,
-            makeup=msgspec.msgpack.encode(checksums),
+            checksums=msgspec.msgpack.encode(checksums),
             call=call.digest,
             versions=(self._keys.chart_version,) if findings.has_chart else (),
             facts=findings.facts and _undeclared(findings.facts, files, call),
@@ -340,7 +343,7 @@ class Serving:
             files.update(inside)
         if not (key := items_key(source)):
             return Receipt(items=tuple(digests))
-        entry = Entry(key, combined(digests), items=tuple(digests), files=tuple(files.items()))
+        entry = Entry(key, combine_digests(digests), items=tuple(digests), files=tuple(files.items()))
         return _Storable(entry, items, call.watches)
 
     def _plain(self, value: Any) -> Any:
@@ -351,8 +354,8 @@ class Serving:
 
     def _why_no_key(self, at: int, inputs: Sequence[bytes]) -> str:
         call = self._calls[at]
-        if call.doubt or self._missing[at]:
-            return call.doubt or "it ran without the results of some dependencies"
+        if call.uncacheable_reason or self._missing[at]:
+            return call.uncacheable_reason or "it ran without the results of some dependencies"
         for task, digest in zip((*call.takes, *call.after), inputs, strict=True):
             if not digest and task in call.takes:
                 return f"the result of {task!r}, which it takes, cannot be compared"
@@ -360,7 +363,7 @@ class Serving:
                 return f"it waits for {task!r}, which is not cached"
         return "its item cannot be compared"
 
-    def _check(self, at: int, secs: float) -> _Code:
+    def _check(self, at: int, secs: float) -> _CheckedCode:
         """Check the code of a call, for all that share it."""
         call, fn = self._calls[at], self._call_at(at).fn
         place, watches = self._table.place_at(self._orders[at].call), call.watches
@@ -371,24 +374,24 @@ class Serving:
                 watches = [
                     watch for watch in watches if not (changes[watch] and unwrapped(watch.code) in snapshot)
                 ]
-        code = _Code(
+        code = _CheckedCode(
             fn=fn,
             is_chunk=isinstance(fn, InBatches),
-            doubt=self._why_not_code(call, watches, secs),
-            parts=call.makeup(()).parts,
+            uncacheable_reason=self._why_not_code(call, watches, secs),
+            parts=call.checksums(()).parts,
             guards=[watch for watch in watches if not watch.is_frozen],
         )
         return self._codes.setdefault(id(call.reaches), code)
 
-    def _why_not_code(self, call: CallKey, watches: list[Watch], secs: float) -> str:
+    def _why_not_code(self, call: CallKey, watches: list[CodeWatch], secs: float) -> str:
         for reach in call.reaches:
             watch = reach.watch if reach.watch in watches else None
             file = changed_file(reach.files, self._keys.folder)
             if part := file or (watch and watch.change(secs, self._ended)):
                 return f"{part} changed after the task was submitted"
-            if part := reach.effect or (watch and watch.effect):
+            if part := reach.written_variable or (watch and watch.written_variable):
                 return f"{part} is changed by the call, and would not be by a cached result"
-        return doubt_here(call.ambient)
+        return ambient_mismatch(call.ambient)
 
     def _digest(self, value: Any) -> tuple[bytes, tuple[tuple[bytes, bytes], ...], bool]:
         """Return the digest of a value, empty if it is incomparable, its files, and whether it is all built-in data."""
@@ -397,11 +400,11 @@ class Serving:
         surveyor = self._surveyor = self._surveyor or Surveyor(self._keys.folder)
         data, code, is_built_in = surveyor.of_value(value)
         if not code:
-            return combined([data]), (), is_built_in
+            return combine_digests([data]), (), is_built_in
         known = self._keys.class_digests
-        digests = [known.get(id(each)) or surveyor.code_mark(each)[1] for each in code]
-        files = [file for each in code if id(each) not in known for file in surveyor.reach(each).files]
-        return combined([data, *digests]), tuple(files), False
+        digests = [known.get(id(piece)) or surveyor.code_mark(piece)[1] for piece in code]
+        files = [file for piece in code if id(piece) not in known for file in surveyor.reach(piece).files]
+        return combine_digests([data, *digests]), tuple(files), False
 
     def _stage(self, at: int, storable: _Storable, result: Any) -> Receipt:
         """Pickle the plain value of a result for the cache, and return its receipt."""
@@ -409,12 +412,12 @@ class Serving:
         keys = self._keys
         written = value if type(value) is Written else None
         token = written.entry.token if written else new_token()
-        flaw = lookup.pop_stale_reason(keys, entry.key)
+        stale_reason = lookup.pop_stale_reason(keys, entry.key)
         try:
             packed = written.packed if written else pack(value, keys.class_digests, is_built_in=is_built_in)
         except Exception as error:
             reason = f"its result, {a_kind(value)}, cannot be pickled ({shorten(str(error), 200)})"
-            return _unstored_receipt(entry, reason, flaw)
+            return _unstored_receipt(entry, reason, stale_reason)
         whole = msgspec.structs.replace(
             entry,
             digest=entry.digest or token,  # an incomparable value equals only itself
@@ -433,12 +436,12 @@ class Serving:
             elif (record := record_of_written(whole, written.size)).size > (keys.max_bytes or math.inf):
                 record = None
         except (OSError, InvalidConfig) as error:
-            return _unstored_receipt(entry, why_unwritten(error, keys.path), flaw)
+            return _unstored_receipt(entry, why_unwritten(error, keys.path), stale_reason)
         if record is None:
             reason = f"its result is larger than the cache's limit of {keys.max_bytes:,} bytes"
-            return _unstored_receipt(entry, reason, flaw)
+            return _unstored_receipt(entry, reason, stale_reason)
         attempt = self._attempts[at]
-        receipt = Receipt(whole.digest, token, entry.items, flaw=flaw)
+        receipt = Receipt(whole.digest, token, entry.items, stale_reason=stale_reason)
         self._staged[entry.key] = Staged(record, attempt, receipt, fn=fn, watches=guards, ended=self._ended)
         if type(result) is EngineValue:
             cached = CachedValue(receipt, keys.path, entry.key, classes=keys.classes)
@@ -491,14 +494,14 @@ def _task_at(table: CallTable, kind: TaskKind, position: int) -> TaskId:
     return "" if kind is TaskKind.JOIN else table.name_at(position).removesuffix(ITEMS_SUFFIX)
 
 
-def _unstored_receipt(entry: Entry, reason: str, flaw: str) -> Receipt:
-    return Receipt(entry.digest, items=entry.items, note=reason, flaw=flaw)
+def _unstored_receipt(entry: Entry, reason: str, stale_reason: str) -> Receipt:
+    return Receipt(entry.digest, items=entry.items, unstored_reason=reason, stale_reason=stale_reason)
 
 
-def _why_not_value(value: Any, findings: Findings, code: _Code) -> str:
+def _why_not_value(value: Any, findings: Findings, code: _CheckedCode) -> str:
     is_chunk = code.is_chunk and type(value) is not Written
-    is_none = all(each is None for each in value) if is_chunk else value is None
-    if is_none and not any(each.aspect is Aspect.OUTPUT and each.state != ABSENT for each in findings.facts):
+    is_none = all(item is None for item in value) if is_chunk else value is None
+    if is_none and not any(fact.aspect is Aspect.OUTPUT and fact.state != ABSENT for fact in findings.facts):
         return "it returned None and wrote no file, so it is called for its effect"
     is_random = findings.randomness and "random" not in ignored_by_task(code.fn)
     return findings.randomness if is_random else ""
@@ -515,7 +518,7 @@ def _undeclared(
     of_call = [file for reach in call.reaches for file in reach.files]
     declared = {os.fsdecode(path) for path, _ in (*files, *of_call)}
     return tuple(
-        each
-        for each in facts
-        if each.aspect is Aspect.METADATA or not is_within(os.fsdecode(each.path), declared)
+        fact
+        for fact in facts
+        if fact.aspect is Aspect.METADATA or not is_within(os.fsdecode(fact.path), declared)
     )

@@ -169,10 +169,10 @@ class Survey(CodeHash):
             watch=self._watch(code, digest) if needs_watch else None,
             ambient=ambient_of(self._reads) if digest else (),
             hints=hints_of(self, self.memos),
-            effect=next((name for name, variable in self.written if variable is None), ""),
+            written_variable=next((name for name, variable in self.written if variable is None), ""),
         )
 
-    def _watch(self, code: Any, digest: bytes) -> Watch:
+    def _watch(self, code: Any, digest: bytes) -> CodeWatch:
         """Return a watch of the code. Our wrappers never change, and take longer to hash than most functions."""
         inner = code
         while isinstance(inner, Wrapper):
@@ -186,8 +186,8 @@ class Survey(CodeHash):
                 inner_digest = survey.digest_of(inner)
                 if survey.parts.items() <= self.parts.items():
                     survey.memos = self.memos
-                    return Watch(inner, survey, inner_digest)
-        return Watch(code, self, digest)
+                    return CodeWatch(inner, survey, inner_digest)
+        return CodeWatch(code, self, digest)
 
     @functools.cached_property
     def memos(self) -> tuple[Memo, ...]:
@@ -196,7 +196,7 @@ class Survey(CodeHash):
         for helper, ignored in self._memoized.items():
             if type(helper) is OncePerProcess:
                 helper._renew(is_thorough=True)  # the key has the contents of its large variables too
-            objects = (each for _, each in self.seen.values())
+            objects = (value for _, value in self.seen.values())
             survey = functools.partial(_inputs_of, helper, ignored, self.folder)
             found.append(memo_of(helper, self.functions, objects, survey))
         return tuple(filter(None, found))
@@ -254,15 +254,16 @@ def _inputs_of(helper: Any, ignored: frozenset[str], folder: CacheFolder | None,
     )
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class Reach(msgspec.Struct):
-    """The `parts` and `files` of a `Survey`, a `Watch` of its code if that needs one, and what it reads from its process."""
+    """The `parts` and `files` of a `Survey`, a `CodeWatch` of its code if that needs one, and what it reads from its process."""
 
     parts: dict[str, int]
     files: tuple[tuple[bytes, bytes], ...] = ()
-    watch: Watch | None = None
+    watch: CodeWatch | None = None
     ambient: tuple[Ambient, ...] = ()
     hints: Hints = Hints()
-    effect: str = ""
+    written_variable: str = ""
     """The name of a variable that every call writes."""
 
 
@@ -278,7 +279,7 @@ def changed_parts(old: dict[str, int], new: dict[str, int]) -> list[str]:
     return changed or [name for name in new if name not in old]
 
 
-class Watch:
+class CodeWatch:
     """Detects that code has changed since its fingerprint was taken.
 
     A task in this process, or in one that it started, sees helpers and globals as they are when it runs. Its result must
@@ -300,7 +301,7 @@ class Watch:
     ----------
     is_frozen : bool
         As for `Survey`.
-    effect : str
+    written_variable : str
         The name of a variable outside the key that `change` has found the tasks may have written, or "".
     """
 
@@ -311,7 +312,7 @@ class Watch:
         self.is_frozen = survey.is_frozen
         self._written, self._memos = survey.written, survey.memos
         self._bound = Bindings(self._functions)
-        self._change = self.effect = ""
+        self._change = self.written_variable = ""
         self._cost, self._next_check = time.thread_time() - survey.began_cpu_secs, 0.0
         self._is_checking = False
         self._checked_at = self._confirmed_at = -math.inf
@@ -337,7 +338,7 @@ class Watch:
             self._checked_at = max(began, self._checked_at)
         return self._change
 
-    def glance(self, task_secs: float) -> None:
+    def check_between_calls(self, task_secs: float) -> None:
         """Check between two calls of a batch, since the next may undo a change. Edits of files are left to `change`."""
         self._check(task_secs, has_same_bindings=self._bound.are_same(self._functions))
 
@@ -350,12 +351,12 @@ class Watch:
         if (is_due and not is_covered) or not has_same_bindings:
             self._survey_again()
         else:
-            self._note_effect()
+            self._note_written()
 
-    def _note_effect(self) -> None:
-        for name, each in self._written:
-            if each and each.may_have_changed():
-                self.effect = self.effect or name
+    def _note_written(self) -> None:
+        for name, variable in self._written:
+            if variable and variable.may_have_changed():
+                self.written_variable = self.written_variable or name
 
     def _survey_again(self) -> None:
         if self._change:
@@ -375,7 +376,7 @@ class Watch:
                 memo.note_change()
         elif not self._change:
             self._confirmed_at = max(began, self._confirmed_at)
-        self._note_effect()
+        self._note_written()
         self._bound = bound
         self._functions, self._cost = survey.functions, time.monotonic() - began
         self._checked_at = max(began, self._checked_at)
@@ -399,7 +400,7 @@ class Watch:
     def _resolve(self) -> None:
         """Drop the entries that a check has confirmed, and remove the others from the cache if the code has changed."""
         with self._lock:
-            self._unconfirmed = [each for each in self._unconfirmed if each[1] >= self._confirmed_at]
+            self._unconfirmed = [pair for pair in self._unconfirmed if pair[1] >= self._confirmed_at]
             if self._change and self._unconfirmed:
                 assert self._folder is not None, "only a cache has entries to guard"
                 self._folder.remove(*[key for key, _ in self._unconfirmed])

@@ -20,7 +20,7 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in, has_uniform_arguments
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.fingerprints.calls import WITHOUT_CODE, Fingerprint, Fingerprinter, Mark
-from agentflow.execution.cache.keys import CallDigests, CallKey, anonymous, combined, digest_of
+from agentflow.execution.cache.keys import CallDigests, CallKey, combine_digests, digest_of, number_inputs
 from agentflow.execution.cache.plan import in_order
 from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import TaskId
@@ -36,7 +36,7 @@ _NO_MARK: Final = (b"", b"", "the earlier run has no fingerprints that this vers
 
 
 class CodeMarks(TypedDict):
-    """The marks of a workflow's calls. They are stored with the run, so they consist of built-in types only."""
+    """The marks of a workflow's calls. They are stored with the run, so they consist of built-in types, and their keys must stay."""
 
     format: int
     usual: Mark
@@ -73,7 +73,7 @@ def marks_of(flow: Workflow, fingerprinter: Fingerprinter | None = None) -> Code
     found: CodeMarks = {
         "format": FORMAT,
         "usual": mark,
-        "others": {task: each for task, each in marks.items() if each is not mark},
+        "others": {task: own for task, own in marks.items() if own is not mark},
     }
     if seeds := seeds_of(flow):
         found["seeds"] = {task: seed.label for task, seed in seeds.items()}
@@ -92,9 +92,9 @@ def has_other_code(marks: CodeMarks | None, task: TaskId, call: Call, fingerprin
     """Return whether a stored call's code, or the data that it reads, certainly differs from all that its task ran with."""
     if marks is None or not _is_readable(marks):
         return False
-    earlier = [each["others"].get(task, each["usual"]) for each in (marks, *marks.get("retries", ()))]
+    earlier = [taken["others"].get(task, taken["usual"]) for taken in (marks, *marks.get("retries", ()))]
     now, *before = (fingerprinter.complete(mark, call) for mark in (fingerprinter.mark(call), *earlier))
-    is_comparable = not any(fingerprint.doubt for fingerprint in (now, *before))
+    is_comparable = not any(fingerprint.incomparable_reason for fingerprint in (now, *before))
     return is_comparable and all(fingerprint.code != now.code for fingerprint in before)
 
 
@@ -105,7 +105,7 @@ def unchanged(
     was: CodeMarks | None = None,
     now: CodeMarks | None = None,
     call_of: Callable[[TaskId], Call | None] | None = None,
-    doubts: dict[TaskId, str] | None = None,
+    reasons: dict[TaskId, str] | None = None,
     maps: dict[TaskId, TaskId] | None = None,
 ) -> dict[TaskId, TaskId]:
     """Return the tasks of `new` in dependency order, each with the task of `old` that computes the same result.
@@ -121,7 +121,7 @@ def unchanged(
     call_of : callable, optional
         Returns the copy of a task's call that was made when `old` was submitted; by default the call in
         `old`.
-    doubts : dict, optional
+    reasons : dict, optional
         Receives the reason for each task that is left out only because it cannot be compared.
     maps : dict, optional
         Receives for each dynamic map an earlier one that makes the same call, though perhaps for other items.
@@ -143,7 +143,7 @@ def unchanged(
     retries = was.get("retries", []) if _is_readable(was) else []
     earlier, *retried = (_Keys(old, marks, call_of, fingerprinter) for marks in (was, *retries))
     task_with = {
-        key: task for task, key in earlier.keys.items() if all(each.keys.get(task) == key for each in retried)
+        key: task for task, key in earlier.keys.items() if all(keys.keys.get(task) == key for keys in retried)
     }
     later = _Keys(new, now, new.calls.get, fingerprinter)
     same = {task: task_with[key] for task, key in later.keys.items() if key in task_with}
@@ -154,16 +154,16 @@ def unchanged(
                 if earlier.map_keys.get(candidate) == key and candidate not in maps.values():
                     maps[task] = candidate
                     break
-    if doubts is not None:
+    if reasons is not None:
         # An incomparable call has no key, so only its id tells which earlier task the user expects it to be.
         for task, after in later.fingerprints.items():
             before = earlier.fingerprints.get(task)
             if task in same or before is None:
                 continue
-            reason = after.doubt or before.doubt
+            reason = after.incomparable_reason or before.incomparable_reason
             has_other_data = before.data and after.data and before.data != after.data
             if reason and not has_other_data and same.keys() >= set(new.tasks[task].dependencies):
-                doubts[task] = reason
+                reasons[task] = reason
     return same
 
 
@@ -189,9 +189,9 @@ class _Keys:
                 continue
             mark = marks["others"].get(task, marks["usual"]) if _is_readable(marks) else _NO_MARK
             found = self.fingerprints[task] = fingerprinter.complete(mark, call)
-            if found.doubt:
+            if found.incomparable_reason:
                 continue
-            unnamed, takes = anonymous(call, is_map=task in sources) if call.has_handles else (call, ())
+            unnamed, takes = number_inputs(call, is_map=task in sources) if call.has_handles else (call, ())
             # A mark includes the ids of the inputs. The call can be hashed without them if it is still as it was marked.
             if call.has_handles and fingerprinter.data_digest(call) == found.data:
                 found = found._replace(data=fingerprinter.data_digest(unnamed) or found.data)
@@ -205,7 +205,7 @@ class _Keys:
                 key = known.key([*taken, *sorted(awaited)])
                 if key and task in sources:
                     self.map_keys[task] = key
-                    key = combined([key, self.keys.get(sources[task], b"")])
+                    key = combine_digests([key, self.keys.get(sources[task], b"")])
                 if key:
                     self.keys[task] = digest_of(key, str(rule))
 
@@ -226,7 +226,7 @@ def differing_part(old: Call, new: Call) -> str:
         is_same = type(old.fn) is type(new.fn) and name_of(old.fn) == name_of(new.fn)
     if not is_same:
         return "function"
-    arguments = (Call(abs, each.args, each.kwargs) for each in (old, new))
+    arguments = (Call(abs, call.args, call.kwargs) for call in (old, new))
     before, after = map(Fingerprinter(is_thorough=True).data_digest, arguments)
     if before and after and before != after and not _are_equal(old, new):
         return "arguments"
@@ -245,11 +245,11 @@ class ComputedAgain(UserWarning):
     """Tasks are recomputed despite `reuse=`, because it is unknown whether they have changed."""
 
 
-def warn_of_doubts(doubts: Mapping[TaskId, str]) -> None:
+def warn_computed_again(reasons: Mapping[TaskId, str]) -> None:
     """Warn once about the tasks that are recomputed only because they are incomparable."""
-    if doubts:
-        task, reason = next(iter(doubts.items()))
-        more = f" (so are {len(doubts) - 1:,} more)" if len(doubts) > 1 else ""
+    if reasons:
+        task, reason = next(iter(reasons.items()))
+        more = f" (so are {len(reasons) - 1:,} more)" if len(reasons) > 1 else ""
         warnings.warn(
             f"{task!r} is computed again in spite of reuse={more}: {reason}",
             ComputedAgain,

@@ -37,6 +37,7 @@ _DIGEST_BYTES: Final = 72
 _classes: Final[ContextVar[Mapping[bytes, type]]] = ContextVar("agentflow_cached_classes")
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class Receipt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What the keys of later tasks need to know about a result.
 
@@ -49,11 +50,11 @@ class Receipt(msgspec.Struct, frozen=True, array_like=True, gc=False):
         result is not in the cache.
     items : tuple of bytes, optional
         For the list of a dynamic map's items or results, the digest of each.
-    note : str
+    unstored_reason : str
         Why the result is not in the cache.
     is_hit : bool
         Whether the object store holds a `CachedValue` for it.
-    flaw : str
+    stale_reason : str
         Why the entry that the cache had for it was out of date.
     created : float
         For a hit, when the result was computed, in seconds since the epoch.
@@ -62,12 +63,13 @@ class Receipt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     digest: bytes = b""
     token: bytes = b""
     items: tuple[bytes, ...] | None = None
-    note: str = ""
+    unstored_reason: str = ""
     is_hit: bool = False
-    flaw: str = ""
+    stale_reason: str = ""
     created: float = 0.0
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class CachedValue(msgspec.Struct, frozen=True, array_like=True):
     """Stands for a result in the cache, or for the list of such `parts`. `packed` is the value if it is small."""
 
@@ -118,8 +120,8 @@ def new_token() -> bytes:
 def put_hit(objects: ObjectStore, attempt: AttemptId, hit: CachedValue) -> int:
     """Store a reference as the value of an attempt, and return its size in the store."""
     size = 0
-    for each in (hit, *(hit.parts or ())):
-        size += _REFERENCE_BYTES + len(each.packed or b"") + _size_of(each.receipt)
+    for value in (hit, *(hit.parts or ())):
+        size += _REFERENCE_BYTES + len(value.packed or b"") + _size_of(value.receipt)
     return objects.put(("value", attempt), StoredValue(hit), size)
 
 
@@ -207,7 +209,7 @@ def pack(value: Any, digests: Mapping[int, bytes], *, is_built_in: bool = False)
         return usual(code)
 
     parts = pack_value(*pickle_value(value, functools.partial(dumps_with, reduce)))
-    installed = [each for each in packages if each not in sys.stdlib_module_names and each != "agentflow"]
+    installed = [name for name in packages if name not in sys.stdlib_module_names and name != "agentflow"]
     versions = map(version_of, sorted(installed))
     return Packed(parts, tuple(versions), tuple(classes))
 

@@ -7,7 +7,7 @@ import importlib
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from agentflow.execution.cache.ambient import Ambient, ambient_of, doubt_here
+from agentflow.execution.cache.ambient import Ambient, ambient_mismatch, ambient_of
 from agentflow.execution.placement.places import Place
 from agentflow.execution.processes.process_batch import prepare_process
 from agentflow.executors.base import CallOutcome
@@ -27,7 +27,7 @@ def _load(_unpickled: Any, imports: Sequence[str], modules: Sequence[Ambient]) -
     prepare_process()
     for name in (*imports, *(each.module for each in modules)):
         importlib.import_module(name)
-    return next((each.module for each in modules if doubt_here([each])), "")
+    return next((each.module for each in modules if ambient_mismatch([each])), "")
 
 
 def why_not_loaded(outcome: CallOutcome) -> str:

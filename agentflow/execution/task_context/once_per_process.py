@@ -53,7 +53,7 @@ class _Value:
 class _Version:
     """One version of a function, with its cached results by arguments. Any thread adds a value, in one operation."""
 
-    __slots__ = ("has_doubted", "has_unobserved", "loads", "mark", "token", "values")
+    __slots__ = ("has_uncacheable", "has_unobserved", "loads", "mark", "token", "values")
 
     def __init__(self, mark: bytes) -> None:
         self.mark = mark
@@ -62,7 +62,7 @@ class _Version:
         self.values: dict[Hashable, _Value] = {}
         self.loads = 0
         """How often the function has been called. It only ever grows, and `_lock` guards that."""
-        self.has_unobserved = self.has_doubted = False
+        self.has_unobserved = self.has_uncacheable = False
         """Whether a value was made outside an observed task, or in one whose result could not be stored."""
 
 
@@ -119,7 +119,7 @@ class OncePerProcess(Generic[P, T]):
                     kept.value = self._load(version, args, kwargs)
                     observation = listener.get()
                     version.has_unobserved |= observation is None
-                    version.has_doubted |= observation is not None and bool(observation.doubt)
+                    version.has_uncacheable |= bool(observation and observation.uncacheable_reason)
                     kept.is_made = True
         made: T = kept.value
         return made

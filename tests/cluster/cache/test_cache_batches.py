@@ -121,9 +121,9 @@ def test_a_result_that_fails_its_task_is_taken_back_from_its_batch(book):
 
 
 def test_a_function_of_rows_is_hashed_again_only_after_its_global_has_changed(book, monkeypatch):
-    surveys, survey_again = [], survey.Watch._survey_again
+    surveys, survey_again = [], survey.CodeWatch._survey_again
     monkeypatch.setattr(survey, "UNWRAPPED_SECS", 3600)
-    monkeypatch.setattr(survey.Watch, "_survey_again", lambda self: surveys.append(survey_again(self)))
+    monkeypatch.setattr(survey.CodeWatch, "_survey_again", lambda self: surveys.append(survey_again(self)))
     names = book.restart(
         "RATE = 2\n@af.cache_key(ignore='edit')\ndef f(row):\n if row.a < 0: edit(RATE=3)\n return row.a * RATE"
     )

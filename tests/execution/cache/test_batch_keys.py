@@ -71,7 +71,7 @@ def keys_of(batches, folder):
         tasks = [flow.add(fn, *args, kwargs=kwargs).id for fn, args, kwargs in calls]
         found += map(maker.of_flow(flow, CallerSettings(), repeats).calls.get, tasks)
         repeats.commit()
-    return [(each.digest, bool(each.doubt), each.function, each.makeup(())) for each in found]
+    return [(each.digest, bool(each.uncacheable_reason), each.function, each.checksums(())) for each in found]
 
 
 def test_keys_made_in_a_batch_equal_keys_made_alone(tmp_path):

@@ -201,7 +201,7 @@ def test_near_equal_values_all_have_different_fingerprints():
     owners = {}
     for source, pair in fingerprints_of_values().items():
         for each in pair:
-            assert not each.doubt, source
+            assert not each.incomparable_reason, source
             assert owners.setdefault(each, source) == source
 
 
@@ -234,7 +234,7 @@ def test_an_edit_that_changes_the_result_changes_the_fingerprint_and_nothing_els
         with cells(cell) as space:
             before = fingerprint(space["task"])
             seen.append((before, space["task"]()))
-            assert not before.doubt
+            assert not before.incomparable_reason
             assert fingerprint(space["task"]) == before, "calling it leaves no trace"
     assert seen[0] == seen[1]
     assert seen[0][1] != seen[2][1]
@@ -257,7 +257,7 @@ def test_an_edit_that_changes_the_result_changes_the_fingerprint_and_nothing_els
 def test_code_that_can_look_up_any_variable_has_no_fingerprint(body):
     with cells(f"X, evaluate = 1, eval\ndef task(): {body}") as space:
         assert space["task"]() == 1
-        assert "can read any variable" in fingerprint(space["task"]).doubt
+        assert "can read any variable" in fingerprint(space["task"]).incomparable_reason
 
 
 @pytest.mark.parametrize(
@@ -368,7 +368,7 @@ def test_fingerprints_of_generated_programs_are_equal_exactly_if_their_results_a
             result[0].append("shows where the list is shared")
             seen.append((*before, repr(result)))
     assert [a == b for a, b in zip(*seen, strict=True)] == [one == other] * 3
-    assert not seen[0][0].doubt
+    assert not seen[0][0].incomparable_reason
 
 
 # --- postponed arguments --------------------------------------------------------------------------------------------------
@@ -387,11 +387,11 @@ def submitted(*args):
     _, table = compile_flow(flow, key="a", payload="a")
 
     def compare(*later):
-        doubts = {}
+        reasons = {}
         is_same = bool(
-            list(unchanged(flow, flow_of(*later), was=marks, call_of=table.call_of, doubts=doubts))
+            list(unchanged(flow, flow_of(*later), was=marks, call_of=table.call_of, reasons=reasons))
         )
-        return doubts.get("task", is_same)
+        return reasons.get("task", is_same)
 
     return compare
 

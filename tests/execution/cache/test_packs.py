@@ -252,7 +252,7 @@ def test_threads_find_what_they_have_written_without_listing_the_folder_again(tm
             cache.refresh()
             keys = list(map(key_of, range(first, number + 1)))
             assert all(map(cache.may_hold, keys))
-            assert len(cache.find_all(keys, lists=False)) == len(keys)
+            assert len(cache.find_all(keys, refreshes=False)) == len(keys)
 
     cache = opened(tmp_path)
     with ThreadPoolExecutor(4) as pool:

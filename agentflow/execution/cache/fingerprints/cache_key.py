@@ -1,6 +1,7 @@
 """`cache_key`, by which the user leaves something out of a function's fingerprint.
 
 The declaration is an attribute of the function and consists of built-in types, so it is pickled and hashed with it.
+Keys and stored pickles contain the name of that attribute, and those of this module and of `cache_key`.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ def cache_key(*, ignore: str | Collection[str] = (), version: int | str | None =
     (9, 0)
     """
     names = list(ignore) if isinstance(ignore, list | tuple | set | frozenset) else [ignore]
-    if not all(isinstance(each, str) and each.isidentifier() for each in names):
+    if not all(isinstance(name, str) and name.isidentifier() for name in names):
         # The value is not shown: it may be the secret that was meant to be left out.
         raise InvalidConfig("ignore takes the names of variables, as in ignore=['client']", field="ignore")
     if version is not None and type(version) not in (int, float, str):
@@ -121,8 +122,8 @@ def without_ignored(call: Call) -> Call:
         bound = without_ignored(Call(fn.func, fn.args, fn.keywords))
         fn = functools.partial(bound.fn, *bound.args, **bound.kwargs)
     positions = {at for at, name in enumerate(positional_names(fn)) if name in ignored}
-    args = tuple(None if at in positions else each for at, each in enumerate(call.args))
-    return Call(fn, args, {name: each for name, each in call.kwargs.items() if name not in ignored})
+    args = tuple(None if at in positions else value for at, value in enumerate(call.args))
+    return Call(fn, args, {name: value for name, value in call.kwargs.items() if name not in ignored})
 
 
 def positional_names(fn: Any) -> list[str]:
@@ -135,4 +136,4 @@ def positional_names(fn: Any) -> list[str]:
         parameters = signature_of(fn, follow_wrapped=not is_own).parameters.values()
     except (TypeError, ValueError):  # many built-in functions have no signature
         return []
-    return [each.name for each in parameters if each.kind < each.VAR_POSITIONAL]
+    return [parameter.name for parameter in parameters if parameter.kind < parameter.VAR_POSITIONAL]

@@ -58,7 +58,7 @@ class Fingerprint(NamedTuple):
     """The digest of the data in its arguments; empty if there is none."""
     code: bytes
     """The digest of the code in its function and arguments, and of the data that this code reads."""
-    doubt: str
+    incomparable_reason: str
     """The reason why the call is incomparable; empty if it is comparable."""
 
 
@@ -164,8 +164,8 @@ class Fingerprinter:
         for _, group in itertools.groupby(calls, lambda call: (id(call.fn), len(call.args), *call.kwargs)):
             first, *others = group
             yield (found := self._examine(first))
-            (_, code, doubt), _, hashed = found
-            if doubt or not others or not (columns := self._digest_columns([first, *others])):
+            (_, code, reason), _, hashed = found
+            if reason or not others or not (columns := self._digest_columns([first, *others])):
                 yield from map(self._examine, others)
                 continue
             shape = _shape(len(first.args), *without_ignored(first).kwargs)
@@ -215,14 +215,14 @@ class Fingerprinter:
             known = *_join(self._marks(code, call)), (*code, *(queried or ()))
             if queried is None:  # otherwise the strings in the arguments matter too
                 self._joined[key] = known
-        digest, doubt, hashed = known
-        return Fingerprint(data, digest, doubt), digests, hashed
+        digest, reason, hashed = known
+        return Fingerprint(data, digest, reason), digests, hashed
 
     def has_filtered_client(self, call: Call, code: Iterable[Any]) -> bool:
         """Return whether `has_whole_clients` would change a comparable call, given the code that `thorough` found in it."""
         if not self._has_met_client:
             return False
-        return any(each.has_filtered_client for each in (*map(self.hash_of, code), *self._hash_data(call)[1]))
+        return any(part.has_filtered_client for part in (*map(self.hash_of, code), *self._hash_data(call)[1]))
 
     def of_value(self, value: Any) -> tuple[bytes, list[Any], bool]:
         """Return the digest of the data in a value, empty if it is incomparable, the code in it, and if it `is_built_in`."""
@@ -247,20 +247,20 @@ class Fingerprinter:
             return Fingerprint(*mark)
         try:
             data, hashes, _ = self._hash_data(call)
-            for each in set(hashes) - self._private:
-                each.check_private()
-                self._private.add(each)
+            for hashed in set(hashes) - self._private:
+                hashed.check_private()
+                self._private.add(hashed)
             found, code = self._find_code(call), _code_in(hashes)
             marks = dict(zip(map(id, found), mark[1:], strict=False))
-            is_aligned = [type(each).__name__ for each in found] == [each[0] for each in mark[1:]]
-            if not is_aligned or not all(id(each) in marks for each in code):
+            is_aligned = [type(piece).__name__ for piece in found] == [code_mark[0] for code_mark in mark[1:]]
+            if not is_aligned or not all(id(piece) in marks for piece in code):
                 raise Incomparable(
                     "it is large, and code or a file deep inside was not hashed when the earlier run was submitted",
                     "pass that as an argument of its own, or reuse this run next time",
                 )
         except Incomparable as error:
             return Fingerprint(b"", b"", error.reason("an argument"))
-        return Fingerprint(data, *_join([mark[0], *(marks[id(each)] for each in code)]))
+        return Fingerprint(data, *_join([mark[0], *(marks[id(piece)] for piece in code)]))
 
     def data_digest(self, call: Call) -> bytes:
         """Return the `data` of a call's fingerprint in its current state; empty if it is incomparable."""
@@ -362,7 +362,7 @@ class Fingerprinter:
 
     def _queried(self, code: list[Any], call: Call) -> list[Any] | None:
         """Return the globals that strings in the arguments refer to; None unless the code evaluates strings."""
-        scopes = [scope for each in code for scope in self.hash_of(each).scopes]
+        scopes = [scope for piece in code for scope in self.hash_of(piece).scopes]
         if not scopes:
             return None
         strings: list[str] = []
@@ -387,7 +387,7 @@ def _data_digest(shape: bytes, digests: Iterable[bytes]) -> bytes:
 
 
 def _code_in(hashes: Iterable[ArgumentHash]) -> list[Any]:
-    return [code for each in hashes if each.code for _, code in each.code.values()]
+    return [code for hashed in hashes if hashed.code for _, code in hashed.code.values()]
 
 
 def _join(marks: list[_CodeMark]) -> tuple[bytes, str]:
@@ -421,27 +421,27 @@ def _first(container: Any) -> Iterable[Any]:
 def _search(value: Any, installed: set[bytes]) -> Iterator[Any]:
     """Yield the code near the top of an argument, breadth first. That of libraries is only named in `installed`."""
     waiting = [value]
-    for each in waiting:
-        kind = type(each)
+    for current in waiting:
+        kind = type(current)
         inside: Iterable[Any] = ()
         if kind in WITHOUT_CODE:
             continue
         if kind in _SEARCHED:
-            inside = _first(each)
+            inside = _first(current)
         elif kind is functools.partial:
-            inside = each.func, each.args, each.keywords
-        elif is_code(each):
-            if callable(each) and (name := installed_name(each)):
+            inside = current.func, current.args, current.keywords
+        elif is_code(current):
+            if callable(current) and (name := installed_name(current)):
                 installed.add(name.encode())
             else:
-                yield each
+                yield current
         elif kind is types.MethodType:
-            inside = (each.__func__,)
+            inside = (current.__func__,)
         # A Dask future leads to all of its client.
         elif library_of(kind) not in ("numpy", "pandas", "distributed"):
             if is_local(kind.__module__):
                 yield kind
-            inside = _first(getattr(each, "__dict__", ())) if kind.__dictoffset__ else ()
+            inside = _first(getattr(current, "__dict__", ())) if kind.__dictoffset__ else ()
         if len(waiting) < _SEARCHED_OBJECTS:
             waiting += [part for part in inside if type(part) not in WITHOUT_CODE]
 
@@ -452,14 +452,14 @@ def _strings_in(value: Any) -> list[str]:
     seen: set[int] = set()
     level = [value]
     while level:
-        strings += [each for each in level if isinstance(each, str)]
+        strings += [item for item in level if isinstance(item, str)]
         holders = {
-            id(each): each
-            for each in level
-            if type(each) not in WITHOUT_CODE and id(each) not in seen and not is_code(each)
-            if library_of(type(each)) not in ("numpy", "pandas")
+            id(item): item
+            for item in level
+            if type(item) not in WITHOUT_CODE and id(item) not in seen and not is_code(item)
+            if library_of(type(item)) not in ("numpy", "pandas")
         }
         seen.update(holders)
         level = gc.get_referents(*holders.values())
-        level += [key for each in holders.values() if type(each) is dict for key in each]
+        level += [key for holder in holders.values() if type(holder) is dict for key in holder]
     return strings

@@ -35,7 +35,7 @@ from agentflow.execution.cache.fingerprints.configuration import cookies_given, 
 from agentflow.execution.cache.fingerprints.query_variables import (
     QUERY_VARIABLE,
     WORD,
-    Scope,
+    QueryScope,
     variables_named,
 )
 from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash
@@ -67,9 +67,9 @@ _GENERATORS: Final = {"random": "getstate", "numpy.random": "get_state"}
 """The modules with a global random generator, and their functions that return its state."""
 
 _ENVIRONMENT_READERS: Final = {
-    id(each): each
-    for each in (os.path.expandvars, *map(vars(os).get, ("environb", "getenv", "getenvb")))
-    if each is not None
+    id(reader): reader
+    for reader in (os.path.expandvars, *map(vars(os).get, ("environb", "getenv", "getenvb")))
+    if reader is not None
 }
 """The objects besides `os.environ` through which code can read any environment variable, by `id`."""
 
@@ -117,7 +117,7 @@ class CodeHash(ValueHash):
 
     def __init__(self, budget: Budget) -> None:
         super().__init__(budget)
-        self.scopes: list[Scope] = []
+        self.scopes: list[QueryScope] = []
         self.functions: list[types.FunctionType] = []
         self.variables: list[Any] = []
         self.natives: list[Any] = []
@@ -145,9 +145,9 @@ class CodeHash(ValueHash):
                 except Incomparable as error:
                     error.locate(name, a_kind(named[name, function]), function)
                     raise
-        if self.scopes and any("~" in each for each in self._evaluable_strings()):
+        if self.scopes and any("~" in text for text in self._evaluable_strings()):
             # The terms of that formula may be among the arguments.
-            self.scopes = [each._replace(needs_formula=False) for each in self.scopes]
+            self.scopes = [scope._replace(needs_formula=False) for scope in self.scopes]
         return digest
 
     def _evaluable_strings(self) -> Iterable[str]:
@@ -191,7 +191,7 @@ class CodeHash(ValueHash):
             self.add(("handle", value.id, getattr(value.flow.calls.get(value.id), "fn", None)))
         elif issubclass(kind, enum.Enum):
             if self.is_new(value):
-                own = {name: each for name, each in vars(value).items() if name != "_inverted_"}
+                own = {name: member for name, member in vars(value).items() if name != "_inverted_"}
                 self.add(("member", kind, own))
         elif is_a(value, "http.cookiejar", "CookieJar"):
             # Tasks share this jar, and fill it. One that is an argument by itself is a copy, and counts in full.
@@ -254,7 +254,7 @@ class CodeHash(ValueHash):
             self.add(("singledispatch", fn.registry))  # type: ignore[attr-defined]
             return
         analysis = reading_of(code)
-        attributes = {name: each for name, each in vars(fn).items() if name not in _WRAPPER_BOOKKEEPING}
+        attributes = {name: value for name, value in vars(fn).items() if name not in _WRAPPER_BOOKKEEPING}
         if is_a(attributes.get("retry"), "tenacity", "BaseRetrying"):
             attributes.pop("statistics", None)  # those of the latest call
         self.write(b"function", analysis.digest)
@@ -278,7 +278,7 @@ class CodeHash(ValueHash):
         self.add_unloaded_edit(fn.__globals__)
         may_query = any(name in analysis.names or name in analysis.strings for name in ("query", "eval"))
         if may_query and not is_vouched:
-            self.scopes.append(Scope(fn.__globals__, QUERY_VARIABLE, fn.__name__))
+            self.scopes.append(QueryScope(fn.__globals__, QUERY_VARIABLE, fn.__name__))
         was_unconditional, done = self._is_unconditional, set[object]()
         for use in analysis.uses:
             if use.name in self._ignored or (is_vouched and use.scope != "closure"):
@@ -294,7 +294,7 @@ class CodeHash(ValueHash):
         self._is_unconditional = was_unconditional
         if not is_vouched:
             if "from_formula" in analysis.names:  # a method of a model's class, wherever that comes from
-                self.scopes.append(Scope(fn.__globals__, WORD, fn.__name__))
+                self.scopes.append(QueryScope(fn.__globals__, WORD, fn.__name__))
             for name in analysis.assigned:
                 if name not in self._ignored:
                     self.note_written(name, None, "")
@@ -335,7 +335,7 @@ class CodeHash(ValueHash):
             signs = " ".join([getattr(value, "__name__", ""), *reading_of(fn.__code__).names])
             needs_formula = package == "statsmodels" and "formula" not in signs
             is_sql = package in ("duckdb", "polars")
-            self.scopes.append(Scope(fn.__globals__, WORD, fn.__name__, is_sql, needs_formula))
+            self.scopes.append(QueryScope(fn.__globals__, WORD, fn.__name__, is_sql, needs_formula))
         if path != () and _is_library(value):
             self.write_installed(version_of(value.__name__))
             self._add_library_state(value, path or (), is_imported=use.scope == "import")
@@ -382,7 +382,7 @@ class CodeHash(ValueHash):
 
     def add_class(self, cls: type) -> None:
         """Add a class that has no installed name."""
-        inside = {name: each for name, each in vars(cls).items() if name not in _CLASS_BOOKKEEPING}
+        inside = {name: member for name, member in vars(cls).items() if name not in _CLASS_BOOKKEEPING}
         # A dataclass without a docstring gets its signature as one, which may contain object addresses.
         doc = None if str(cls.__doc__).startswith(f"{cls.__name__}(") else cls.__doc__
         was_unconditional, self._is_unconditional = self._is_unconditional, False
@@ -403,8 +403,8 @@ class CodeHash(ValueHash):
                 self.add(os.environ)
         elif self.is_new(module):
             inside = {
-                key: version_of(each.__name__) if _is_library(each) else each
-                for key, each in space.items()
+                key: version_of(value.__name__) if _is_library(value) else value
+                for key, value in space.items()
                 if key not in _MODULE_BOOKKEEPING
             }
             self.add_unloaded_edit(space)
@@ -489,8 +489,8 @@ def _defaults(fn: types.FunctionType) -> tuple[Any, Any]:
     own = ignored_by(fn)
     if defaults and own:
         names = itertools.chain(reversed(code.co_varnames[: code.co_argcount]), itertools.repeat(""))
-        defaults = tuple(None if next(names) in own else each for each in reversed(defaults))
-    return defaults, tuple(each for each in (fn.__kwdefaults__ or {}).items() if each[0] not in own)
+        defaults = tuple(None if next(names) in own else default for default in reversed(defaults))
+    return defaults, tuple(pair for pair in (fn.__kwdefaults__ or {}).items() if pair[0] not in own)
 
 
 def _entries_read(table: Any) -> Any:
@@ -500,7 +500,7 @@ def _entries_read(table: Any) -> Any:
     kind, default = table.default_factory, repr(table.default_factory())
     entries = table.copy().items()
     return kind, {
-        key: each for key, each in entries if type(each) is not kind or each or repr(each) != default
+        key: value for key, value in entries if type(value) is not kind or value or repr(value) != default
     }
 
 
@@ -553,7 +553,7 @@ def _annotations(owner: Any) -> str:
         import annotationlib
 
         found = annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
-        found = {name: getattr(each, "__forward_arg__", each) for name, each in found.items()}
+        found = {name: getattr(hint, "__forward_arg__", hint) for name, hint in found.items()}
     else:
         found = inspect.get_annotations(owner) if isinstance(owner, type) else owner.__annotations__
     return re.sub(r" at 0x\w+|\bgit_\w{16}\.", "", repr(found)) if found else ""

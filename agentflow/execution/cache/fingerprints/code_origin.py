@@ -165,5 +165,5 @@ def _is_recorded(module: str, file: str) -> bool:
 @functools.lru_cache(16)
 def _recorded_sizes(root: Path, _changed_ns: int) -> dict[str, str]:
     """Return the size of each file that the distributions in a folder list as theirs."""
-    texts = [each.read_text("utf-8", "replace") for each in root.glob("*.dist-info/RECORD")]
+    texts = [record.read_text("utf-8", "replace") for record in root.glob("*.dist-info/RECORD")]
     return {line.partition(",")[0]: line.rpartition(",")[2] for text in texts for line in text.splitlines()}

@@ -60,7 +60,7 @@ def _filtered(part: Any, filters: _Filters) -> Any:
     if type(part) is not tuple:
         return part
     if len(part) != 2 or type(part[0]) is not str:
-        return tuple(_filtered(each, filters) for each in part)
+        return tuple(_filtered(item, filters) for item in part)
     name, value = part
     if name not in filters:
         return part
@@ -79,12 +79,12 @@ def without_derived(value: Any, parts: tuple[Any, ...]) -> tuple[Any, ...] | Non
 def _without(part: Any, names: tuple[str, ...]) -> Any:
     """Drop attributes from a pickled state, and from the pairs that the user's subclass adds to that."""
     if type(part) is tuple and not _attribute_name(part):
-        return tuple(_without(each, names) for each in part if _attribute_name(each) not in names)
+        return tuple(_without(item, names) for item in part if _attribute_name(item) not in names)
     if type(part) is not dict:
         return part
     if "__dict__" in part:  # the state of a pydantic model
         return part | {"__dict__": _without(part["__dict__"], names)}
-    return {name: each for name, each in part.copy().items() if name not in names}
+    return {name: value for name, value in part.copy().items() if name not in names}
 
 
 def _attribute_name(part: Any) -> str:
@@ -101,13 +101,13 @@ def cookies_given(jar: Any) -> tuple[Any, ...]:
     """Return the cookies that the program has put into a jar. Those that a server sent are the state of the service."""
     with jar._cookies_lock:
         return tuple(
-            (each.domain, each.path, each.name, each.value)
-            for each in jar
+            (cookie.domain, cookie.path, cookie.name, cookie.value)
+            for cookie in jar
             # A jar gives a server's cookie the host as an unspecified domain, or else a domain with a leading dot.
-            if not each.domain
-            or (each.domain_specified and not each.domain.startswith("."))
+            if not cookie.domain
+            or (cookie.domain_specified and not cookie.domain.startswith("."))
             # These are the defaults of `cookies.set` in requests and httpx.
-            or (each.domain_initial_dot and each.discard and each._rest == {"HttpOnly": None})
+            or (cookie.domain_initial_dot and cookie.discard and cookie._rest == {"HttpOnly": None})
         )
 
 
@@ -117,7 +117,8 @@ def login_cookies(client: Any) -> tuple[Any, ...]:
     if (jar := getattr(cookies, "jar", cookies)) is None:
         return ()
     with jar._cookies_lock:
-        found = {(each.domain, each.path, each.name): each.value for each in jar if _LOGIN.search(each.name)}
+        logins = (cookie for cookie in jar if _LOGIN.search(cookie.name))
+        found = {(login.domain, login.path, login.name): login.value for login in logins}
     return tuple((place, found.get(place)) for place in _first_logins.setdefault(client, sorted(found)))
 
 
@@ -126,7 +127,7 @@ def part_used(value: Any, attribute: str) -> Any:
     kind: type = type(value)
     if kind.__module__ == "builtins":
         return value
-    if attribute in _OUTPUT_METHODS and any(_matches(kind, each) for each in _DISPLAYS):
+    if attribute in _OUTPUT_METHODS and any(_matches(kind, pattern) for pattern in _DISPLAYS):
         return None
     if attribute in _SEARCH_RESULTS and _matches(kind, "sklearn.*.BaseSearchCV"):
         return kind, _attributes_except(value, ("cv_results_", "refit_time_"))  # they hold durations
@@ -169,7 +170,7 @@ def _attributes_except(value: Any, names: tuple[str, ...]) -> tuple[Any, ...]:
         return type(attribute).__module__.partition(".")[0] == module.partition(".")[0]
 
     # The copy is atomic; a task may be adding an attribute.
-    return tuple(each for each in vars(value).copy().items() if each[0] not in names and not is_view(*each))
+    return tuple(pair for pair in vars(value).copy().items() if pair[0] not in names and not is_view(*pair))
 
 
 def _custom_adapters(adapters: Any) -> Any:
@@ -182,7 +183,7 @@ def _pool_options(options: dict[str, Any]) -> tuple[Any, ...]:
     """Leave out the timeout and the retries of urllib3, except that those also decide whether it follows a redirect."""
     retries = options.get("retries")
     limits = getattr(retries, "total", retries), getattr(retries, "redirect", None)
-    return 0 in limits, {name: each for name, each in options.items() if name not in ("timeout", "retries")}
+    return 0 in limits, {name: value for name, value in options.items() if name not in ("timeout", "retries")}
 
 
 def _aws_client(client: Any) -> tuple[Any, ...] | None:
@@ -205,14 +206,14 @@ def _engine(engine: Any) -> tuple[Any, ...] | None:
     arguments = dict(inspect.getclosurevars(connect).nonlocals["cparams"])
     arguments.pop("context", None)  # the type adapters of psycopg
     events = (*engine.pool.dispatch.connect, *engine.dispatch.before_cursor_execute)
-    listeners = [each for each in events if is_local(getattr(each, "__module__", None))]
+    listeners = [listener for listener in events if is_local(getattr(listener, "__module__", None))]
     address = url.render_as_string(hide_password=False)
     return address, arguments, dict(engine.get_execution_options()), listeners
 
 
 def _neighbour_tree(tree: Any) -> tuple[Any, ...]:
     """Leave out the integers of the state: they count queries, or follow from the arrays."""
-    return tuple(each for each in tree.__getstate__() if type(each) is not int)
+    return tuple(part for part in tree.__getstate__() if type(part) is not int)
 
 
 def _tokenizer(tokenizer: Any) -> tuple[Any, ...] | None:
@@ -238,7 +239,7 @@ _RULES: Final[dict[str, _Rule]] = {
     # The standard library
     "http.cookiejar.CookieJar": ("_now",),
     "http.cookiejar.CookiePolicy": ("_now",),
-    "ssl.SSLContext": lambda each: (int(each.verify_mode), each.check_hostname),
+    "ssl.SSLContext": lambda context: (int(context.verify_mode), context.check_hostname),
     "threading.Semaphore": lambda _: (),
     "asyncio.locks.Semaphore": lambda _: (),
     "asyncio.locks.Lock": lambda _: (),

@@ -1,6 +1,8 @@
 """`File`, a path whose fingerprint includes the state of the file.
 
 It keeps referring to the same file, whatever its reader's working directory is.
+
+Keys and stored pickles refer by name to this module, to `File` and its members, to `_Origin` and to `_path_here`.
 """
 
 from __future__ import annotations
@@ -119,8 +121,8 @@ def stamp_of(path: str) -> Stamp:
     """Return a file's current stamp."""
     origin = path._origin if isinstance(path, File) else None
     try:
-        seen = os.stat(path_now(path))
+        status = os.stat(path_now(path))
     except OSError:
         return None
-    stamp = seen.st_size, seen.st_mtime_ns
+    stamp = status.st_size, status.st_mtime_ns
     return stamp if origin is None else (*stamp, origin.folder)

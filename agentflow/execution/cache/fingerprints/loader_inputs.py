@@ -76,7 +76,7 @@ class LoaderInputs(CodeHash):
         self._earlier_tokens: _Tokens = earlier._tokens if earlier else {}
         self._is_in_library = False
         self.add_variable(_LOADER, loader)
-        digests = [each.digest for alike in self._variables.values() for each in alike]
+        digests = [variable.digest for alike in self._variables.values() for variable in alike]
         self.digest = hashlib.sha256(b"".join(digests)).digest()
         self.is_comparable = not self._tokens
         self._codes = [fn.__code__ for fn in self.functions]

@@ -17,7 +17,7 @@ _WITHOUT_OPERANDS: Final = frozenset({"_io", "agentflow", "matplotlib", "sqlite3
 """Packages whose objects are no terms of an expression: open files, clusters, runs, figures, connections and fitted models."""
 
 
-class Scope(NamedTuple):
+class QueryScope(NamedTuple):
     """The globals of a function that evaluates strings, and the pattern of a variable's name in such a string."""
 
     variables: dict[str, Any]
@@ -29,7 +29,7 @@ class Scope(NamedTuple):
 
 
 def variables_named(
-    scopes: Iterable[Scope], strings: Iterable[str], *, counts_extras: bool
+    scopes: Iterable[QueryScope], strings: Iterable[str], *, counts_extras: bool
 ) -> dict[tuple[str, str], Any]:
     """Return the globals that these strings may refer to, keyed by variable name and function name."""
     text = "\n".join(strings)
@@ -42,7 +42,7 @@ def variables_named(
     }
 
 
-def _is_ordinary_word(name: str, scope: Scope, text: str) -> bool:
+def _is_ordinary_word(name: str, scope: QueryScope, text: str) -> bool:
     """Return whether a word only happens to be a variable's name too, as in `cov_type="cluster"`.
 
     Any other word may become a term, since programs join formulas from pieces.

@@ -36,7 +36,7 @@ from agentflow.execution.cache.fingerprints.value_parts import (
     METHODS,
     ArrayData,
     Incomparable,
-    Place,
+    TensorPlace,
     TooLarge,
     has_identity,
     least_bytes,
@@ -153,7 +153,7 @@ class ValueHash:
             self.write_number(_templates[kind], _marshalled(value))
         elif kind is ArrayData:
             self._add_array(value.array)
-        elif kind is Place:
+        elif kind is TensorPlace:
             self._add_place(value)
         else:
             self.add_other(value)
@@ -266,7 +266,7 @@ class ValueHash:
         elif elements.nbytes:
             self.write(b"elements", elements.view("u1").data)
 
-    def _add_place(self, place: Place) -> None:
+    def _add_place(self, place: TensorPlace) -> None:
         """Add how a tensor overlaps an earlier one, since a write to either may show in the other."""
         if self.is_new(place.storage):
             self._first_offsets[id(place.storage)] = place.offset_bytes
@@ -379,15 +379,15 @@ class ArgumentHash(ValueHash):
         """Raise `Incomparable` unless the value is a private copy that cannot have changed since submission."""
         context = CopyContext()
         context.one_shots = []
-        for each in self._objects:
+        for value in self._objects:
             # A library's `__deepcopy__` is trusted. The user's own may share anything.
-            copier = next((base for base in type(each).__mro__ if "__deepcopy__" in vars(base)), None)
-            is_array = type(each) is ArrayData
+            copier = next((base for base in type(value).__mro__ if "__deepcopy__" in vars(base)), None)
+            is_array = type(value) is ArrayData
             # An empty view shows whether an array is file-backed.
-            probe = each.array[None][:0] if is_array else each
+            probe = value.array[None][:0] if is_array else value
             may_be_shared = is_local(copier.__module__) if copier else context.copy_all(probe) is probe
             if may_be_shared:
-                kind = "an array in a file" if is_array else a_kind(each)
+                kind = "an array in a file" if is_array else a_kind(value)
                 raise Incomparable(
                     f"{kind} is shared with the task, and was not hashed when the earlier run was submitted",
                     "reuse this run next time",
@@ -441,7 +441,7 @@ class NumberTemplate:
         recorder.add_object(kind(1))
         at = recorder.writes.index((b"plain", data))
         self.before, self.after = recorder.writes[:at], recorder.writes[at + 1 :]
-        labelled = [_LABEL % (tag, len(each)) + each for tag, each in recorder.writes]
+        labelled = [_LABEL % (tag, len(piece)) + piece for tag, piece in recorder.writes]
         self.head, self.tail = b"".join(labelled[: at + 1]).removesuffix(data), b"".join(labelled[at + 1 :])
         self.installed = recorder.installed
 

@@ -103,7 +103,7 @@ class ArrayData(NamedTuple):
     array: Any
 
 
-class Place(NamedTuple):
+class TensorPlace(NamedTuple):
     """Where a tensor begins in its storage. It counts only if another tensor of the value uses that storage too."""
 
     storage: Any
@@ -207,7 +207,7 @@ def _pickled(value: Any) -> Parts:
     if type(state) is dict:
         # A pandas dtype caches the properties that have been read.
         caches = ("_cache",) if library_of(type(value)) == "pandas" else ()
-        state = {name: each for name, each in state.items() if name not in caches} or None
+        state = {name: part for name, part in state.items() if name not in caches} or None
     if library_of(type(value)) == "scipy" and type(state) is dict and _is_global(state.get("_random_state")):
         del state["_random_state"]  # a distribution uses it only in `rvs`, which `CodeHash` looks for
     return make, args, state, tuple(items or ()), tuple(pairs or ()), setter
@@ -248,8 +248,8 @@ def _table(table: Any) -> Parts:
     kind = type(table)
     # pandas 2 caches accessors such as `.str` in the instance.
     added = tuple(
-        (name, each)
-        for name, each in vars(table).items()
+        (name, value)
+        for name, value in vars(table).items()
         if name not in _PANDAS_INTERNALS and (is_local(kind.__module__) or not hasattr(kind, name))
     )
     data = tuple(_column(column.array) for column in columns)
@@ -312,7 +312,7 @@ def _tensor(tensor: Any) -> Parts:
     packed = tensor.detach().resolve_conj().resolve_neg().cpu().contiguous()
     begin = packed.storage_offset() * packed.element_size()
     elements = bytes_of(packed.untyped_storage())[begin : begin + packed.nbytes]
-    place = Place(tensor.untyped_storage(), tensor.storage_offset() * tensor.element_size())
+    place = TensorPlace(tensor.untyped_storage(), tensor.storage_offset() * tensor.element_size())
     return *state, layout, ArrayData(elements), place
 
 
@@ -345,37 +345,37 @@ def _future(future: Any) -> Parts:
 _BY_TYPE: Final[dict[type, Callable[[Any], Parts]]] = {
     File: lambda file: (str(file), stamp_of(file)),
     types.MethodType: lambda method: (method.__func__, method.__self__),
-    functools.partial: lambda each: (each.func, each.args, dict(each.keywords), tuple(vars(each).items())),
+    functools.partial: lambda fn: (fn.func, fn.args, dict(fn.keywords), tuple(vars(fn).items())),
     types.MappingProxyType: lambda proxy: tuple(proxy.items()),
     **dict.fromkeys(map(type, ({}.keys(), {}.values(), {}.items())), tuple),
     **dict.fromkeys(map(type, (threading.Lock(), threading.RLock(), ..., NotImplemented)), lambda _: ()),
     memoryview: lambda view: (view.format, view.shape, view.tobytes()),
     weakref.ref: lambda reference: (reference(),),
-    property: lambda each: (each.fget, each.fset, each.fdel),
-    enum.property: lambda each: (tuple(vars(each).items()),),
-    staticmethod: lambda each: (each.__func__,),
-    classmethod: lambda each: (each.__func__,),
-    functools.cached_property: lambda each: (each.func,),
-    functools.singledispatchmethod: lambda each: (each.func, each.dispatcher),
-    MEMOIZED: lambda each: (each.__wrapped__, each.cache_parameters()),
+    property: lambda prop: (prop.fget, prop.fset, prop.fdel),
+    enum.property: lambda prop: (tuple(vars(prop).items()),),
+    staticmethod: lambda method: (method.__func__,),
+    classmethod: lambda method: (method.__func__,),
+    functools.cached_property: lambda prop: (prop.func,),
+    functools.singledispatchmethod: lambda method: (method.func, method.dispatcher),
+    MEMOIZED: lambda fn: (fn.__wrapped__, fn.cache_parameters()),
     type(os.environ): lambda variables: tuple(sorted(variables.items())),
     typing.TypeVar: _type_variable,
     typing.ParamSpec: _type_variable,
-    typing.NewType: lambda each: (each.__name__, each.__supertype__),
-    typing.ForwardRef: lambda each: (each.__forward_arg__,),
+    typing.NewType: lambda new_type: (new_type.__name__, new_type.__supertype__),
+    typing.ForwardRef: lambda reference: (reference.__forward_arg__,),
 }
 
 _BY_NAME: Final[dict[str, Callable[[Any], Parts]]] = {
     "agentflow.DaskCall": lambda _: (),  # its name is only a label
-    "agentflow.DaskNode": lambda each: each.parts(),
+    "agentflow.DaskNode": lambda node: node.parts(),
     "agentflow.FutureArgument": _future,
-    "agentflow.JoblibTask": lambda each: each.parts(),
-    "agentflow.OncePerProcess": lambda each: (each.__wrapped__,),
-    "agentflow.WritableMap": lambda each: each.parts(),
+    "agentflow.JoblibTask": lambda task: task.parts(),
+    "agentflow.OncePerProcess": lambda loader: (loader.__wrapped__,),
+    "agentflow.WritableMap": lambda mapping: mapping.parts(),
     "distributed.Future": _future,
-    "numpy.vectorize": lambda each: (each.pyfunc, each.otypes, each.excluded, each.signature),
+    "numpy.vectorize": lambda fn: (fn.pyfunc, fn.otypes, fn.excluded, fn.signature),
     "ray.ObjectRef": _future,
-    "torch.TypedStorage": lambda each: (str(each.dtype), each._untyped_storage),
+    "torch.TypedStorage": lambda storage: (str(storage.dtype), storage._untyped_storage),
     "torch.UntypedStorage": _storage,
     "typing.TypeAliasType": lambda alias: (alias.__name__, alias.__value__),
 }

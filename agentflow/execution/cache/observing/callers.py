@@ -15,12 +15,12 @@ _BOOKKEEPERS: Final = (
     *("importlib.", "_frozen_importlib", "importlib_metadata."),
     *("inspect.", "linecache.", "logging.", "loguru."),
     *("filelock.", "matplotlib.font_manager.", "multiprocessing.util.", "numba.", "threadpoolctl."),
-    *(f"agentflow.{each}." for each in ("executors", "locks", "objects", "remote", "storage", "transport")),
+    *(f"agentflow.{name}." for name in ("executors", "locks", "objects", "remote", "storage", "transport")),
     "agentflow.serialization.",
     # Not all of `task_output`: a progress bar iterates for the user, and so reads the call's inputs.
     *(
-        f"agentflow.task_output.{each}."
-        for each in ("captured_output", "log_records", "output_buffer", "task_warnings")
+        f"agentflow.task_output.{name}."
+        for name in ("captured_output", "log_records", "output_buffer", "task_warnings")
     ),
 )
 """The modules whose files are neither a call's input nor its output."""
@@ -62,7 +62,7 @@ class Caller(NamedTuple):
     @property
     def packages(self) -> set[str]:
         """The top-level packages of `between`."""
-        return {module_of(each).partition(".")[0] for each in self.between}
+        return {module_of(frame).partition(".")[0] for frame in self.between}
 
 
 def caller(skipped: int = 0) -> Caller:

@@ -61,8 +61,8 @@ class Catalogs:
     def split(*arguments: Any) -> tuple[Any, str]:
         """Return the connection among some arguments, or else the default one, and the first string."""
         duckdb = sys.modules["duckdb"]
-        given = (each for each in arguments if isinstance(each, duckdb.DuckDBPyConnection))
-        text = next((each for each in arguments if isinstance(each, str)), "")
+        given = (value for value in arguments if isinstance(value, duckdb.DuckDBPyConnection))
+        text = next((value for value in arguments if isinstance(value, str)), "")
         return next(given, None) or duckdb.connect(":default:"), text
 
     def _of(self, connection: Any) -> set[tuple[str, str]]:

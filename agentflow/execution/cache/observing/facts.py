@@ -44,7 +44,7 @@ _NOISE: Final = re.compile(
 
 
 class Aspect(enum.IntEnum):
-    """What a call has seen of a path. Entries store the numbers."""
+    """What a call has seen of a path. Entries store the numbers, and pickles in homes also the name of this class."""
 
     EXISTENCE = 0
     METADATA = 1
@@ -57,6 +57,7 @@ class Aspect(enum.IntEnum):
     """Like `CONTENTS`, but never hashed: closing a file releases the POSIX locks of this process's connections to it."""
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class Fact(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The state of an absolute path or pattern. It is None if the stamp cannot be trusted; only `digest` counts then."""
 
@@ -86,38 +87,38 @@ def _examine(aspect: Aspect, path: str) -> tuple[bytes, os.stat_result | None]:
     try:
         if aspect in _WITHOUT_STAMP:
             return _WITHOUT_STAMP[aspect](path), None
-        seen = original_of(os.stat)(path)  # passing its hook would take as long again
+        status = original_of(os.stat)(path)  # passing its hook would take as long again
     except OSError:
         return ABSENT, None
-    if not stat.S_ISREG(seen.st_mode):
-        return FOLDER if stat.S_ISDIR(seen.st_mode) else OTHER, None
+    if not stat.S_ISREG(status.st_mode):
+        return FOLDER if stat.S_ISDIR(status.st_mode) else OTHER, None
     if aspect is Aspect.EXISTENCE:
         return FILE, None
-    changed_ns = seen.st_ctime_ns
+    changed_ns = status.st_ctime_ns
     if aspect is Aspect.DATABASE:
         # Even a reader of SQLite creates an empty log, and sets its owner, which changes `st_ctime`.
-        if not seen.st_size:
+        if not status.st_size:
             return ABSENT, None
         changed_ns = 0
-    return b"%d %d %d %d" % (seen.st_size, seen.st_mtime_ns, changed_ns, seen.st_ino), seen
+    return b"%d %d %d %d" % (status.st_size, status.st_mtime_ns, changed_ns, status.st_ino), status
 
 
-def look(aspect: Aspect, path: str, *, hashes: bool = True) -> Fact:
+def current_fact(aspect: Aspect, path: str, *, hashes: bool = True) -> Fact:
     """Return a fact that is true now. Without `hashes`, a file is read only if an edit need not change its stamp yet."""
-    state, seen = _examine(aspect, path)
+    state, status = _examine(aspect, path)
     fact = Fact(aspect, os.fsencode(path), state)
-    if seen is None or aspect not in DATA_ASPECTS:
+    if status is None or aspect not in DATA_ASPECTS:
         return fact
     is_contents = aspect in _OF_CONTENTS
-    wait_secs = secs_to_settle(seen.st_mtime_ns, seen.st_ctime_ns if is_contents else 0)
-    if is_contents and seen.st_size <= HASHED_BYTES * hashes + wait_secs * HASH_BYTES_PER_SEC:
+    wait_secs = secs_to_settle(status.st_mtime_ns, status.st_ctime_ns if is_contents else 0)
+    if is_contents and status.st_size <= HASHED_BYTES * hashes + wait_secs * HASH_BYTES_PER_SEC:
         return msgspec.structs.replace(fact, digest=_digest(fact.path, fact.state))
     if wait_secs:  # waiting until the stamp can be trusted is faster than hashing
         time.sleep(wait_secs)
     return fact
 
 
-def settled(facts: Iterable[Fact], spare_secs: float) -> tuple[Fact, ...]:
+def facts_to_store(facts: Iterable[Fact], spare_secs: float) -> tuple[Fact, ...]:
     """Return the facts to store. Further files are hashed within `spare_secs`, so that touching them does not matter."""
     found, spare_bytes = [], spare_secs * HASH_BYTES_PER_SEC
     for fact in facts:
@@ -132,7 +133,7 @@ def settled(facts: Iterable[Fact], spare_secs: float) -> tuple[Fact, ...]:
     return tuple(found)
 
 
-def broken(facts: Iterable[Fact]) -> str:
+def describe_change(facts: Iterable[Fact]) -> str:
     """Describe the first fact that is not true any more, or return ""."""
     for fact in facts:
         path = os.fsdecode(fact.path)
@@ -144,15 +145,15 @@ def broken(facts: Iterable[Fact]) -> str:
         if fact.aspect is Aspect.WORKING_DIRECTORY:
             return "the working directory changed"
         if fact.aspect in (Aspect.NAMES, Aspect.MATCHES):
-            return f"the files {'in' if fact.aspect is Aspect.NAMES else 'that match'} {shown(path)} changed"
-        subject = f"its output {shown(path)}" if fact.aspect is Aspect.OUTPUT else shown(path)
+            return f"the files {'in' if fact.aspect is Aspect.NAMES else 'that match'} {display_path(path)} changed"
+        subject = f"its output {display_path(path)}" if fact.aspect is Aspect.OUTPUT else display_path(path)
         if now == ABSENT:
             return f"{subject} is missing"
         return f"{subject} was created" if fact.state == ABSENT else f"{subject} changed"
     return ""
 
 
-def shown(path: str) -> str:
+def display_path(path: str) -> str:
     """Return an absolute path as messages show it: relative if it is within the working directory."""
     here = os.fsdecode(state_of(Aspect.WORKING_DIRECTORY, ""))
     return path.removeprefix(os.path.join(here, ""))
@@ -173,7 +174,7 @@ def _matches(pattern: str) -> list[str]:
 
 
 def _of_names(names: Iterable[str]) -> bytes:
-    kept = sorted(each for each in names if not _NOISE.match(each))
+    kept = sorted(name for name in names if not _NOISE.match(name))
     return hashlib.sha256(os.fsencode("\0".join(kept))).digest()
 
 

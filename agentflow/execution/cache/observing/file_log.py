@@ -24,11 +24,11 @@ from agentflow.execution.cache.observing.facts import (
     FOLDER,
     Aspect,
     Fact,
+    current_fact,
+    display_path,
+    facts_to_store,
     files_of,
     is_stamp,
-    look,
-    settled,
-    shown,
     state_of,
 )
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
@@ -47,7 +47,7 @@ def local_path(source: Any) -> str:
 
     Examples
     --------
-    >>> [local_path(each) for each in ("a.csv", "file:a%20b.db?mode=ro", "s3://bucket/a.csv", 3)]
+    >>> [local_path(source) for source in ("a.csv", "file:a%20b.db?mode=ro", "s3://bucket/a.csv", 3)]
     ['a.csv', 'a b.db', '', '']
     """
     if not isinstance(source, _PATH_TYPES) or len(source := os.fspath(source)) > 4096:
@@ -79,11 +79,11 @@ def is_file_name(value: Any) -> bool:
 
 def may_hold_path(values: Iterable[Any]) -> bool:
     """Return False, quickly, if none of some `leaves` can be a path."""
-    for each in values:
-        if type(each) is str:
-            if "." in each or "/" in each:
+    for value in values:
+        if type(value) is str:
+            if "." in value or "/" in value:
                 return True
-        elif isinstance(each, (str, PurePath)):
+        elif isinstance(value, (str, PurePath)):
             return True
     return False
 
@@ -91,11 +91,11 @@ def may_hold_path(values: Iterable[Any]) -> bool:
 def leaves(values: Iterable[Any], depth: int = 2) -> list[Any]:
     """Return some values, with lists, tuples and dicts replaced by their first items."""
     found = []
-    for each in values:
-        if (kind := type(each)) not in (list, tuple, dict):
-            found.append(each)
+    for item in values:
+        if (kind := type(item)) not in (list, tuple, dict):
+            found.append(item)
         elif depth:
-            found += leaves(itertools.islice(each.values() if kind is dict else each, 10**depth), depth - 1)
+            found += leaves(itertools.islice(item.values() if kind is dict else item, 10**depth), depth - 1)
     return found
 
 
@@ -105,7 +105,7 @@ class FileLog:
     Parameters
     ----------
     hashes : bool
-        As for `look`.
+        As for `current_fact`.
 
     Attributes
     ----------
@@ -157,7 +157,7 @@ class FileLog:
         if path in self._outputs:
             return
         key = aspect, path
-        fact = self._inputs.get(key) or self._inputs.setdefault(key, self._look(aspect, path))
+        fact = self._inputs.get(key) or self._inputs.setdefault(key, self._current_fact(aspect, path))
         for name in memos:
             files_of_memo(name)[key] = fact
 
@@ -166,8 +166,8 @@ class FileLog:
         pattern, files = files_of(source)
         if pattern:
             self.read(Aspect.MATCHES, pattern, memos)
-        for each in files:
-            self.read(Aspect.CONTENTS, each, memos)
+        for file in files:
+            self.read(Aspect.CONTENTS, file, memos)
 
     def test(self, path: str, memos: Sequence[str]) -> None:
         """Note that the user's code asks whether a path exists. That counts even if the call then creates the file."""
@@ -211,16 +211,17 @@ class FileLog:
             # No edit restores a stamp, so `reuse=` finds one that was made during the call.
             return self._with_folder(read), ""
         for name, aspect, path in self._deferred.copy():
-            files_of_memo(name)[aspect, path] = self._look(aspect, path)
+            files_of_memo(name)[aspect, path] = self._current_fact(aspect, path)
         if memos:
             LOADS.record(lambda path: _aspect_of(path) if _data_path(path) else None, hashes=self._hashes)
         if window is not None and (edited := self._resolve_watched(window)):
-            return [], f"{shown(edited)} changed after it was read"
+            return [], f"{display_path(edited)} changed after it was read"
         self._resolve_named(is_native=window is not None)
         # A memo's fact comes last: what it remembers may be older than what this call has seen of the same file.
         inputs = self._inputs.copy()
         for name in memos:
-            inputs.update({key: fact or self._look(*key) for key, fact in files_of_memo(name).copy().items()})
+            for key, remembered in files_of_memo(name).copy().items():
+                inputs[key] = remembered or self._current_fact(*key)
         made = self._outputs | self._folders
         temporary = set(itertools.filterfalse(os.path.exists, self._folders.copy()))
         facts = []
@@ -234,7 +235,7 @@ class FileLog:
             elif self._outputs and is_within(os.path.dirname(path), self._outputs):
                 continue
             elif aspect not in (Aspect.NAMES, Aspect.MATCHES) and state_of(aspect, path) != fact.state:
-                return [], f"{shown(path)} changed after it was read"
+                return [], f"{display_path(path)} changed after it was read"
             facts.append(fact)
         if made:
             facts += self._left_behind(temporary)
@@ -245,8 +246,8 @@ class FileLog:
             facts.insert(0, Fact(Aspect.WORKING_DIRECTORY, b"", state_of(Aspect.WORKING_DIRECTORY, "")))
         return facts
 
-    def _look(self, aspect: Aspect, path: str) -> Fact:
-        return look(aspect, path, hashes=self._hashes)
+    def _current_fact(self, aspect: Aspect, path: str) -> Fact:
+        return current_fact(aspect, path, hashes=self._hashes)
 
     def _is_known(self, path: str) -> bool:
         is_read = (Aspect.CONTENTS, path) in self._inputs or (Aspect.DATABASE, path) in self._inputs
@@ -302,12 +303,12 @@ class FileLog:
         if is_whole:
             self.read(Aspect.NAMES, folder)
             if is_named and not opened:  # as for `du` and `ls -l`, which open no file
-                for each in files_of(folder)[1]:
-                    self.read(Aspect.METADATA, each)
+                for file in files_of(folder)[1]:
+                    self.read(Aspect.METADATA, file)
             return
         # Only a new file of a kind that the program has found there by itself counts.
-        found = (each for each in opened if os.path.dirname(each) == folder and each not in self._named)
-        for suffix in {os.path.splitext(each)[1] for each in found} - {".py"}:
+        found = (path for path in opened if os.path.dirname(path) == folder and path not in self._named)
+        for suffix in {os.path.splitext(path)[1] for path in found} - {".py"}:
             self.read(Aspect.MATCHES, os.path.join(glob.escape(folder), f"*{glob.escape(suffix)}"))
 
     def _has_files(self) -> bool:
@@ -317,11 +318,11 @@ class FileLog:
         for path in sorted(self._outputs):
             if path in self._shared:
                 # When the other call runs again and writes the same, this one must not have to follow.
-                yield from settled([self._look(Aspect.OUTPUT, path)], math.inf)
+                yield from facts_to_store([self._current_fact(Aspect.OUTPUT, path)], math.inf)
             elif not is_within(os.path.dirname(path), temporary):
                 files = files_of(path)[1] if state_of(Aspect.EXISTENCE, path) == FOLDER else [path]
-                yield from (self._look(Aspect.OUTPUT, each) for each in files)
-        yield from (look(Aspect.EXISTENCE, each) for each in sorted(self._folders - temporary))
+                yield from (self._current_fact(Aspect.OUTPUT, file) for file in files)
+        yield from (current_fact(Aspect.EXISTENCE, folder) for folder in sorted(self._folders - temporary))
 
 
 def _aspect_of(path: str) -> Aspect:

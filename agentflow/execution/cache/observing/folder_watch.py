@@ -19,7 +19,7 @@ import msgspec
 
 from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.errors.user_code import is_installed
-from agentflow.execution.cache.observing.inotify import Event, Inotify, Kind
+from agentflow.execution.cache.observing.inotify import EventKind, FileEvent, Inotify
 
 DRAIN_SECS: Final = 0.05
 """How often events are read while a call runs. Linux queues 16,384 of them."""
@@ -34,7 +34,7 @@ _NOT_OUTPUT: Final = (".log", ".md", ".pyc")
 _SYSTEM: Final = re.compile(r"^/(?:dev(?!/shm/)|etc|proc|sys)\b|/s?bin$")
 
 
-class Use(msgspec.Struct, gc=False):
+class PathUse(msgspec.Struct, gc=False):
     """What has happened to a path during a call. Times are on the monotonic clock."""
 
     is_folder: bool = False
@@ -43,7 +43,7 @@ class Use(msgspec.Struct, gc=False):
     read_at: float | None = None
     written_at: float | None = None
     is_explained: bool = False
-    owner: Use | None = None
+    owner: PathUse | None = None
     """The record of an overlapping call of the same function that was given the file."""
     unowned: int = 0
     """Those of the `openings` at which no such call was running."""
@@ -63,7 +63,7 @@ class Window:
     ----------
     given : set of str
         The paths that the call has named.
-    gap : str
+    unwatched_reason : str
         Why events may be missing because a folder is not watched, or "".
     has_overflowed : bool
         Whether events were lost.
@@ -74,25 +74,25 @@ class Window:
     def __init__(self, function: str) -> None:
         self.function = function
         self.given: set[str] = set()
-        self.gap = ""
+        self.unwatched_reason = ""
         self.has_overflowed = self.has_program = False
         self.opened_ns = time.time_ns()
-        self._uses: dict[str, Use] = {}
+        self._uses: dict[str, PathUse] = {}
 
-    def use_of(self, path: str) -> Use:
+    def use_of(self, path: str) -> PathUse:
         """Return the record of a path."""
-        return self._uses.get(path) or self._uses.setdefault(path, Use())
+        return self._uses.get(path) or self._uses.setdefault(path, PathUse())
 
-    def add(self, event: Event, now: float, owner: Window | None) -> None:
+    def add(self, event: FileEvent, now: float, owner: Window | None) -> None:
         """Note an event, and the running call of the same function that was given its file."""
-        if event.kind is Kind.OVERFLOW:
+        if event.kind is EventKind.OVERFLOW:
             self.has_overflowed = True
             return
         use = self.use_of(event.path)
         use.is_folder = event.is_folder
-        if event.kind is Kind.OPENED:
+        if event.kind is EventKind.OPENED:
             self.count(event.path, 1, owner)
-        elif event.kind is Kind.READ:
+        elif event.kind is EventKind.READ:
             use.read_at = use.read_at or now
         else:
             use.written_at = use.written_at or now
@@ -106,7 +106,7 @@ class Window:
         elif owner is not self:
             use.owner = owner.use_of(path)
 
-    def unexplained(self) -> Iterator[tuple[str, Use]]:
+    def unexplained(self) -> Iterator[tuple[str, PathUse]]:
         """Yield the paths that the call may have used without a hook noticing."""
         # How often the call's own file of each kind was opened. The file of another call that was opened more
         # often is also read by someone else, as a baseline is.
@@ -121,7 +121,7 @@ class Window:
             if is_used and not (use.is_explained or is_anothers) and (data := self._data_behind(path, use)):
                 yield data, use
 
-    def _data_behind(self, path: str, use: Use) -> str:
+    def _data_behind(self, path: str, use: PathUse) -> str:
         """Return the path that counts for an event, or ""."""
         name = os.path.basename(path)
         if use.is_folder:
@@ -162,19 +162,19 @@ class FolderWatch:
 
     def widen(self, window: Window, places: Collection[str]) -> None:
         """Make a window cover the folders of some absolute paths that its call was given. They need not exist."""
-        folders = {(_folder_of(each), not os.path.isfile(each)) for each in places}
+        folders = {(_folder_of(place), not os.path.isfile(place)) for place in places}
         with self._lock:
             window.given.update(places)
             try:
                 inotify = self._inotify = self._inotify or Inotify()
             except OSError as error:
-                window.gap = str(error)
+                window.unwatched_reason = str(error)
                 return
             self._drain()  # it brings the folders up to date
             for folder, is_recursive in sorted(folders):
                 # Beside a file only its companions matter, such as the attributes of a shapefile.
                 if folder and not inotify.watch(folder, is_recursive=is_recursive):
-                    window.gap = f"{folder} has too many subfolders to watch"
+                    window.unwatched_reason = f"{folder} has too many subfolders to watch"
             self._drain()
 
     def explain(self, path: str, *, is_written: bool = False) -> None:
@@ -186,7 +186,7 @@ class FolderWatch:
                     window.count(path, -1, owners.get(window.function))
                     window.use_of(path).is_explained |= is_written
 
-    def uses_in(self, window: Window) -> list[tuple[str, Use]]:
+    def uses_in(self, window: Window) -> list[tuple[str, PathUse]]:
         """List what is `unexplained` so far in a window that may be another thread's."""
         with self._lock:
             self._drain()
@@ -222,7 +222,7 @@ class FolderWatch:
                 window.add(event, now, owners.get(window.function))
 
     def _owners_of(self, path: str) -> dict[str, Window]:
-        return {each.function: each for each in self._windows if path in each.given}
+        return {window.function: window for window in self._windows if path in window.given}
 
     def _forget(self) -> None:
         """Leave the events to the parent, after a fork."""

@@ -43,13 +43,13 @@ def reader_in(fingerprinter: Fingerprinter) -> str:
     """Name a native reader that the calls which have been marked may hold, or return ""."""
     names = []
     for hashed in map(fingerprinter.hash_of, fingerprinter.hashed_code()):
-        own = [str(getattr(each, "__name__", "")) for each in hashed.natives]
+        own = [str(getattr(native, "__name__", "")) for native in hashed.natives]
         for fn in hashed.functions:
             # The built-in name is looked up at each call, so the most common reader needs no search.
             if "open" in own and "open" in global_names(fn.__code__) and "open" not in fn.__globals__:
                 own.remove("open")
         names += own
-    names += [each.decode().rpartition(":")[2] for each in fingerprinter.installed_in_arguments()]
+    names += [name.decode().rpartition(":")[2] for name in fingerprinter.installed_in_arguments()]
     return min(_NAMES.intersection(names), default="")
 
 
@@ -60,10 +60,10 @@ def hook_readers(call: functools.partial[Any], hints: Sequence[Hints]) -> str:
         for extension, public in _PUBLIC_MODULES.items():
             if extension in sys.modules:
                 importlib.import_module(public)
-        for each in reach([call], _links_in_arguments):
-            _hook_parts(each, _links_in_arguments(each))
-            if is_code(each):
-                left = left or _hook_code(each, hints)
+        for holder in reach([call], _links_in_arguments):
+            _hook_parts(holder, _links_in_arguments(holder))
+            if is_code(holder):
+                left = left or _hook_code(holder, hints)
     return left
 
 
@@ -75,10 +75,10 @@ def _links_in_arguments(value: Any) -> Links:
 def _hook_code(code: Any, hints: Sequence[Hints]) -> str:
     if (known := _searched.get(id(code))) and known[1] is hints[-1]:
         return known[2]
-    for each in reach([code], links_to_data):
-        _hook_parts(each, links_to_data(each))
+    for holder in reach([code], links_to_data):
+        _hook_parts(holder, links_to_data(holder))
     # The fingerprint also looks into what cannot be changed, such as a library's objects.
-    left = next((each.__name__ for each in Fingerprinter().hash_of(code).natives if bypasses_hook(each)), "")
+    left = next((fn.__name__ for fn in Fingerprinter().hash_of(code).natives if bypasses_hook(fn)), "")
     if type(code).__weakrefoffset__:
         _searched[id(code)] = weakref.ref(code, functools.partial(_searched.pop, id(code))), hints[-1], left
     return left
@@ -90,7 +90,7 @@ def _hook_parts(holder: Any, links: Links) -> None:
         if (new := hooked(old)) is old or new is holder:
             continue
         if type(holder) is functools.partial:
-            keywords = {key: hooked(each) for key, each in holder.keywords.items()}
+            keywords = {key: hooked(value) for key, value in holder.keywords.items()}
             state = hooked(holder.func), hooked(holder.args), keywords, vars(holder) or None
             holder.__setstate__(state)  # type: ignore[attr-defined]
         elif type(holder) is staticmethod:

@@ -17,7 +17,7 @@ _FILE_SYSTEM_USES: Final = frozenset(
 _REMOTE: Final = frozenset({"AzureFileSystem", "GcsFileSystem", "HadoopFileSystem", "S3FileSystem"})
 
 
-def file_system_doubt(functions: Iterable[FunctionType]) -> str:
+def why_reads_are_hidden(functions: Iterable[FunctionType]) -> str:
     """Return the reason not to store a result if some code uses a local file system of Arrow and declares no file."""
     names = {(name, fn) for fn in functions for code in nested_code(fn.__code__) for name in code.co_names}
     if not (uses := _FILE_SYSTEM_USES.intersection(name for name, _ in names)):

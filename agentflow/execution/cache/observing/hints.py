@@ -20,7 +20,7 @@ from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.callers import memo_name
 from agentflow.execution.cache.observing.file_log import file_names, leaves
-from agentflow.execution.cache.observing.hidden_reads import file_system_doubt
+from agentflow.execution.cache.observing.hidden_reads import why_reads_are_hidden
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.patches import bypasses_hook
 from agentflow.execution.cache.observing.randomness import only_pauses
@@ -67,6 +67,7 @@ _NATIVE_READERS: Final = {
 """Functions that are known to open files in native code. If a call names one and no file is seen, one was missed."""
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class Hints(msgspec.Struct, frozen=True, array_like=True):
     """What reading a piece of code has shown.
 
@@ -80,8 +81,8 @@ class Hints(msgspec.Struct, frozen=True, array_like=True):
         The `memo_name` of each function that it reaches and that remembers its results.
     unhooked : str
         The name of a function that it reaches and that `bypasses_hook`.
-    doubt : str
-        Its `file_system_doubt`.
+    uncacheable_reason : str
+        Its `why_reads_are_hidden`.
     reading_memos : tuple of Memo
         The memoized helpers that it reaches and that may be out of date.
     mentions_files : bool
@@ -102,7 +103,7 @@ class Hints(msgspec.Struct, frozen=True, array_like=True):
     names: tuple[str, ...] = ()
     memos: tuple[str, ...] = ()
     unhooked: str = ""
-    doubt: str = ""
+    uncacheable_reason: str = ""
     reading_memos: tuple[Memo, ...] = ()
     mentions_files: bool = False
     is_opaque: bool = False
@@ -119,25 +120,25 @@ class Hints(msgspec.Struct, frozen=True, array_like=True):
     @property
     def needs_observation(self) -> bool:
         """Whether a result may depend on something that only a running call shows."""
-        return self.may_use_files or any(each.may_be_outdated for each in self.reading_memos)
+        return self.may_use_files or any(memo.may_be_outdated for memo in self.reading_memos)
 
 
 def hints_of(hashed: CodeHash, memos: tuple[Memo, ...] = ()) -> Hints:
     """Return the hints about the code that has been hashed, given its memoized helpers."""
     functions = hashed.functions
     own = _own_functions(hashed)
-    defaults = [each for fn in own for each in (fn.__defaults__, fn.__kwdefaults__)]
+    defaults = [group for fn in own for group in (fn.__defaults__, fn.__kwdefaults__)]
     variables = list(leaves([*hashed.variables, *defaults]))
     values = [*(text for fn in own for text in reading_of(fn.__code__).strings), *variables]
-    texts = [each for each in values if type(each) is str and len(each) < 10_000]
+    texts = [value for value in values if type(value) is str and len(value) < 10_000]
     installed = hints_of_names(hashed.installed, names_in(hashed))
     return Hints(
         uses_random=hashed.reaches_random and not only_pauses(functions),
         # Code often names a log that only some of its calls write.
-        names=tuple(each for each in dict.fromkeys(file_names(values)) if not each.endswith(".log")),
+        names=tuple(name for name in dict.fromkeys(file_names(values)) if not name.endswith(".log")),
         memos=tuple(filter(None, (memo_name(fn.__code__, fn.__globals__) for fn in functions))),
-        unhooked=next((each.__name__ for each in hashed.natives if bypasses_hook(each)), ""),
-        doubt=file_system_doubt(functions),
+        unhooked=next((native.__name__ for native in hashed.natives if bypasses_hook(native)), ""),
+        uncacheable_reason=why_reads_are_hidden(functions),
         reading_memos=memos,
         mentions_files=installed.mentions_files or (installed.is_opaque and any(map(_is_path_piece, texts))),
         is_opaque=installed.is_opaque or hashed.is_partial,
@@ -190,8 +191,8 @@ def places_in(values: Iterable[Any]) -> Iterator[str]:
     >>> list(places_in(["data/", "../sales/", 5, ["/tiles/"]]))
     ['../sales/', '/tiles/']
     """
-    for each in leaves(values):
-        text = str(each) if isinstance(each, str | PurePath) else ""
+    for value in leaves(values):
+        text = str(value) if isinstance(value, str | PurePath) else ""
         if text.startswith(("/", "~/", "..")) and len(text) < 1000 and text.isprintable():
             yield os.path.expanduser(text)
 

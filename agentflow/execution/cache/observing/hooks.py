@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 from agentflow.errors.user_code import module_of
 from agentflow.execution.cache.observing.callers import Caller, caller
 from agentflow.execution.cache.observing.catalogs import Catalogs
-from agentflow.execution.cache.observing.facts import Aspect, shown
+from agentflow.execution.cache.observing.facts import Aspect, display_path
 from agentflow.execution.cache.observing.file_log import FileLog, file_names
 from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.patches import Hook
@@ -56,7 +56,7 @@ class Observer(Protocol):
     """What a hook uses of a call's observation."""
 
     draws: Draws
-    doubt: str
+    uncacheable_reason: str
     has_chart: bool
     declares_files: bool
 
@@ -83,15 +83,15 @@ class Observer(Protocol):
         ...
 
 
-def _paths(seen: Observer, sources: Any) -> Iterator[tuple[str, Caller]]:
+def _paths(observer: Observer, sources: Any) -> Iterator[tuple[str, Caller]]:
     """Yield the absolute paths in an argument that count, each with the caller."""
     for source in sources if isinstance(sources, list | tuple) else (sources,):
-        if path := seen.files.path_of(source):
+        if path := observer.files.path_of(source):
             # Every hook runs within `notice`, which this package calls.
-            if (by := caller(skipped=4)).is_bookkeeping:
-                seen.files.logs.add(path)
+            if (stack := caller(skipped=4)).is_bookkeeping:
+                observer.files.logs.add(path)
             else:
-                yield path, by
+                yield path, stack
 
 
 def _argument(at: int, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -107,138 +107,141 @@ def _mode(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
 # --- Python's files ---------------------------------------------------------------------------------------------
 
 
-def _open(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _open(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
     mode = _mode(args, kwargs)
     if kwargs.get("opener"):  # it decides which file is meant, and calls `os.open`
         return
-    for path, by in _paths(seen, _argument(0, args, kwargs)):
+    for path, stack in _paths(observer, _argument(0, args, kwargs)):
         if "w" in mode or "x" in mode:
-            seen.files.write(path, by.memos)
+            observer.files.write(path, stack.memos)
         elif "a" not in mode or "+" in mode:
-            seen.files.read(Aspect.CONTENTS, path, by.memos)
+            observer.files.read(Aspect.CONTENTS, path, stack.memos)
             WATCH.explain(path)
-        elif by.packages - sys.stdlib_module_names - {"IPython"}:  # as in `to_csv(mode="a")`, which is no log
-            seen.doubt = f"it appends to {shown(path)}"
+        elif stack.packages - sys.stdlib_module_names - {"IPython"}:
+            # A library appends, as in `to_csv(mode="a")`, so the file is no log.
+            observer.uncacheable_reason = f"it appends to {display_path(path)}"
         else:
-            seen.files.logs.add(path)
+            observer.files.logs.add(path)
             WATCH.explain(path, is_written=True)
 
 
-def _open_descriptor(seen: Observer, path: Any, flags: int, mode: int = 0, *, dir_fd: Any = None) -> None:
+def _open_descriptor(observer: Observer, path: Any, flags: int, mode: int = 0, *, dir_fd: Any = None) -> None:
     if dir_fd is None and not os.path.isdir(path):
         access = "w" if flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL) else "r"
-        _open(seen, path, "a" if flags & os.O_APPEND else access)
+        _open(observer, path, "a" if flags & os.O_APPEND else access)
 
 
-def _stat(seen: Observer, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
-    for found, by in _paths(seen, path if dir_fd is None else None):
-        asked = by.between[-1].f_code.co_name if by.between else "stat"
-        if _is_globbing(by):
+def _stat(observer: Observer, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
+    for found, stack in _paths(observer, path if dir_fd is None else None):
+        asked = stack.between[-1].f_code.co_name if stack.between else "stat"
+        if _is_globbing(stack):
             continue
-        if not by.packages <= _PATH_MODULES or asked in ("resolve", "realpath"):
-            seen.files.read(Aspect.EXISTENCE, found, by.memos)
-            if not by.packages <= sys.stdlib_module_names:  # a library may go on to open it in native code
-                seen.files.name(found)
+        if not stack.packages <= _PATH_MODULES or asked in ("resolve", "realpath"):
+            observer.files.read(Aspect.EXISTENCE, found, stack.memos)
+            if not stack.packages <= sys.stdlib_module_names:  # a library may go on to open it in native code
+                observer.files.name(found)
         elif asked in _METADATA_READERS:
-            seen.files.read(Aspect.METADATA, found, by.memos)
+            observer.files.read(Aspect.METADATA, found, stack.memos)
         else:
-            seen.files.test(found, by.memos)
+            observer.files.test(found, stack.memos)
 
 
-def _exists(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
-    for path, by in _paths(seen, _argument(0, args, kwargs)):
-        if by.packages <= _PATH_MODULES:
-            seen.files.test(path, by.memos)
+def _exists(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+    for path, stack in _paths(observer, _argument(0, args, kwargs)):
+        if stack.packages <= _PATH_MODULES:
+            observer.files.test(path, stack.memos)
         else:
-            _stat(seen, path)
+            _stat(observer, path)
 
 
-def _list(seen: Observer, path: Any = None) -> None:
-    for found, by in _paths(seen, path or "."):
-        if _is_globbing(by):
+def _list(observer: Observer, path: Any = None) -> None:
+    for found, stack in _paths(observer, path or "."):
+        if _is_globbing(stack):
             continue
-        seen.files.read(Aspect.NAMES, found, by.memos)
-        user_scans = by.user and not by.between and "scandir" in by.user.f_code.co_names
+        observer.files.read(Aspect.NAMES, found, stack.memos)
+        user_scans = stack.user and not stack.between and "scandir" in stack.user.f_code.co_names
         if user_scans and os.path.isdir(found):
             for name in os.listdir(found):  # `DirEntry.stat` cannot be hooked
-                seen.files.read(Aspect.METADATA, os.path.join(found, name), by.memos)
+                observer.files.read(Aspect.METADATA, os.path.join(found, name), stack.memos)
 
 
-def _is_globbing(by: Caller) -> bool:
+def _is_globbing(stack: Caller) -> bool:
     """Return whether a pattern is being matched. Only the matches count, not the other files of their folders."""
     return any(
-        module_of(each) == "glob" or (module_of(each).startswith("pathlib") and "glob" in each.f_code.co_name)
-        for each in by.between
+        module_of(frame) == "glob"
+        or (module_of(frame).startswith("pathlib") and "glob" in frame.f_code.co_name)
+        for frame in stack.between
     )
 
 
-def _glob(seen: Observer, pathname: Any, *, root_dir: Any = None, **_: Any) -> None:
+def _glob(observer: Observer, pathname: Any, *, root_dir: Any = None, **_: Any) -> None:
     pattern = os.fsdecode(pathname)
-    root = "" if os.path.isabs(pattern) else seen.files.path_of(root_dir or ".")
+    root = "" if os.path.isabs(pattern) else observer.files.path_of(root_dir or ".")
     if root or os.path.isabs(pattern):
-        for path, by in _paths(seen, os.path.join(glob.escape(root), pattern)):
-            seen.files.read(Aspect.MATCHES, path, by.memos)
+        for path, stack in _paths(observer, os.path.join(glob.escape(root), pattern)):
+            observer.files.read(Aspect.MATCHES, path, stack.memos)
 
 
-def _change(seen: Observer, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
-    for found, by in _paths(seen, path if dir_fd is None else None):
-        seen.files.write(found, by.memos)
+def _change(observer: Observer, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
+    for found, stack in _paths(observer, path if dir_fd is None else None):
+        observer.files.write(found, stack.memos)
 
 
-def _copy(seen: Observer, src: Any, dst: Any, *_: Any, **__: Any) -> None:
-    _reads(0)(seen, src)
+def _copy(observer: Observer, src: Any, dst: Any, *_: Any, **__: Any) -> None:
+    _reads(0)(observer, src)
     is_into_folder = os.path.isdir(dst) and os.path.isfile(src)
-    _change(seen, os.path.join(dst, os.path.basename(src)) if is_into_folder else dst)
+    _change(observer, os.path.join(dst, os.path.basename(src)) if is_into_folder else dst)
 
 
-def _make_folder(seen: Observer, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
-    for found, by in _paths(seen, path if dir_fd is None else None):
-        seen.files.make_folder(found, by.memos)
+def _make_folder(observer: Observer, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
+    for found, stack in _paths(observer, path if dir_fd is None else None):
+        observer.files.make_folder(found, stack.memos)
 
 
-def _getcwd(seen: Observer) -> None:
-    seen.files.is_relative = True
+def _getcwd(observer: Observer) -> None:
+    observer.files.is_relative = True
 
 
 def _start_program(
-    seen: Observer, _process: Any, args: Any, *_: Any, cwd: Any = None, shell: bool = False, **__: Any
+    observer: Observer, _process: Any, args: Any, *_: Any, cwd: Any = None, shell: bool = False, **__: Any
 ) -> None:
     given = list(map(os.fsdecode, args if isinstance(args, list | tuple) else [args]))
     parts = [part for word in given for part in re.findall(r"""[^\s'"<>|;=]+""", word)]
-    words = [os.path.join(os.fsdecode(cwd or ""), each) for each in (*given, *parts, os.curdir)]
+    words = [os.path.join(os.fsdecode(cwd or ""), word) for word in (*given, *parts, os.curdir)]
     places = []
-    for path, by in _paths(seen, words):
-        seen.files.name(path)
+    for path, stack in _paths(observer, words):
+        observer.files.name(path)
         places.append(path)
+        # No event reports a file that is not found.
         if not os.path.lexists(path) and _PATH_WORD.fullmatch(os.path.relpath(path)):
-            seen.files.read(Aspect.EXISTENCE, path, by.memos)  # no event reports a file that is not found
+            observer.files.read(Aspect.EXISTENCE, path, stack.memos)
         if shell and "*" in path and not any(map(str.isspace, os.path.basename(path))):
-            seen.files.read(Aspect.MATCHES, re.sub(r"\*+", "*", path), by.memos)
+            observer.files.read(Aspect.MATCHES, re.sub(r"\*+", "*", path), stack.memos)
     if places:
         # A library may only be asking about the machine, as joblib does with `lscpu`.
         is_users = caller().packages <= _STARTERS
         if is_users and _DATE_COMMAND.search(" ".join(given)):
-            seen.note_clock("the program date")
-        seen.watch(places, os.path.basename(parts[0]) if is_users and parts else "")
+            observer.note_clock("the program date")
+        observer.watch(places, os.path.basename(parts[0]) if is_users and parts else "")
 
 
-def _send_to_process(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
-    seen.watch()
-    _name_files(seen, *args, *kwargs.values())
+def _send_to_process(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+    observer.watch()
+    _name_files(observer, *args, *kwargs.values())
 
 
-def _name_files(seen: Observer, *values: Any) -> None:
-    for path, _by in _paths(seen, list(file_names(values, depth=5))):
-        seen.files.name(path)
+def _name_files(observer: Observer, *values: Any) -> None:
+    for path, _by in _paths(observer, list(file_names(values, depth=5))):
+        observer.files.name(path)
 
 
-def _run_in_parallel(seen: Observer, parallel: Any, /, *_: Any, **__: Any) -> Any:
+def _run_in_parallel(observer: Observer, parallel: Any, /, *_: Any, **__: Any) -> Any:
     """Note the files in the calls of joblib, as it takes them from their generator."""
     if parallel.n_jobs != 1:
-        seen.watch()
+        observer.watch()
 
     def noted(call: Any) -> Any:
-        seen.notice(_name_files, (call,), {})
+        observer.notice(_name_files, (call,), {})
         return call
 
     return lambda run: lambda _, iterable: run(parallel, map(noted, iterable))
@@ -250,160 +253,162 @@ def _run_in_parallel(seen: Observer, parallel: Any, /, *_: Any, **__: Any) -> An
 def _reads(at: int) -> Hook:
     """Return the hook of a function that reads the data set in the argument at this position."""
 
-    def hook(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
+    def hook(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
         source = _argument(at, args, kwargs)
         if not isinstance(source, bytes):  # bytes are the data itself
-            for path, by in _paths(seen, source):
-                seen.files.read_all(path, by.memos)
+            for path, stack in _paths(observer, source):
+                observer.files.read_all(path, stack.memos)
 
     return hook
 
 
 def _writes(at: int) -> Hook:
     """Return the hook of a function that writes the data set in the argument at this position."""
-    return lambda seen, /, *args, **kwargs: _change(seen, _argument(at, args, kwargs))
+    return lambda observer, /, *args, **kwargs: _change(observer, _argument(at, args, kwargs))
 
 
 def _watched(hook: Hook) -> Hook:
     """Extend the hook of a native reader or writer, which may open further files. No event would show a missing one."""
 
-    def extended(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
+    def extended(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
         source = _argument(0, args, kwargs)
         if not (isinstance(source, str) and _VIRTUAL_PATH.match(source)):
-            hook(seen, *args, **kwargs)
-            seen.watch([path for path, _ in _paths(seen, source)])
+            hook(observer, *args, **kwargs)
+            observer.watch([path for path, _ in _paths(observer, source)])
 
     return extended
 
 
-def _reads_or_writes(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _reads_or_writes(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
     hook = _writes(0) if str(_mode(args, kwargs)).startswith("w") else _reads(0)
-    hook(seen, *args, **kwargs)
+    hook(observer, *args, **kwargs)
 
 
-def _declare(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
-    seen.declares_files = True
-    _reads(1)(seen, *args, **kwargs)
+def _declare(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+    observer.declares_files = True
+    _reads(1)(observer, *args, **kwargs)
 
 
-def _chart(seen: Observer, /, *_: Any, **__: Any) -> None:
-    seen.has_chart = True
+def _chart(observer: Observer, /, *_: Any, **__: Any) -> None:
+    observer.has_chart = True
 
 
 def _method(hook: Hook) -> Hook:
-    return lambda seen, _self, /, *args, **kwargs: hook(seen, *args, **kwargs)
+    return lambda observer, _self, /, *args, **kwargs: hook(observer, *args, **kwargs)
 
 
-def _connect(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _connect(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
     database = _argument(0, args, kwargs)
-    for path, by in _paths(seen, None if str(database).startswith(":") else database):
+    for path, stack in _paths(observer, None if str(database).startswith(":") else database):
         for suffix in ("", "-wal", ".wal"):  # the latest commits may be only in the log
-            seen.files.read(Aspect.DATABASE, path + suffix, by.memos)
+            observer.files.read(Aspect.DATABASE, path + suffix, stack.memos)
 
 
-def _connect_engine(seen: Observer, engine: Any, *_: Any, **__: Any) -> None:
+def _connect_engine(observer: Observer, engine: Any, *_: Any, **__: Any) -> None:
     """Note the file of a SQLAlchemy engine, whose pool may have connected before the call."""
     if engine.name in ("sqlite", "duckdb"):
-        _connect(seen, engine.url.database)
+        _connect(observer, engine.url.database)
 
 
-def _query(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _query(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
     """Note the files that a query of DuckDB names, in its text or in its parameters."""
     pending = [*args, *kwargs.values()]
-    sql = next((each for each in pending if isinstance(each, str)), "")
+    sql = next((value for value in pending if isinstance(value, str)), "")
     if _SQL_RANDOM.search(sql) and not _SQL_SEED.search(sql):
-        seen.draws.note("DuckDB", caller())
+        observer.draws.note("DuckDB", caller())
     for keyword, reader, *spellings in _SQL_PATH.findall(sql):
         text, keyword = "".join(spellings).replace("''", "'"), keyword.lower()
         if keyword == "to" and re.search(r"(?i)\bcopy\b", sql):
-            _change(seen, text)
+            _change(observer, text)
         elif keyword.startswith("attach") or reader.lower() == "sqlite_scan":
-            _connect(seen, text)
+            _connect(observer, text)
         elif reader or _DATA_FILE.search(text) or os.path.isfile(text):
-            _reads(0)(seen, text)
+            _reads(0)(observer, text)
     while pending:
-        each = pending.pop()
-        if isinstance(each, list | tuple | dict):
-            pending += each.values() if isinstance(each, dict) else each
-        elif isinstance(each, str | os.PathLike) and each is not sql and _DATA_FILE.search(str(each)):
-            _reads(0)(seen, each)
+        value = pending.pop()
+        if isinstance(value, list | tuple | dict):
+            pending += value.values() if isinstance(value, dict) else value
+        elif isinstance(value, str | os.PathLike) and value is not sql and _DATA_FILE.search(str(value)):
+            _reads(0)(observer, value)
 
 
-def _duckdb_connect(seen: Observer, /, *args: Any, **kwargs: Any) -> Any:
+def _duckdb_connect(observer: Observer, /, *args: Any, **kwargs: Any) -> Any:
     if _argument(0, args, kwargs) in (None, "", ":memory:"):
-        return lambda connect: lambda *args, **kwargs: seen.catalogs.add_empty(connect(*args, **kwargs))
-    _connect(seen, *args, **kwargs)
+        return lambda connect: lambda *args, **kwargs: observer.catalogs.add_empty(connect(*args, **kwargs))
+    _connect(observer, *args, **kwargs)
     return None
 
 
-def _duckdb_query(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _duckdb_query(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
     """Note the files of a query, and those of the views that it uses."""
-    _query(seen, *args, **kwargs)
-    connection, sql = seen.catalogs.split(*args, *kwargs.values())
-    for name, definition in seen.catalogs.behind(connection, sql):
+    _query(observer, *args, **kwargs)
+    connection, sql = observer.catalogs.split(*args, *kwargs.values())
+    for name, definition in observer.catalogs.behind(connection, sql):
         if definition:
-            _query(seen, definition)
+            _query(observer, definition)
         else:
-            seen.doubt = f"it uses {name!r} of DuckDB, whose source cannot be observed; create it in the task"
+            observer.uncacheable_reason = (
+                f"it uses {name!r} of DuckDB, whose source cannot be observed; create it in the task"
+            )
     if attaches := re.split(r"(?i)(?:^|;)\s*attach\b[^;]*", sql)[1:]:
-        seen.catalogs.outdate(connection)
+        observer.catalogs.outdate(connection)
         if re.search(r"(?i)\bfrom\b", "".join(attaches)):
-            seen.doubt = (
+            observer.uncacheable_reason = (
                 "the views of a database that it attaches cannot be observed; execute ATTACH on its own"
             )
 
 
-def _duckdb_register(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
-    seen.catalogs.replace(*seen.catalogs.split(*args, *kwargs.values()))
+def _duckdb_register(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+    observer.catalogs.replace(*observer.catalogs.split(*args, *kwargs.values()))
 
 
-def _duckdb_reads(seen: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _duckdb_reads(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
     """Note a source, which may follow a connection."""
     sources = [value for value in args if isinstance(value, str | os.PathLike | list | tuple)]
-    _reads(0)(seen, *sources, **kwargs)
+    _reads(0)(observer, *sources, **kwargs)
 
 
 # --- Randomness -------------------------------------------------------------------------------------------------
 
 
-def _seed_python(seen: Observer, generator: Any, a: Any = None, *_: Any, **__: Any) -> None:
-    if a is None and (by := caller()).packages <= {"random"}:
-        seen.draws.note("random.Random()", by)
+def _seed_python(observer: Observer, generator: Any, a: Any = None, *_: Any, **__: Any) -> None:
+    if a is None and (stack := caller()).packages <= {"random"}:
+        observer.draws.note("random.Random()", stack)
     elif a is not None and generator is getattr(random.seed, "__self__", None):
-        seen.draws.seed(PYTHON)
+        observer.draws.seed(PYTHON)
 
 
-def _seed_numpy(seen: Observer, seed: Any = None) -> None:
+def _seed_numpy(observer: Observer, seed: Any = None) -> None:
     if seed is not None:
-        seen.draws.seed(NUMPY)
+        observer.draws.seed(NUMPY)
 
 
-def _take_entropy(seen: Observer, _generator: Any, k: int = 0) -> None:
-    by = caller()
-    frame = by.above_hooked
+def _take_entropy(observer: Observer, _generator: Any, k: int = 0) -> None:
+    stack = caller()
+    frame = stack.above_hooked
     if k == NUMPY_SEED_BITS and not (frame and module_of(frame) == "random"):
         if frame is None or not overwrites_entropy(frame):
-            seen.draws.note("a new generator", by)
-    elif by.packages <= {"random", "secrets"}:  # a client's nonce does not count
-        seen.draws.note("the operating system", by)
+            observer.draws.note("a new generator", stack)
+    elif stack.packages <= {"random", "secrets"}:  # a client's nonce does not count
+        observer.draws.note("the operating system", stack)
 
 
-def _make_uuid(seen: Observer) -> Any:
+def _make_uuid(observer: Observer) -> Any:
     def note(made: Any) -> Any:
-        seen.draws.identifiers.append(made.hex[:8])
+        observer.draws.identifiers.append(made.hex[:8])
         return made
 
     return (lambda make: lambda: note(make())) if caller().packages <= {"uuid"} else None
 
 
-def _sample(seen: Observer, /, *_: Any, seed: Any = None, **__: Any) -> None:
+def _sample(observer: Observer, /, *_: Any, seed: Any = None, **__: Any) -> None:
     if seed is None:
-        seen.draws.note("Polars", caller())
+        observer.draws.note("Polars", caller())
 
 
-def _choose_generator(seen: Observer, random_state: Any = None) -> None:
+def _choose_generator(observer: Observer, random_state: Any = None) -> None:
     if random_state is None:
-        seen.draws.suspect(PYTHON)
+        observer.draws.suspect(PYTHON)
 
 
 def _all(prefixes: str, names: str) -> str:
@@ -425,7 +430,7 @@ HOOKS: Final[dict[str, dict[str, Hook]]] = {
         "symlink": _writes(1),
         "mkdir": _make_folder,
         "getcwd": _getcwd,
-        "system": lambda seen, command: _start_program(seen, None, command, shell=True),
+        "system": lambda observer, command: _start_program(observer, None, command, shell=True),
     },
     # On Windows these do not go through the functions above.
     **(
@@ -435,8 +440,8 @@ HOOKS: Final[dict[str, dict[str, Hook]]] = {
     ),
     "glob": {"iglob": _glob},
     "pathlib": {
-        "Path.glob": lambda seen, root, pattern, **_: _glob(seen, pattern, root_dir=root),
-        "Path.rglob": lambda seen, root, pattern, **_: _glob(seen, f"**/{pattern}", root_dir=root),
+        "Path.glob": lambda observer, root, pattern, **_: _glob(observer, pattern, root_dir=root),
+        "Path.rglob": lambda observer, root, pattern, **_: _glob(observer, f"**/{pattern}", root_dir=root),
     },
     "subprocess": {"Popen.__init__": _start_program},
     "concurrent.futures.process": {"ProcessPoolExecutor.submit": _send_to_process},
@@ -475,8 +480,8 @@ HOOKS: Final[dict[str, dict[str, Hook]]] = {
         ): _reads(0),
         _all("DataFrame.write_,LazyFrame.sink_", _POLARS_FORMATS): _writes(1),
         _all("DataFrame.,Series.,Expr.", "sample"): _sample,
-        "Expr.shuffle": lambda seen, _, seed=None: _sample(seen, seed=seed),
-        "set_random_seed": lambda seen, seed: seen.draws.seed("Polars"),
+        "Expr.shuffle": lambda observer, _, seed=None: _sample(observer, seed=seed),
+        "set_random_seed": lambda observer, seed: observer.draws.seed("Polars"),
         "SQLContext.execute": _query,
     },
     "duckdb": {

@@ -26,7 +26,7 @@ _NOT_DATA: Final = frozenset({"agentflow-cache.json", "cluster.copy.json", "pyve
 """A subfolder with such an entry is a cache, a cluster's home or an environment."""
 
 
-class Kind(enum.IntEnum):
+class EventKind(enum.IntEnum):
     """What has happened to a path. The numbers are those of inotify(7)."""
 
     WRITTEN = 0x8
@@ -37,13 +37,13 @@ class Kind(enum.IntEnum):
     OVERFLOW = 0x4000
 
 
-_KINDS: Final = sum(Kind)
+_KINDS: Final = sum(EventKind)
 
 
-class Event(NamedTuple):
+class FileEvent(NamedTuple):
     """An event of a file or a folder. An overflow has no path."""
 
-    kind: Kind
+    kind: EventKind
     path: str
     is_folder: bool = False
 
@@ -84,7 +84,7 @@ class Inotify:
             self._watch_tree(root)
         return not is_recursive or self._trees[root]
 
-    def events(self) -> Iterator[Event]:
+    def events(self) -> Iterator[FileEvent]:
         """Yield the events since the last call."""
         while (size := self._libc.read(self._descriptor, self._buffer, len(self._buffer))) > 0:
             data, at = memoryview(self._buffer)[:size].tobytes(), 0
@@ -97,27 +97,27 @@ class Inotify:
         """Stop watching."""
         self._close(self._descriptor)
 
-    def _events_of(self, watch: int, mask: int, name: str) -> Iterator[Event]:
-        if mask & Kind.OVERFLOW:
+    def _events_of(self, watch: int, mask: int, name: str) -> Iterator[FileEvent]:
+        if mask & EventKind.OVERFLOW:
             self._trees.clear()  # new folders may have been missed
-            yield Event(Kind.OVERFLOW, "")
+            yield FileEvent(EventKind.OVERFLOW, "")
         elif mask & _REMOVED:
             self._forget(watch)
         elif name in _NOT_DATA and watch in self._folders.keys() - self._roots:
             self._prune(self._folders[watch])
         elif mask & _KINDS and watch in self._folders:
-            kind, folder = Kind(mask & _KINDS), self._folders[watch]
+            kind, folder = EventKind(mask & _KINDS), self._folders[watch]
             path = os.path.join(folder, name) if name else folder
-            is_new_folder = mask & _IS_FOLDER and kind in (Kind.CREATED, Kind.MOVED_IN)
+            is_new_folder = mask & _IS_FOLDER and kind in (EventKind.CREATED, EventKind.MOVED_IN)
             if not is_new_folder:
-                yield Event(kind, path, bool(mask & _IS_FOLDER))
+                yield FileEvent(kind, path, bool(mask & _IS_FOLDER))
             elif watch in self._trees and not _is_hidden(name) and (new := self._add(path)) is not None:
                 # These got there before the watch did.
-                yield from (Event(Kind.MOVED_IN, each) for each in self._watch_tree(new))
+                yield from (FileEvent(EventKind.MOVED_IN, file) for file in self._watch_tree(new))
 
     def _add(self, folder: str) -> int | None:
         watch: int = self._libc.inotify_add_watch(
-            self._descriptor, os.fsencode(folder), _KINDS & ~Kind.OVERFLOW | _ONLY_FOLDERS
+            self._descriptor, os.fsencode(folder), _KINDS & ~EventKind.OVERFLOW | _ONLY_FOLDERS
         )
         if watch < 0:
             return None
@@ -141,7 +141,7 @@ class Inotify:
                     entries = list(listing)
             except OSError:  # it is gone, or no task can list it either
                 continue
-            if watch not in self._roots and not _NOT_DATA.isdisjoint(each.name for each in entries):
+            if watch not in self._roots and not _NOT_DATA.isdisjoint(entry.name for entry in entries):
                 self._libc.inotify_rm_watch(self._descriptor, watch)
                 self._forget(watch)
                 continue

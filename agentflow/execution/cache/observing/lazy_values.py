@@ -14,14 +14,14 @@ from typing import Any
 
 import msgspec
 
-from agentflow.execution.cache.observing.facts import HASHED_BYTES, Aspect, files_of, look
+from agentflow.execution.cache.observing.facts import HASHED_BYTES, Aspect, current_fact, files_of
 from agentflow.execution.cache.observing.file_log import local_path
 
 
 def states_behind(value: Any) -> tuple[tuple[str, bytes | None], ...]:
     """Return the path and state of each file that a value reads on demand. It raises if a library hides them."""
     paths = filter(None, map(local_path, _sources(value)))
-    facts = {file: look(Aspect.CONTENTS, file) for path in paths for file in files_of(path)[1]}
+    facts = {file: current_fact(Aspect.CONTENTS, file) for path in paths for file in files_of(path)[1]}
     # Whether a large file has a digest depends on its age, which must not change the key.
     return tuple(
         (file, fact.digest if fact.digest and os.path.getsize(file) <= HASHED_BYTES else fact.state)
@@ -58,10 +58,10 @@ def _plan_offset() -> int:
 
 def _scanned(node: Any, is_source: bool = False) -> Iterator[str]:
     if type(node) is dict:
-        for key, each in node.items():
-            yield from _scanned(each, is_source or key == "Paths")
+        for key, child in node.items():
+            yield from _scanned(child, is_source or key == "Paths")
     elif type(node) is list and node and type(node[0]) is not int:
-        for each in node:
-            yield from _scanned(each, is_source)
+        for child in node:
+            yield from _scanned(child, is_source)
     elif is_source and type(node) is str:
         yield node

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from agentflow._util.system.forks import free_in_children, in_children
-from agentflow.execution.cache.observing.facts import FILE, Aspect, Fact, look, state_of
+from agentflow.execution.cache.observing.facts import FILE, Aspect, Fact, current_fact, state_of
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 
 _files: Final[dict[str, dict[tuple[Aspect, str], Fact | None]]] = {}
@@ -61,7 +61,7 @@ class Loads:
                 for path in _read_in(window) if names else ():
                     new = [name for name in names if (name, path) not in recorded]
                     if new and (aspect := aspect_of(path)) is not None:
-                        fact = look(aspect, path, hashes=hashes)
+                        fact = current_fact(aspect, path, hashes=hashes)
                         for name in new:
                             files_of_memo(name)[aspect, path] = fact
                             recorded.add((name, path))

@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 from agentflow._util.system.forks import free_in_children
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.callers import KNOWN_MEMOS, Definition, definition_of, name_of_code
-from agentflow.execution.cache.observing.facts import shown
+from agentflow.execution.cache.observing.facts import display_path
 from agentflow.execution.cache.observing.memo_files import forget_outdated, outdated_in
 from agentflow.execution.submission.definitions import links_to_data
 from agentflow.execution.task_context.once_per_process import Name, OncePerProcess, count_loads, version_here
@@ -40,9 +40,11 @@ _READER: Final = re.compile(
 
 _FILES: Final = "outside a task, whose files were not observed"
 _VARIABLES: Final = "outside a task, when its variables may have been different"
+_OTHER_VARIABLES: Final = "a time when its variables were different"
 _HELPER: Final = "a time when a helper of its own may have been out of date"
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class Inputs(NamedTuple):
     """What a survey of some values has found."""
 
@@ -58,6 +60,7 @@ class Inputs(NamedTuple):
     """Whether it has met a package that may open files in native code."""
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 @dataclasses.dataclass(eq=False)
 class Memo:
     """A memoized helper as a submission found it. Its fields do not change.
@@ -95,7 +98,7 @@ class Memo:
         )
 
     @property
-    def shown(self) -> str:
+    def display_name(self) -> str:
         """Its name in messages."""
         return self.name.rpartition(">.")[2]
 
@@ -108,7 +111,8 @@ class Memo:
         """Distrust the helper if its inputs have changed while tasks were running, which may have filled it."""
         if type(self.helper) is MEMOIZED and not self.is_unchanged():
             with _lock:
-                _accounts.setdefault(self.helper, _Account()).flaw = "while its variables were changing"
+                history = _histories.setdefault(self.helper, _History())
+                history.suspect_period = "while its variables were changing"
 
 
 def memo_of(
@@ -118,30 +122,30 @@ def memo_of(
     fn, is_loader = helper.__wrapped__, type(helper) is OncePerProcess
     if not is_loader and not is_local(getattr(helper, "__module__", None)):
         return None  # a library's own reads none of the user's variables
-    own = [each for each in reach([fn], lambda _: frozenset({"wrapped", "function"})) if each in functions]
-    definitions = tuple(definition_of(each.__code__) for each in own[-1:])  # below any other decorators
+    own = [func for func in reach([fn], lambda _: frozenset({"wrapped", "function"})) if func in functions]
+    definitions = tuple(definition_of(func.__code__) for func in own[-1:])  # below any other decorators
     KNOWN_MEMOS.update(definitions)
     names, called = _names_and_callees(own, functions)
     reads_files = bool(_READER.search(" ".join(names)))
     # The survey cannot follow a call on an argument, such as `self.path()`.
-    takes_arguments = any(each.__code__.co_argcount or each.__code__.co_kwonlyargcount for each in own)
-    methods = [each for each in called if "." in each.__qualname__.rpartition(">.")[2] and takes_arguments]
+    takes_arguments = any(func.__code__.co_argcount or func.__code__.co_kwonlyargcount for func in own)
+    methods = [func for func in called if "." in func.__qualname__.rpartition(">.")[2] and takes_arguments]
     inputs = survey([fn, *methods])
     holders = {}
     if takes_arguments and not is_loader:
         for holder in objects:
             if attributes := _attributes(holder, names):
                 holders[id(holder)] = weakref.ref(holder), survey(attributes)
-    own_names = {f"`{each.__code__.co_qualname.rpartition('>.')[2]}`" for each in (*own, *methods)}
+    own_names = {f"`{func.__code__.co_qualname.rpartition('>.')[2]}`" for func in (*own, *methods)}
     reads_variables = bool(holders or inputs.variables.keys() - own_names)
     may_read_files = reads_files or inputs.is_opaque
     if is_loader and not may_read_files and not (inputs.has_helpers and reads_variables):
         return None  # a loader runs again by itself when its variables change
 
     def is_unchanged() -> bool:
-        alive = [(each, before) for ref, before in holders.values() if (each := ref()) is not None]
+        alive = [(holder, before) for ref, before in holders.values() if (holder := ref()) is not None]
         return survey([fn, *methods]).digest == inputs.digest and all(
-            survey(_attributes(each, names)).digest == before.digest for each, before in alive
+            survey(_attributes(holder, names)).digest == before.digest for holder, before in alive
         )
 
     return Memo(
@@ -163,13 +167,13 @@ def _names_and_callees(
     roots: list[FunctionType], functions: Collection[FunctionType]
 ) -> tuple[set[str], list[FunctionType]]:
     """Return the names in some functions and in the others that they may call, and those others."""
-    names = {name for each in roots for name in reading_of(each.__code__).names}
+    names = {name for root in roots for name in reading_of(root.__code__).names}
     callees: list[FunctionType] = []
-    others = [each for each in functions if each not in roots]
-    while called := [each for each in others if not names.isdisjoint(each.__qualname__.split("."))]:
+    others = [other for other in functions if other not in roots]
+    while called := [other for other in others if not names.isdisjoint(other.__qualname__.split("."))]:
         callees += called
-        others = [each for each in others if each not in called]
-        names.update(*(reading_of(each.__code__).names for each in called))
+        others = [other for other in others if other not in called]
+        names.update(*(reading_of(callee.__code__).names for callee in called))
     return names, callees
 
 
@@ -179,11 +183,11 @@ def _attributes(value: Any, names: set[str]) -> dict[str, Any]:
     if not is_local(kind.__module__) or not type(value).__weakrefoffset__:
         return {}
     attributes = dict(getattr(value, "__dict__", {})).items()
-    return {name: each for name, each in attributes if name in names and not hasattr(type(each), "__get__")}
+    return {name: part for name, part in attributes if name in names and not hasattr(type(part), "__get__")}
 
 
 @dataclasses.dataclass
-class _Account:
+class _History:
     """The history of a helper's cache in this process."""
 
     memo: Memo | None = None
@@ -192,35 +196,35 @@ class _Account:
     runs: int = 0
     hits: int = 0
     """Its counts when the last observed call ended."""
-    flaw: str = ""
+    suspect_period: str = ""
     """When some of its entries were made, if that is a reason to distrust them."""
 
 
-_accounts: Final[weakref.WeakKeyDictionary[Any, _Account]] = weakref.WeakKeyDictionary()
+_histories: Final[weakref.WeakKeyDictionary[Any, _History]] = weakref.WeakKeyDictionary()
 _lock: Final = free_in_children(threading.RLock())
 
 
 class MemoUse:
-    """An observed call's use of its memoized helpers. It has a `doubt` if one of them cannot be trusted.
+    """An observed call's use of its memoized helpers. It has a `uncacheable_reason` if one of them cannot be trusted.
 
-    The call's thread owns it, and the module's `_lock` guards the accounts.
+    The call's thread owns it, and the module's `_lock` guards the histories.
     """
 
     def __init__(self, memos: Iterable[Memo]) -> None:
-        self.doubt = ""
-        self._used: list[tuple[Memo, Any, _Account, int, bool]] = []
+        self.uncacheable_reason = ""
+        self._used: list[tuple[Memo, Any, _History, int, bool]] = []
         self._memos: list[Memo] = []
         self._missing: list[Memo] = []
         self._loaders: list[tuple[Memo, Name, tuple[object, int]]] = []
         for memo in memos:
             if type(memo) is not Memo:  # a run that an earlier release has stored has only its name
-                self.doubt = "its memoized helpers were not checked when it was submitted"
+                self.uncacheable_reason = "its memoized helpers were not checked when it was submitted"
                 continue
             KNOWN_MEMOS.update(memo.definitions)
             self._memos.append(memo)
             if memo.loader:
                 self._loaders.append((memo, memo.loader[0], count_loads(memo.loader[0])))
-                self._distrust(memo, _flaw_of_loader(memo))
+                self._distrust(memo, _suspect_period_of_loader(memo))
                 is_empty = (version := version_here(*memo.loader)) is None or not version.loads
             elif caches := _caches_of(memo):
                 for cache in caches:
@@ -246,63 +250,64 @@ class MemoUse:
         """Return the reason if a helper remembers a file that has changed since, or ""."""
         for memo in self._memos:
             for _, path in (key for name in memo.names for key in outdated_in(name)):
-                return f"{memo.shown}() remembers {shown(path)} from before it changed; {_clearing(memo)}"
+                return f"{memo.display_name}() remembers {display_path(path)} from before it changed; {_clearing(memo)}"
         return ""
 
     def _begin(self, memo: Memo, cache: Any) -> None:
         with _lock:
-            account, (runs, hits) = _accounts.setdefault(cache, _Account()), _counts(cache)
-            if not account.users:
-                _catch_up(account, memo, runs, hits)
-            account.users += 1
-            flaw = account.flaw or _change(account, memo)
-        self._used.append((memo, cache, account, runs, bool(flaw)))
-        self._distrust(memo, flaw)
+            history, (runs, hits) = _histories.setdefault(cache, _History()), _counts(cache)
+            if not history.users:
+                _catch_up(history, memo, runs, hits)
+            history.users += 1
+            suspect_period = history.suspect_period or _change(history, memo)
+        self._used.append((memo, cache, history, runs, bool(suspect_period)))
+        self._distrust(memo, suspect_period)
 
-    def _distrust(self, memo: Memo, flaw: str) -> None:
-        if flaw and not self.doubt:
-            self.doubt = f"{memo.shown}() remembers a call from {flaw}; {_remedy(memo)}"
+    def _distrust(self, memo: Memo, period: str) -> None:
+        if period and not self.uncacheable_reason:
+            self.uncacheable_reason = f"{memo.display_name}() remembers a call from {period}; {_remedy(memo)}"
 
     def close(self) -> None:
         """Count the helpers' runs since the start as observed."""
         while self._used:
-            memo, cache, account, runs_before, was_doubted = self._used.pop()
+            memo, cache, history, runs_before, was_suspect = self._used.pop()
             with _lock:
-                account.users -= 1
-                account.runs, account.hits = _counts(cache)
-                if account.runs != runs_before and was_doubted:
-                    account.flaw = account.flaw or "a time when its variables were different"
-                elif account.runs != runs_before and self.doubt and memo.inputs.has_helpers:
-                    account.flaw = _HELPER
+                history.users -= 1
+                history.runs, history.hits = _counts(cache)
+                has_run = history.runs != runs_before
+                if has_run and was_suspect:
+                    history.suspect_period = history.suspect_period or _OTHER_VARIABLES
+                elif has_run and self.uncacheable_reason and memo.inputs.has_helpers:
+                    history.suspect_period = _HELPER
         while self._missing:  # the call may have imported its module
             for cache in _caches_of(memo := self._missing.pop()):
                 with _lock:
-                    _accounts.setdefault(cache, _Account(detached(memo), 0, *_counts(cache)))
+                    _histories.setdefault(cache, _History(detached(memo), 0, *_counts(cache)))
 
 
-def _flaw_of_loader(memo: Memo) -> str:
+def _suspect_period_of_loader(memo: Memo) -> str:
     if memo.loader is None or (version := version_here(*memo.loader)) is None:
         return ""
     if version.has_unobserved and memo.reads_files:
         return _FILES
     has_helpers = memo.inputs.has_helpers and memo.may_be_outdated
-    return _HELPER if has_helpers and (version.has_unobserved or version.has_doubted) else ""
+    return _HELPER if has_helpers and (version.has_unobserved or version.has_uncacheable) else ""
 
 
-def _catch_up(account: _Account, memo: Memo, runs: int, hits: int) -> None:
+def _catch_up(history: _History, memo: Memo, runs: int, hits: int) -> None:
     """Note what has happened to a helper while no observed call was using it."""
     if not runs:
-        account.memo, account.flaw = detached(memo), ""
+        history.memo, history.suspect_period = detached(memo), ""
         return
     # After more calls with the same inputs the entries still fit. After a `cache_clear` they may be from any inputs.
-    is_new = account.memo is None or runs < account.runs or hits < account.hits
-    has_run = is_new or runs != account.runs
+    is_new = history.memo is None or runs < history.runs or hits < history.hits
+    has_run = is_new or runs != history.runs
     if has_run and memo.reads_files:
-        account.flaw = _FILES
+        history.suspect_period = _FILES
     elif is_new and _may_differ(memo):
-        account.flaw = _VARIABLES
+        history.suspect_period = _VARIABLES
     elif is_new:
-        account.memo = detached(memo)
+        history.memo = detached(memo)
 
 
 def _may_differ(memo: Memo) -> bool:
@@ -315,9 +320,9 @@ def detached(memo: Memo) -> Memo:
     return dataclasses.replace(memo, helper=None, holders=dict(memo.holders), is_unchanged=bool)
 
 
-def _change(account: _Account, memo: Memo) -> str:
+def _change(history: _History, memo: Memo) -> str:
     """Return what has changed since a helper was empty, or ""."""
-    first = account.memo
+    first = history.memo
     if first is None:
         return ""
     if memo.helper is None:
@@ -348,7 +353,7 @@ def _remedy(memo: Memo) -> str:
 def _clearing(memo: Memo) -> str:
     if memo.helper is None:  # the program cannot clear the cache of another process
         return "restart the workers' processes"
-    return f"call {memo.shown}.{'release' if memo.loader else 'cache_clear'}() first"
+    return f"call {memo.display_name}.{'release' if memo.loader else 'cache_clear'}() first"
 
 
 def _counts(cache: Any) -> tuple[int, int]:
@@ -373,7 +378,7 @@ def _caches_of(memo: Memo) -> list[Any]:
 def _search(module: weakref.ref[Any], _size: int, name: str) -> list[weakref.ref[Any]]:
     """Find the helpers with a qualified name in a module, also in its classes and closures."""
     return [
-        weakref.ref(each)
-        for each in reach(list(vars(module()).values()), links_to_data)
-        if type(each) is MEMOIZED and getattr(each, "__qualname__", "") == name
+        weakref.ref(value)
+        for value in reach(list(vars(module()).values()), links_to_data)
+        if type(value) is MEMOIZED and getattr(value, "__qualname__", "") == name
     ]

@@ -29,14 +29,14 @@ def watch_new_generators(call: RunningCall) -> None:
 
 def _check(original: Any, args: tuple[Any, ...], _kwargs: dict[str, Any]) -> Any:
     call = call_here() if args[1:] == (NUMPY_SEED_BITS,) else None
-    if call and (output := call.seeded_output) and is_unseeded_generator(by := caller()):
+    if call and (output := call.seeded_output) and is_unseeded_generator(stack := caller()):
         call.seeded_output = None
         text = (
             f"{name_of(call.call.func)}() makes a NumPy generator without a seed, so task_seed= does not make its "
             "numbers repeat; write rng = np.random.default_rng(np.random.randint(2**31, size=4)), and draw from "
             "that or pass it to the library"
         )
-        frame = by.user or by.between[-1]
+        frame = stack.user or stack.between[-1]
         capture = captured_output.current() or output  # a thread that the call has started has none
         # As a part of the output it is shown once for all calls, whatever their processes and filters are.
         file, line = sendable(frame.f_code.co_filename), frame.f_lineno

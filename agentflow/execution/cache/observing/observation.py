@@ -18,7 +18,7 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.cache.fingerprints.cache_key import function_in, ignored_by_task, positional_names
 from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.observing.catalogs import Catalogs
-from agentflow.execution.cache.observing.facts import DATA_ASPECTS, Aspect, Fact, settled
+from agentflow.execution.cache.observing.facts import DATA_ASPECTS, Aspect, Fact, facts_to_store
 from agentflow.execution.cache.observing.file_log import (
     FileLog,
     is_file_name,
@@ -52,11 +52,12 @@ _UNHOOKED: Final = "it holds a reference to {0}() whose files cannot be observed
 _DECLARE: Final = "write af.File(path) for each, as an argument or in the function"
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class Findings(msgspec.Struct, frozen=True, array_like=True):
     """The facts on which a result depends, the reason if it must not be stored, and the reason if it is random."""
 
     facts: tuple[Fact, ...] = ()
-    doubt: str = ""
+    uncacheable_reason: str = ""
     randomness: str = ""
     has_chart: bool = False
     """Whether the call made or saved a figure, and so depends on Matplotlib's settings."""
@@ -69,14 +70,14 @@ class Observed(NamedTuple):
     findings: Findings
 
 
-def clock_doubt(fn: Any, args: Sequence[Any], kwargs: Mapping[str, Any], hints: Sequence[Hints]) -> str:
+def clock_reason(fn: Any, args: Sequence[Any], kwargs: Mapping[str, Any], hints: Sequence[Hints]) -> str:
     """Return the reason not to use a call's result again if its code asks for the date or time, or ""."""
-    for use in (use for each in hints for use in each.clocks):
+    for use in (use for hint in hints for use in hint.clocks):
         given = dict(zip(positional_names(fn), args, strict=False)) | dict(kwargs) if use.unless else {}
         value = given.get(use.unless)
         if value is None or (isinstance(value, str | int | float) and not value):
             return _about_clock(fn, use.clock)
-    if any(each.parses_dates for each in hints) and (word := word_for_now(leaves((*args, *kwargs.values())))):
+    if any(hint.parses_dates for hint in hints) and (word := word_for_now(leaves((*args, *kwargs.values())))):
         return _about_clock(fn, word, "pass the date or time itself")
     return ""
 
@@ -94,11 +95,11 @@ def _unobserved(error: Exception) -> str:
     return f"what it did could not be observed ({type(error).__name__}: {error})"
 
 
-class _Summary(msgspec.Struct, frozen=True):
+class _CombinedHints(msgspec.Struct, frozen=True):
     """All hints of a call, combined."""
 
     hints: Sequence[Hints]
-    doubt: str
+    uncacheable_reason: str
     unhooked: str
     may_read_clock: bool
     uses_random: bool
@@ -109,18 +110,18 @@ class _Summary(msgspec.Struct, frozen=True):
     reading_memos: list[Memo]
 
     @classmethod
-    def of(cls, hints: Sequence[Hints]) -> _Summary:
+    def of(cls, hints: Sequence[Hints]) -> _CombinedHints:
         return cls(
             hints,
-            doubt=next((each.doubt for each in hints if each.doubt), ""),
-            unhooked=next((each.unhooked for each in hints if each.unhooked), ""),
-            may_read_clock=any(each.clocks or each.parses_dates for each in hints),
-            uses_random=any(each.uses_random for each in hints),
-            mentions_files=any(each.mentions_files for each in hints),
-            is_opaque=any(each.is_opaque for each in hints),
-            names=[name for each in hints for name in each.names],
-            memos=[name for each in hints for name in each.memos],
-            reading_memos=[memo for each in hints for memo in each.reading_memos],
+            uncacheable_reason=next(filter(None, (hint.uncacheable_reason for hint in hints)), ""),
+            unhooked=next((hint.unhooked for hint in hints if hint.unhooked), ""),
+            may_read_clock=any(hint.clocks or hint.parses_dates for hint in hints),
+            uses_random=any(hint.uses_random for hint in hints),
+            mentions_files=any(hint.mentions_files for hint in hints),
+            is_opaque=any(hint.is_opaque for hint in hints),
+            names=[name for hint in hints for name in hint.names],
+            memos=[name for hint in hints for name in hint.memos],
+            reading_memos=[memo for hint in hints for memo in hint.reading_memos],
         )
 
 
@@ -128,15 +129,15 @@ class BatchObserver:
     """Holds the hooks from the first observed call of a batch until `close`. The batch's thread owns it."""
 
     def __init__(self) -> None:
-        self._summaries: dict[int, _Summary] = {}
+        self._summaries: dict[int, _CombinedHints] = {}
         """By the `id` of their hints."""
 
-    def prepare(self, hints: Sequence[Hints]) -> _Summary:
+    def prepare(self, hints: Sequence[Hints]) -> _CombinedHints:
         """Have the hooks in place for a call, and combine its hints."""
         summary = self._summaries.get(id(hints))
         if summary is None or PATCHES.may_vanish:
             PATCHES.hold(self)
-        return summary or self._summaries.setdefault(id(hints), _Summary.of(hints))
+        return summary or self._summaries.setdefault(id(hints), _CombinedHints.of(hints))
 
     def close(self) -> None:
         """Release the hooks."""
@@ -183,8 +184,8 @@ class Observation:
             listener.set(None)
         self._batch, self._is_alone = batch or BatchObserver(), batch is None
         code = self._code = self._batch.prepare(hints)
-        clock_reason = code.may_read_clock and clock_doubt(call.func, call.args, call.keywords, hints)
-        self.doubt = clock_reason or code.doubt
+        reason = code.may_read_clock and clock_reason(call.func, call.args, call.keywords, hints)
+        self.uncacheable_reason = reason or code.uncacheable_reason
         self._call, self._hints, self._is_cached = call, hints, is_cached
         self._given: list[str] = []
         self._declared: set[str] = set()
@@ -193,19 +194,19 @@ class Observation:
         if hints and not is_cached and (unhooked or any(map(bypasses_hook, call.args))):
             unhooked = self.notice(lambda _: hook_readers(call, hints), (), {})
         if unhooked or bypasses_hook(call.func):
-            self.doubt = _UNHOOKED.format(unhooked or call.func.__name__)
+            self.uncacheable_reason = _UNHOOKED.format(unhooked or call.func.__name__)
         if is_cached:
             self._draws = Draws(code.uses_random)
         if code.reading_memos:
             self._memo_use = MemoUse(code.reading_memos)
-            self.doubt = self.doubt or self._memo_use.doubt
+            self.uncacheable_reason = self.uncacheable_reason or self._memo_use.uncacheable_reason
         self._began = time.monotonic()
         arguments = self._arguments()
         if code.mentions_files or code.names or may_hold_path(arguments):
             try:
                 self._begin(arguments)
             except Exception as error:
-                self.doubt = _unobserved(error)
+                self.uncacheable_reason = _unobserved(error)
         listener.set(self)
 
     @property
@@ -240,14 +241,14 @@ class Observation:
         try:
             return hook(self, *args, **kwargs)
         except Exception as error:
-            self.doubt = _unobserved(error)
+            self.uncacheable_reason = _unobserved(error)
             return None
         finally:
             listener.reset(token)
 
     def watch(self, places: Sequence[str] = (), program: str = "") -> None:
         """Watch folders for the rest of the call, because native code or another process works for it. The user may have named its `program`."""
-        self._name()
+        self._note_named_files()
         if program or self._code.mentions_files:
             window = self._open_window()
             WATCH.widen(window, places)
@@ -256,7 +257,7 @@ class Observation:
 
     def note_clock(self, clock: str) -> None:
         """Note that the call asks for the date or time."""
-        self.doubt = self.doubt or _about_clock(self._call.func, clock)
+        self.uncacheable_reason = self.uncacheable_reason or _about_clock(self._call.func, clock)
 
     def close(self, value: Any) -> Findings:
         """Stop observing, and return the findings, given the call's result."""
@@ -266,7 +267,7 @@ class Observation:
                 WATCH.close(self._window)
             return self._conclude(value)
         except Exception as error:
-            return Findings(doubt=_unobserved(error))
+            return Findings(uncacheable_reason=_unobserved(error))
         finally:
             del self._call  # a thread that outlives the call must not keep its arguments
             if self._window is not None:
@@ -284,19 +285,19 @@ class Observation:
         code = self._code
         self._files = FileLog(hashes=self._is_cached)  # the call has no other thread yet
         is_native = code.is_opaque or is_opaque(function_in(self._call.func))
-        for each in arguments:
-            if is_file_name(each):
-                self._given.append(str(each))
-            if type(each) is File:
-                self._declared.add(os.path.abspath(each))
-            is_native = is_native or (type(each) is not str and is_opaque(each))
+        for argument in arguments:
+            if is_file_name(argument):
+                self._given.append(str(argument))
+            if type(argument) is File:
+                self._declared.add(os.path.abspath(argument))
+            is_native = is_native or (type(argument) is not str and is_opaque(argument))
         # Most calls open their files through a hook. For `reuse=`, the rest can wait until native code runs or the call ends.
         if self._is_cached:
-            self._name()
-        if is_native and (code.mentions_files or self._name() or any(places_in(arguments))):
+            self._note_named_files()
+        if is_native and (code.mentions_files or self._note_named_files() or any(places_in(arguments))):
             self._open_window()
 
-    def _name(self) -> list[str]:
+    def _note_named_files(self) -> list[str]:
         """Note the files that the call's arguments and code name, once. Return the paths of the former."""
         if self._named is None:
             files = self.files
@@ -309,7 +310,8 @@ class Observation:
         if self._window is None:
             places = list(places_in(self._arguments()))
             places += [place for hint in self._hints for place in hint.places]
-            window = WATCH.open(name_of(self._call.func), [*self._name(), *map(os.path.abspath, places)])
+            paths = [*self._note_named_files(), *map(os.path.abspath, places)]
+            window = WATCH.open(name_of(self._call.func), paths)
             self._window = vars(self).setdefault("_first_window", window)
             if window is not self._window:  # another thread of the call was faster
                 WATCH.close(window)
@@ -319,38 +321,40 @@ class Observation:
 
     def _conclude(self, value: Any) -> Findings:
         randomness = self.draws.close(value) if self._is_cached else ""
-        doubt = self.doubt or PATCHES.doubt
+        reason = self.uncacheable_reason or PATCHES.uncacheable_reason
         memos = self._code.memos
         if self._files is None and self._window is None and not memos:
-            return Findings((), doubt, randomness, self.has_chart)
+            return Findings((), reason, randomness, self.has_chart)
         spare_secs = (time.monotonic() - self._began) * HASHING_SHARE if self._is_cached else 0.0
         files = self.files
         if not all(map(files.has_read, self._given + self._code.names)):
-            self._name()
+            self._note_named_files()
         facts, change = files.close(memos, self._window)
         if change and self._memo_use is not None:
             change = self._memo_use.outdated_file() or change
-        doubt = doubt or change or self._gap(facts)
+        reason = reason or change or self._why_files_were_missed(facts)
         if self._declared:
             # The key has the contents of a `File`, also of one that another task returned. Its stamp must not count.
             facts = [
-                each
-                for each in facts
-                if each.aspect is not Aspect.CONTENTS or not is_within(os.fsdecode(each.path), self._declared)
+                fact
+                for fact in facts
+                if fact.aspect is not Aspect.CONTENTS or not is_within(os.fsdecode(fact.path), self._declared)
             ]
-        return Findings(settled(facts, spare_secs), doubt, randomness, self.has_chart)
+        return Findings(facts_to_store(facts, spare_secs), reason, randomness, self.has_chart)
 
-    def _gap(self, facts: list[Fact]) -> str:
+    def _why_files_were_missed(self, facts: list[Fact]) -> str:
         """Return the reason if the call is known to have used files that were not seen, and declares none."""
         window = self._window
         if window is None or self._declared or self.declares_files:
             return ""
         if window.has_overflowed:
             return f"more files were opened while it ran than the system could report; {_DECLARE}"
-        if self._program and window.gap:
-            return f"the files of the program {self._program} cannot be observed ({window.gap}); {_DECLARE}"
-        reader = next((each.reader for each in self._hints if each.reader), "")
+        if self._program and window.unwatched_reason:
+            return f"the files of the program {self._program} cannot be observed ({window.unwatched_reason}); {_DECLARE}"
+        reader = next((hint.reader for hint in self._hints if hint.reader), "")
         if reader and not any(fact.aspect in DATA_ASPECTS for fact in facts):
-            why = window.gap or "none was in the working directory or in a folder that the call names"
-            return f"the files of {reader}() were not seen ({why}); {_DECLARE}"
+            elsewhere = "none was in the working directory or in a folder that the call names"
+            return (
+                f"the files of {reader}() were not seen ({window.unwatched_reason or elsewhere}); {_DECLARE}"
+            )
         return ""

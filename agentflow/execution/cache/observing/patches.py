@@ -45,7 +45,7 @@ Any thread adds one with `setdefault`, and readers take a copy.
 def note_handle_use() -> None:
     """Keep the result of the observed call, if there is one, from being used again. Its key may not cover the handle."""
     if (observation := listener.get()) is not None:
-        observation.doubt = USES_HANDLE
+        observation.uncacheable_reason = USES_HANDLE
 
 
 class Hooks:
@@ -62,14 +62,14 @@ class Hooks:
 
     Attributes
     ----------
-    doubt : str
+    uncacheable_reason : str
         The reason not to store any result, if a function could not be hooked.
     """
 
     def __init__(
         self, hooks: Mapping[str, Mapping[str, Hook]], extras: Mapping[str, Callable[[Patches], None]]
     ) -> None:
-        self.doubt = ""
+        self.uncacheable_reason = ""
         self._hooks = hooks
         self._extras = extras
         self._patches = Patches()
@@ -125,7 +125,9 @@ class Hooks:
                 if name in self._extras:
                     self._patches.once(name, self._extras[name], self._patches)
             except (AttributeError, TypeError) as error:  # as for a class that has become immutable
-                self.doubt = f"this version of {name} cannot be observed ({error}); upgrade agentflow"
+                self.uncacheable_reason = (
+                    f"this version of {name} cannot be observed ({error}); upgrade agentflow"
+                )
         if proxies:
             rebind(proxies)
         # Only now may other threads see that nothing is left to hook.
@@ -138,9 +140,9 @@ class Hooks:
                     self._foreign.pop((name, path), None)
 
     def _restore(self) -> None:
-        self.doubt = ""
+        self.uncacheable_reason = ""
         self._foreign.clear()
-        rebind({id(each): each.__wrapped__ for each in list(_proxies.values())})
+        rebind({id(proxy): proxy.__wrapped__ for proxy in list(_proxies.values())})
 
     def _hook(self, module: str, path: str, hook: Hook, proxies: dict[int, Proxy]) -> None:
         owner, target = _find(module, path)
@@ -227,7 +229,7 @@ class _Diversion:
         self._fn.__code__ = self.detour
 
     def remove(self, choose: Callable[..., Any]) -> None:
-        self._choosers = tuple(each for each in self._choosers if each is not choose)
+        self._choosers = tuple(other for other in self._choosers if other is not choose)
         if self._choosers:
             return
         if self._fn.__code__ is self.detour:
@@ -258,7 +260,7 @@ def _detour(free_variables: int) -> types.CodeType:
 
 
 def _filled(code: types.CodeType, value: Any) -> types.CodeType:
-    return code.replace(co_consts=tuple(value if each == _PLACEHOLDER else each for each in code.co_consts))
+    return code.replace(co_consts=tuple(value if item == _PLACEHOLDER else item for item in code.co_consts))
 
 
 # --- Native functions -------------------------------------------------------------------------------------------

@@ -90,9 +90,9 @@ class Draws:
             return f"its result has a random UUID; {_KEEP}"
         return ""
 
-    def note(self, source: str, by: Caller) -> None:
+    def note(self, source: str, stack: Caller) -> None:
         """Note a generator that the operating system seeds."""
-        if source not in self._seeded and _counts(by):
+        if source not in self._seeded and _counts(stack):
             self.unseeded = source
 
     def _has_advanced(self, generator: str) -> bool:
@@ -105,11 +105,11 @@ def _state_of(generator: str) -> object:
     return numpy_state()
 
 
-def _counts(by: Caller) -> bool:
-    if by.is_bookkeeping or (by.between and _is_switched_off(by.between[0])):
+def _counts(stack: Caller) -> bool:
+    if stack.is_bookkeeping or (stack.between and _is_switched_off(stack.between[0])):
         return False
-    frames = (by.user, by.user and by.user.f_back)  # a helper may compute the length of the pause
-    return not any(each and each.f_lasti in pause_offsets(each.f_code) for each in frames)
+    frames = (stack.user, stack.user and stack.user.f_back)  # a helper may compute the length of the pause
+    return not any(frame and frame.f_lasti in pause_offsets(frame.f_code) for frame in frames)
 
 
 def _is_switched_off(frame: types.FrameType) -> bool:
@@ -145,14 +145,14 @@ def observe_numpy(patches: Patches) -> None:
     follow_numpy(patches)
     patches.set_attribute(Router, "on_draw", _report_draw)
     if Router.is_refused:
-        for each in _undecided.copy():
-            each.suspect(NUMPY)
+        for draws in _undecided.copy():
+            draws.suspect(NUMPY)
 
 
-def is_unseeded_generator(by: Caller) -> bool:
+def is_unseeded_generator(stack: Caller) -> bool:
     """Return whether a request for `NUMPY_SEED_BITS` of entropy seeds a generator that may affect the result."""
-    frame = by.above_hooked
-    if frame is None or not _counts(by) or overwrites_entropy(frame):
+    frame = stack.above_hooked
+    if frame is None or not _counts(stack) or overwrites_entropy(frame):
         return False
     # NumPy's compiled code has no frame, so only the names tell it from `secrets.randbits(128)`.
     return {"randbits", "getrandbits"}.isdisjoint(map(str, loads_of_call(frame.f_code, frame.f_lasti)))
@@ -200,5 +200,5 @@ def _is_random(name: str, fn: types.FunctionType) -> bool:
             is_method and type(value.__self__) in (random.Random, type(global_generator(PYTHON)))
         )
     # What a function imports itself is among its constants.
-    is_imported = any(type(each) is tuple and name in each for each in fn.__code__.co_consts)
+    is_imported = any(type(constant) is tuple and name in constant for constant in fn.__code__.co_consts)
     return name == PYTHON or (name in random.__all__ and (is_imported or name in fn.__code__.co_freevars))

@@ -119,8 +119,8 @@ class TorchDraws:
 
     def overwrite(self, tensors: list[Any]) -> None:
         """Note that some tensors have lost their initial weights."""
-        for each in tensors:
-            self._initialized.pop(id(each), None)
+        for tensor in tensors:
+            self._initialized.pop(id(tensor), None)
 
     def _is_disturbed(self) -> bool:
         return self._turns is None or self._turns != turns_of_others()
@@ -130,7 +130,7 @@ def _reaches_torch() -> bool:
     """Return whether the current call can reach a package that has imported PyTorch."""
     if (running := call_here()) is None:
         return True
-    modules = {name for each in reach([running.call], links_to_data) for name in _modules_of(each)}
+    modules = {name for value in reach([running.call], links_to_data) for name in _modules_of(value)}
     packages = {name.partition(".")[0] for name in modules}
     others = packages - {"__main__", "agentflow"}
     return not packages.isdisjoint({"torch", *_UNPICKLERS}) or any(
@@ -156,7 +156,7 @@ def _modules_of(value: Any) -> Iterator[str]:
     elif kind in (types.FunctionType, types.BuiltinFunctionType):
         yield str(value.__module__)
     else:
-        yield from (str(each.__module__) for each in (value if issubclass(kind, type) else kind).__mro__)
+        yield from (str(base.__module__) for base in (value if issubclass(kind, type) else kind).__mro__)
 
 
 # --- Hooks ------------------------------------------------------------------------------------------------------
@@ -175,30 +175,30 @@ def _within(block: contextlib.AbstractContextManager[None]) -> Callable[..., Any
     return decorate
 
 
-def _initialize(seen: Any, tensor: Any = None, *_: Any, **__: Any) -> Any:
-    return _within(seen.draws.torch.initializing(tensor, is_shared=bool(caller().memos)))
+def _initialize(observer: Any, tensor: Any = None, *_: Any, **__: Any) -> Any:
+    return _within(observer.draws.torch.initializing(tensor, is_shared=bool(caller().memos)))
 
 
-def _load_weights(seen: Any, module: Any, state_dict: Any = (), *_: Any, **__: Any) -> None:
+def _load_weights(observer: Any, module: Any, state_dict: Any = (), *_: Any, **__: Any) -> None:
     weights = (
         *module.named_parameters(remove_duplicate=False),
         *module.named_buffers(remove_duplicate=False),
     )
-    seen.draws.torch.overwrite([tensor for name, tensor in weights if name in state_dict])
+    observer.draws.torch.overwrite([tensor for name, tensor in weights if name in state_dict])
 
 
-def _iterate(seen: Any, loader: Any) -> Any:
+def _iterate(observer: Any, loader: Any) -> Any:
     draws_unused_seed = not loader.num_workers and loader.generator is None
     return _within(_CHANGES.excusing("unused_seeds")) if draws_unused_seed else None
 
 
-def _restore(seen: Any, *_: Any, **__: Any) -> None:
+def _restore(observer: Any, *_: Any, **__: Any) -> None:
     _CHANGES.count()  # or the draws within `fork_rng` would leave no trace
 
 
 TORCH_HOOKS: Final[dict[str, dict[str, Hook]]] = {
     "torch.random": {
-        "manual_seed": lambda seen, *_, **__: seen.draws.torch.seed(),
+        "manual_seed": lambda observer, *_, **__: observer.draws.torch.seed(),
         "set_rng_state": _restore,
     },
     "torch.nn.init": {
