@@ -34,12 +34,11 @@ def pause_offsets(code: types.CodeType) -> frozenset[int]:
     loads = [(name, span) for each, span in located if _is_variable(each) for name in _names(each)]
     # Backwards, since one such variable may be computed from another.
     for (_, value), (each, _) in reversed(list(itertools.pairwise(located))):
-        uses = (
-            [span for name, span in loads if name == _names(each)[0]] if "STORE_FAST" in each.opname else []
-        )
-        if any(_is_in(use, pauses) for use in uses) and all(
-            _is_in(use, [*pauses, *messages, value]) for use in uses
-        ):
+        if "STORE_FAST" not in each.opname:
+            continue
+        uses = [span for name, span in loads if name == _names(each)[0]]
+        is_for_pause = any(_is_in(use, pauses) for use in uses)
+        if is_for_pause and all(_is_in(use, [*pauses, *messages, value]) for use in uses):
             pauses.append(value)
     # A running frame may point into the cache entries that follow its instruction.
     ends = [each.offset for each, _ in located[1:]] + [len(code.co_code)]

@@ -125,10 +125,7 @@ def _imports(steps: Sequence[Instruction]) -> Iterator[tuple[Instruction, Use]]:
 
 
 def _uses(
-    part: types.CodeType,
-    steps: Sequence[Instruction],
-    code: types.CodeType,
-    imported: dict[str, list[Use]],
+    part: types.CodeType, steps: Sequence[Instruction], code: types.CodeType, imported: dict[str, list[Use]]
 ) -> Iterator[Use]:
     """Yield the uses in the instructions of `part`, which is `code` or is nested in it."""
     is_unconditional, cells = part is code, {*part.co_cellvars, *part.co_freevars}

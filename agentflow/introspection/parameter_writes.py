@@ -16,15 +16,8 @@ _IN_PLACE_OPERATOR: Final = "+="
 _IN_PLACE_METHOD: Final = "inplace=True"
 FRAME_WRITES: Final = frozenset({_ASSIGNMENT, _IN_PLACE_OPERATOR, _IN_PLACE_METHOD, "insert", "update"})
 _WRITES: Final = FRAME_WRITES | {
-    "add",
-    "append",
-    "appendleft",
-    "clear",
-    "discard",
-    "extend",
-    "fill",
-    "reverse",
-    "sort",
+    *("add", "append", "appendleft", "extend"),
+    *("clear", "discard", "fill", "reverse", "sort"),
 }
 _INDEXERS: Final = frozenset({"at", "iat", "iloc", "loc"})
 _FIRST_IN_PLACE_OPERATOR: Final = 13

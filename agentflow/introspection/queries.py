@@ -11,11 +11,7 @@ from collections.abc import Iterator, Mapping
 from types import CodeType, FrameType
 from typing import Any, Final
 
-from agentflow.introspection.bytecode import (
-    all_instructions,
-    instructions,
-    nested_code,
-)
+from agentflow.introspection.bytecode import all_instructions, instructions, nested_code
 
 _LASTING_STORES: Final = frozenset({"STORE_GLOBAL", "STORE_ATTR", "STORE_SUBSCR"})
 _instructions: Final = functools.lru_cache(maxsize=1024)(instructions)
@@ -61,11 +57,8 @@ def mentioned_and_stored(code: CodeType) -> tuple[frozenset[str], frozenset[str]
             if step.opname in ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR"):
                 statement.add(step.argval)
             elif step.opname.startswith(("STORE_", "POP_TOP", "RETURN_VALUE")):
-                if (
-                    step.opname in _LASTING_STORES
-                    or step.argval in code.co_freevars
-                    or "setdefault" in statement
-                ):
+                is_lasting = step.opname in _LASTING_STORES or step.argval in code.co_freevars
+                if is_lasting or "setdefault" in statement:
                     kept |= statement
                 statement.clear()
     return frozenset(names), frozenset(kept)

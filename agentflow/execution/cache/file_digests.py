@@ -67,7 +67,7 @@ def _remembered(path: bytes, status: os.stat_result, folder: CacheFolder) -> byt
     digest = _contents(path)
     if is_settled:  # otherwise it can change again and keep these timestamps
         with suppress(OSError, InvalidConfig):  # the file is then read again next time
-            folder.write(Entry(key, digest), (), None)
+            folder.write_all([(Entry(key, digest), ())], max_bytes=None)
     return digest
 
 

@@ -214,10 +214,6 @@ class CacheFolder:
 
     # --- Writing --------------------------------------------------------------------------------------------
 
-    def write(self, entry: Entry, value: Sequence[bytes | memoryview], max_bytes: int | None) -> None:
-        """Stage and publish one entry."""
-        self.write_all([(entry, value)], max_bytes)
-
     def write_all(
         self, entries: Iterable[tuple[Entry, Sequence[bytes | memoryview]]], max_bytes: int | None
     ) -> None:

@@ -11,10 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from agentflow.execution.cache.fingerprints.code_hash import bound_to, is_environment_lookup
-from agentflow.execution.cache.fingerprints.code_origin import (
-    is_local,
-    unloaded_edit,
-)
+from agentflow.execution.cache.fingerprints.code_origin import is_local, unloaded_edit
 from agentflow.introspection.code_reading import Use, reading_of
 from agentflow.introspection.reach import ABSENT, content_of
 
