@@ -31,6 +31,7 @@ from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.keys import SEED, digest_of
+from agentflow.execution.cache.lookup import stale_reason
 from agentflow.execution.cache.outdated import changes_since
 from agentflow.execution.cache.plan import Plan
 from agentflow.execution.submission.batches import InBatches
@@ -139,11 +140,11 @@ class _Map:
     def report_moves(self, seed: TaskSeed) -> list[tuple[Entry, list[bytes]]]:
         """Log a warning if items are computed again because they have moved. Return the order, if it must be written."""
         key = digest_of(
-            "order", self._name, self._plan.keys.calls[self._tasks[0]].makeup(()).parts, seed.label
+            "order", self._name, self._plan.keys.calls[self._tasks[0]].checksums(()).parts, seed.label
         )
         items = [(task, item) for task in self._tasks for item in self._identities(task)]
         new, old = [item for _, item in items], []
-        if found := self._folder.find_all([key], lists=False).get(key):
+        if found := self._folder.find_all([key], refreshes=False).get(key):
             with suppress(OSError, Damaged):  # it was evicted meanwhile, which costs only the message
                 old = msgspec.msgpack.decode(self._folder.packed_value(key, found.entry.digest))
         left = Counter(was for was, item in itertools.zip_longest(old, new) if was and was != item)
@@ -214,7 +215,7 @@ class _Map:
                 yield (value, following), _Item(task, label)
 
     def _steps(self, items: dict[bytes, _Item]) -> dict[bytes, _Step]:
-        found = self._folder.find_all(items, lists=False)
+        found = self._folder.find_all(items, refreshes=False)
         return {
             key: msgspec.msgpack.decode(each.packed, type=_Step) for key, each in found.items() if each.packed
         }
@@ -233,7 +234,7 @@ class _Map:
         self, items: dict[bytes, _Item], steps: dict[bytes, _Step], added: Sequence[Any]
     ) -> _Finding | None:
         """Return why the results at the end of a trail do not serve, if they are enough and were slow."""
-        found = self._folder.find_all([each.key for each in steps.values()], is_used=False, lists=False)
+        found = self._folder.find_all([each.key for each in steps.values()], is_used=False, refreshes=False)
         oldest = time.time() - (self._plan.keys.max_age or time.time())  # the user has asked for expiry
         entries = {key: each.entry for key, each in found.items() if each.entry.created >= oldest}
         if 2 * len(entries) < TRAIL_ITEMS:
@@ -259,7 +260,7 @@ class _Map:
             return "the index of the rows changed", f"{cancel} keep the earlier index, without reset_index()"
         keys = self._plan.keys
         if entry.key == self._plan.wanted[item.task]:
-            return keys.flaw(entry), f"{cancel} undo that change"
+            return stale_reason(keys, entry), f"{cancel} undo that change"
         call = keys.calls[item.task]
         reason = changes_since(entry, call, call.inputs(self._plan.receipt), self._fn)
         return (

@@ -1,4 +1,4 @@
-"""The keys of a run's results.
+"""Makes the keys of a run's results. `lookup` finds their entries.
 
 Invariant: two results have the same key only if their calls have the same fingerprint and library settings, the values
 that they take have the same digests, and the tasks that they only wait for have not run in between. The ids and
@@ -8,7 +8,7 @@ Equal calls of one job that depend on equal calls are numbered, so that a hundre
 hundred results.
 
 In the keys of agentflow 0.5 all parts of a client count, and up to 0.6 some extras do; see `ValueHash`. A call with
-either therefore has such a *former* key too, and an entry that is found under it moves to the current one.
+either therefore has such a *former* key too.
 """
 
 from __future__ import annotations
@@ -19,28 +19,22 @@ import itertools
 import math
 import os
 import platform
-import time
 import zlib
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from agentflow._util.text import seconds
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.ambient import Ambient
-from agentflow.execution.cache.entry_files import Entry, Found
 from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, code_digest
-from agentflow.execution.cache.fingerprints.code_origin import version_of
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder, folder_at
-from agentflow.execution.cache.observing.facts import broken
 from agentflow.execution.cache.observing.hints import Hints, names_in
-from agentflow.execution.cache.survey import Reach, Survey, Watch, file_digest
-from agentflow.execution.cache.values import CachedValue, Receipt
+from agentflow.execution.cache.survey import CodeWatch, Reach, Survey
+from agentflow.execution.cache.values import Receipt
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import AttemptId, TaskId
@@ -54,20 +48,12 @@ _VERSIONS: Final = {
     "the version of Python": zlib.crc32(platform.python_version().encode()),
     "the version of agentflow": KEY_VERSION,
 }
-_RC_PARAMS: Final = "matplotlib.rcParams"
+RC_PARAMS: Final = "matplotlib.rcParams"
 SEED: Final = "task_seed="
 """Stands for that option among the `arguments` of a `CallKey`."""
 _SALT: Final = f"keys {KEY_VERSION}".encode()
 _INPUTS: Final = Workflow("inputs")
 """The workflow of the numbered handles that replace those of a call."""
-
-_REMEMBERED_FLAWS: Final = 1 << 16
-
-_flaws: Final[dict[tuple[str, bytes], str]] = {}
-"""Why entries were rejected, by run and key. Any thread changes it, in single operations.
-
-It is not in `RunKeys`, because a worker may read those from the store again between a lookup and the end of its call.
-"""
 
 
 class Repeats:
@@ -123,7 +109,8 @@ def digest_of(*parts: Any) -> bytes:
     return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
 
 
-class Makeup(msgspec.Struct, frozen=True, array_like=True):
+# Stored in the cache as an array: the order of its fields must stay.
+class KeyChecksums(msgspec.Struct, frozen=True, array_like=True):
     """Checksums of what went into a key, by which `outdated` names a change. Arguments are by position or keyword."""
 
     parts: dict[str, int]
@@ -131,19 +118,20 @@ class Makeup(msgspec.Struct, frozen=True, array_like=True):
     inputs: tuple[int, ...]
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class CallKey(msgspec.Struct, frozen=True, array_like=True):
     """The part of a key that is known at submission.
 
     Attributes
     ----------
     digest : bytes
-        The digest of the call; empty if it is never cached, for the reason in `doubt`.
+        The digest of the call; empty if it is never cached, for the reason in `uncacheable_reason`.
     takes, after : tuple of str
         The tasks whose values it takes, in order, and those that it only waits for. A map's source is in neither.
     function : str
         The name of its function.
     arguments : dict
-        As in `Makeup`. Position 0 is the function.
+        As in `KeyChecksums`. Position 0 is the function.
     reaches : tuple of Reach
         What its code reaches.
     former_digest : bytes
@@ -151,7 +139,7 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
     """
 
     digest: bytes = b""
-    doubt: str = ""
+    uncacheable_reason: str = ""
     takes: tuple[TaskId, ...] = ()
     after: tuple[TaskId, ...] = ()
     function: str = ""
@@ -162,34 +150,35 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
     @property
     def ambient(self) -> list[Ambient]:
         """What it reads from the process that runs it."""
-        return [each for reach in self.reaches for each in reach.ambient]
+        return [ambient for reach in self.reaches for ambient in reach.ambient]
 
     @property
-    def watches(self) -> list[Watch]:
+    def watches(self) -> list[CodeWatch]:
         """The watches of its code."""
         return [reach.watch for reach in self.reaches if reach.watch]
 
-    def inputs(self, receipt: Callable[[TaskId], Receipt | None]) -> list[bytes]:
+    def inputs(self, receipt_of: Callable[[TaskId], Receipt | None]) -> list[bytes]:
         """Return what each task of `takes` and `after` adds to the key; empty bytes where that is unknown."""
         if not (self.takes or self.after):
             return []
         return [
-            *(each.digest if each else b"" for each in map(receipt, self.takes)),
-            *(each.token if each else b"" for each in map(receipt, self.after)),
+            *(receipt.digest if receipt else b"" for receipt in map(receipt_of, self.takes)),
+            *(receipt.token if receipt else b"" for receipt in map(receipt_of, self.after)),
         ]
 
     def key(self, inputs: Sequence[bytes], item: bytes | None = None, at: int = 0) -> bytes:
         """Return the key of the result, for a map that of the item at a position; empty if it has none."""
-        if not self.digest or not all(inputs) or item == b"":
+        is_comparable = self.digest and all(inputs) and item != b""
+        if not is_comparable:
             return b""
-        if item and SEED in self.arguments:
+        if item and SEED in self.arguments:  # each position has its own stream of random numbers
             item = digest_of(item, at)
         return digest_of(self.digest, inputs, item) if inputs or item else self.digest
 
-    def makeup(self, inputs: Sequence[bytes]) -> Makeup:
-        """Return the makeup of the key."""
+    def checksums(self, inputs: Sequence[bytes]) -> KeyChecksums:
+        """Return the checksums of what went into the key."""
         parts = {name: checksum for reach in self.reaches for name, checksum in reach.parts.items()}
-        return Makeup(parts, self.arguments, tuple(map(zlib.crc32, inputs)))
+        return KeyChecksums(parts, self.arguments, tuple(map(zlib.crc32, inputs)))
 
 
 class Checks(NamedTuple):
@@ -200,6 +189,7 @@ class Checks(NamedTuple):
     is_cached: bool = True
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class RunKeys(msgspec.Struct, dict=True):
     """What a run needs to use a cache. It is stored with the run's calls.
 
@@ -242,11 +232,11 @@ class RunKeys(msgspec.Struct, dict=True):
     @property
     def chart_version(self) -> str:
         """What the entry of a call that draws has among its `versions`. Earlier releases take it for an outdated package."""
-        return f"{_RC_PARAMS} {self.rc_params}"
+        return f"{RC_PARAMS} {self.rc_params}"
 
     @functools.cached_property
     def folder(self) -> CacheFolder:
-        """The folder. It stays the same object, because `find` relies on its last `refresh`."""
+        """The folder. It stays the same object, because `lookup` relies on its last `refresh`."""
         return self._shared("folder", folder_at(self.path))
 
     @functools.cached_property
@@ -259,23 +249,26 @@ class RunKeys(msgspec.Struct, dict=True):
         """The functions about which this process has sent a warning; see `warnings_about`."""
         return self._shared("warned", set())
 
-    def take_flaw(self, key: bytes) -> str:
-        """Return and forget why `find` has rejected an entry, or "". After the call, a missing output could not be seen."""
-        return _flaws.pop((self.run, key), "")
+    @functools.cached_property
+    def former_keys(self) -> dict[bytes, tuple[bytes, CallKey, Sequence[bytes]]]:
+        """The former key, the call and its inputs, by the current key. `lookup.key_to_find` adds them."""
+        return self._shared("former_keys", {})
 
     def note_completed(self, tasks: Iterable[TaskId]) -> None:
         """Finish the watches that no other task of the run still needs."""
-        for task in tasks if self._watched else ():
-            for watch in self.calls[task].watches if task in self.calls else ():
+        if not self._watched:
+            return
+        for task in filter(self.calls.__contains__, tasks):
+            for watch in self.calls[task].watches:
                 waiting = self._watched.get(watch, set())
                 waiting.discard(task)
                 if not waiting:
                     watch.finish()
 
     @functools.cached_property
-    def _watched(self) -> dict[Watch, set[TaskId]]:
+    def _watched(self) -> dict[CodeWatch, set[TaskId]]:
         """The tasks that have not completed, for each watch that has entries to confirm."""
-        found: dict[Watch, set[TaskId]] = {}
+        found: dict[CodeWatch, set[TaskId]] = {}
         for _, group in itertools.groupby(self.calls, lambda task: id(self.calls[task].reaches)):
             tasks = list(group)
             for watch in self.calls[tasks[0]].watches:
@@ -294,112 +287,22 @@ class RunKeys(msgspec.Struct, dict=True):
             self.folder.refresh()
             vars(self)["_listed_for"] = batch
 
-    def key_to_find(
-        self, call: CallKey, inputs: Sequence[bytes], item: bytes | None = None, at: int = 0
-    ) -> bytes:
-        """Return `call.key`, and prepare `find` and `find_all` to look under the former key too."""
-        key = call.key(inputs, item, at)
-        if key and call.former_digest:
-            former = CallKey(call.former_digest, arguments=call.arguments).key(inputs, item, at)
-            if self.folder.may_hold(former):
-                self._former_keys[key] = former, call, inputs
-        return key
 
-    @functools.cached_property
-    def _former_keys(self) -> dict[bytes, tuple[bytes, CallKey, Sequence[bytes]]]:
-        """The former key, the call and its inputs, by the current key."""
-        return self._shared("_former_keys", {})
-
-    def entries(self, keys: Collection[bytes], *, is_used: bool) -> dict[bytes, Found]:
-        """Return the entries with these keys, valid or not. One with a former key is moved if it `is_used`."""
-        found = self.folder.find_all(keys, is_used=is_used, lists=False)
-        known = self._former_keys
-        current = {known[key][0]: key for key in filter(known.__contains__, keys) if key not in found}
-        if not current:
-            return found
-        moves = []
-        for former, old in self.folder.find_all(current, is_used=False, lists=False).items():
-            key = current[former]
-            _, call, inputs = known[key]
-            makeup = msgspec.msgpack.encode(call.makeup(inputs))
-            moves.append((old, msgspec.structs.replace(old.entry, key=key, call=call.digest, makeup=makeup)))
-            found[key] = old
-        if is_used and moves:
-            self.folder.move(moves)
-        return found | self.folder.find_all(current.values(), is_used=False, lists=False)
-
-    def find(self, key: bytes, *, is_used: bool = True) -> CachedValue | None:
-        """Return a reference to the result with this key, if the folder had a valid one at its last `refresh`."""
-        return self.find_all((key,), is_used=is_used).get(key) if key else None
-
-    def find_all(self, keys: Collection[bytes], *, is_used: bool = True) -> dict[bytes, CachedValue]:
-        """Do what `find` does for many keys."""
-        hits = {}
-        for key, found in self.entries(keys, is_used=is_used).items():
-            if found.entry.run == self.run:
-                continue
-            if flaw := self.flaw(found.entry):
-                if len(_flaws) >= _REMEMBERED_FLAWS:
-                    _flaws.clear()
-                _flaws[self.run, key] = flaw
-            else:
-                hits[key] = self._reference(found)
-        return hits
-
-    def find_again(self, key: bytes, digest: bytes) -> CachedValue | None:
-        """Return a reference to a value that this run has had, whatever became of the files that its call read."""
-        found = self.folder.find(key) if key else None
-        if found is None or found.entry.digest != digest or set(found.entry.classes) - self.classes.keys():
-            return None
-        return self._reference(found)
-
-    def _reference(self, found: Found) -> CachedValue:
-        entry = found.entry
-        classes = {digest: self.classes[digest] for digest in entry.classes} if entry.classes else None
-        receipt = Receipt(entry.digest, entry.token, entry.items, "", True, created=entry.created)
-        return CachedValue(receipt, self.path, entry.key, found.size, found.packed, classes)
-
-    def flaw(self, entry: Entry) -> str:
-        """Return why the value of an entry is out of date although its key fits, or ""."""
-        if self.max_age is not None and (age := time.time() - entry.created) > self.max_age:
-            return f"its result is {seconds(age)} old, and max_age is {seconds(self.max_age)}"
-        for version in entry.versions:
-            if version.startswith(_RC_PARAMS):
-                if version != self.chart_version:
-                    return "Matplotlib's rcParams changed"
-            elif version_of(package := version.partition(" ")[0]) != version:
-                return f"the version of {package} changed"
-        for digest in entry.classes:
-            if digest not in self.classes:
-                return "the class of its result changed"
-        if entry.files and (path := self.changed_file(entry.files)):
-            return f"its result {path} {'changed' if os.path.exists(path) else 'is missing'}"
-        return broken(entry.facts) if entry.facts else ""
-
-    def changed_file(self, files: Iterable[tuple[bytes, bytes]]) -> str:
-        """Return the first of these paths whose file does not have the digest beside it, or ""."""
-        for path, digest in files:
-            try:
-                if file_digest(path, self.folder) != digest:
-                    return os.fsdecode(path)
-            except Incomparable:
-                return os.fsdecode(path)
-        return ""
-
-    def items_key(self, source: Receipt | None) -> bytes:
-        """Return the key of the list of items in a value; empty unless that value is in the cache."""
-        return digest_of(_SALT, "items", source.digest) if source and source.token else b""
+def items_key(source: Receipt) -> bytes:
+    """Return the key of the list of items in a value; empty unless that value is in the cache."""
+    return digest_of(_SALT, "items", source.digest) if source.token else b""
 
 
-def combined(digests: Sequence[bytes]) -> bytes:
+def combine_digests(digests: Sequence[bytes]) -> bytes:
     """Return a digest of several, or empty bytes if one of them is unknown."""
     return digest_of("all", digests) if all(digests) else b""
 
 
-def gathered(parts: Sequence[Receipt], *, is_hit: bool = False) -> Receipt:
+def map_receipt(parts: Sequence[Receipt], *, is_hit: bool = False) -> Receipt:
     """Return the receipt of the list of a map's results."""
-    digests = tuple(each.digest for each in parts)
-    return Receipt(combined(digests), combined([each.token for each in parts]), digests, is_hit=is_hit)
+    digests = tuple(part.digest for part in parts)
+    token = combine_digests([part.token for part in parts])
+    return Receipt(combine_digests(digests), token, items=digests, is_hit=is_hit)
 
 
 class Surveyor(Fingerprinter):
@@ -429,22 +332,23 @@ class Surveyor(Fingerprinter):
         whole = None
         if self.has_filtered_client(call, code):
             whole, _, _ = next(self.former.thorough([call]))
-            if not whole.doubt and any("cookies" in names_in(self.hash_of(each)) for each in code):
+            is_comparable = not whole.incomparable_reason
+            if is_comparable and any("cookies" in names_in(self.hash_of(piece)) for piece in code):
                 return whole, None  # code that reads cookies depends on them
         if self.may_have_extras:
             with_extras, _, _ = next(self.with_extras.thorough([call]))
             if with_extras != current:
-                return (
-                    (with_extras, None) if self._may_read_message_id(call, code) else (current, with_extras)
-                )
+                if self._may_read_message_id(call, code):
+                    return with_extras, None
+                return current, with_extras
         return current, whole
 
     def _may_read_message_id(self, call: Call, code: Sequence[Any]) -> bool:
         """Return whether a call holds a message of LangChain, whose random id counts for code that names it."""
         surveys = list(map(self.hash_of, code))
-        installed = (name for each in (*surveys, *self._hash_data(call)[1]) for name in each.installed)
+        installed = (name for part in (*surveys, *self._hash_data(call)[1]) for name in part.installed)
         has_message = any(name.startswith(b"langchain_core.messages") for name in installed)
-        return has_message and any("id" in names_in(each) for each in surveys)
+        return has_message and any("id" in names_in(survey) for survey in surveys)
 
     def reach(self, code: Any) -> Reach:
         """Return what a piece of code reaches."""
@@ -461,15 +365,13 @@ class Surveyor(Fingerprinter):
         found: dict[bytes, list[type]] = {}
         for cls in self._classes.values():
             hashed = self.hash_of(cls)
-            # The current digest comes last, since `class_digests` takes that.
-            makers = {
-                self.former: hashed.has_filtered_client,
-                self.with_extras: hashed.may_have_extras,
-                self: True,
-            }
-            for digest in dict.fromkeys(
-                each.code_mark(cls)[1] for each, applies in makers.items() if applies
-            ):
+            digests = []
+            if hashed.has_filtered_client:
+                digests.append(self.former.code_mark(cls)[1])
+            if hashed.may_have_extras:
+                digests.append(self.with_extras.code_mark(cls)[1])
+            digests.append(self.code_mark(cls)[1])  # last, since `class_digests` takes that one
+            for digest in dict.fromkeys(digests):
                 found.setdefault(digest, []).append(cls)
         return {digest: alike[0] for digest, alike in found.items() if digest and len(alike) == 1}
 
@@ -495,21 +397,21 @@ class CallDigests:
         source: TaskId | None,
         seed: bytes,
     ) -> tuple[bytes, tuple[TaskId, ...]]:
-        """Add a task, given the fingerprint of its `anonymous` call, its dependencies, a map's source, and its seed's label."""
-        after = tuple(itertools.filterfalse({*takes, source}.__contains__, before)) if before else ()
+        """Add a task, given the fingerprint of its `number_inputs` call, its dependencies, a map's source, and its seed's label."""
+        after: tuple[TaskId, ...] = ()
         data = call.data + seed
-        lineage = data + call.code
+        lineage = data + call.code  # identifies the call together with all that it depends on
         if before:
-            lineage = digest_of(
-                lineage, [self._lineages.get(each, each) for each in (*takes, *after, source)]
-            )
+            after = tuple(itertools.filterfalse({*takes, source}.__contains__, before))
+            parents = [self._lineages.get(parent, parent) for parent in (*takes, *after, source)]
+            lineage = digest_of(lineage, parents)
         self._lineages[task] = lineage
         return digest_of(self._salt, data, call.code, self._repeats.number(lineage)), after
 
     def former_digest(self, task: TaskId, call: Fingerprint, seed: bytes) -> bytes:
         """Return the `former_digest` of the task that was added last, given its former fingerprint."""
         number = self._repeats.number_again(self._lineages[task] + call.data + call.code)
-        return b"" if call.doubt else digest_of(self._salt, call.data + seed, call.code, number)
+        return b"" if call.incomparable_reason else digest_of(self._salt, call.data + seed, call.code, number)
 
 
 class KeyMaker:
@@ -521,9 +423,10 @@ class KeyMaker:
 
     def of_flow(self, flow: Workflow, settings: CallerSettings, repeats: Repeats | None = None) -> RunKeys:
         """Return the keys of a workflow's calls in their current state."""
-        surveyor, (salt, common, doubt) = Surveyor(folder_at(self._path)), _of_settings(settings)
+        surveyor = Surveyor(folder_at(self._path))
+        salt, settings_reach, settings_reason = _of_settings(settings)
         ids, dependencies, nodes = flow.parts()
-        doubts = {node.id: "it has cache=False" for _, node in nodes if not node.cache}
+        opted_out = {node.id: "it has cache=False" for _, node in nodes if not node.cache}
         calls: dict[TaskId, CallKey] = {}
         numbering, seeds = CallDigests(salt, repeats), seeds_of(flow)
         sources = {task: source.id for task, source in flow.expansions.items()}
@@ -533,46 +436,53 @@ class KeyMaker:
         for task, before, call in zip(ids, dependencies, listed, strict=True):
             if call is None:
                 continue
-            if task in doubts or doubt:
+            if task in opted_out or settings_reason:
                 surveyor.reach(call.fn)  # the results of later tasks may hold instances of its classes
-                calls[task] = CallKey(doubt=doubts.get(task, doubt))
+                calls[task] = CallKey(uncacheable_reason=opted_out.get(task, settings_reason))
                 continue
-            call, takes = anonymous(call, is_map=task in sources) if call.has_handles else (call, ())
+            call, takes = number_inputs(call, is_map=task in sources) if call.has_handles else (call, ())
             tasks.append((call, task, takes, before))
         # The calls of a map share these, in memory and in the run's pickle.
         shared: dict[tuple[int, ...], tuple[str, tuple[Reach, ...]]] = {}
-        found, fn, known_code = surveyor.thorough([each[0] for each in tasks]), None, None
+        fn = known_code = None
+        found = surveyor.thorough([call for call, _, _, _ in tasks])
         for (call, task, takes, before), (fingerprint, digests, code) in zip(tasks, found, strict=True):
             if call.fn is not fn or code is not known_code:
                 fn, known_code = call.fn, code
                 if (key := (id(fn), *map(id, code))) not in shared:
-                    shared[key] = name_of(fn), (common, *map(surveyor.reach, code))
+                    shared[key] = name_of(fn), (settings_reach, *map(surveyor.reach, code))
                 function, reaches = shared[key]
-            if fingerprint.doubt:
-                calls[task] = CallKey(doubt=fingerprint.doubt)
+            if fingerprint.incomparable_reason:
+                calls[task] = CallKey(uncacheable_reason=fingerprint.incomparable_reason)
                 continue
             fingerprint, earlier = surveyor.fingerprints(call, fingerprint, code)
-            seed, checksums = b"", _checksums(call, digests)
+            seed, checksums = b"", _argument_checksums(call, digests)
             if task in seeds:
                 seed = seeds[task].label
                 checksums[SEED] = zlib.crc32(seed)
             digest, after = numbering.add(task, fingerprint, takes, before, sources.get(task), seed)
-            former = numbering.former_digest(task, earlier, seed) if earlier else b""
-            calls[task] = CallKey(digest, "", takes, after, function, checksums, reaches, former)
-        rc_params = digest_of(settings.rc_params).hex() if settings.rc_params else ""
+            calls[task] = CallKey(
+                digest=digest,
+                takes=takes,
+                after=after,
+                function=function,
+                arguments=checksums,
+                reaches=reaches,
+                former_digest=numbering.former_digest(task, earlier, seed) if earlier else b"",
+            )
         return RunKeys(
-            self._path,
-            self._max_bytes,
-            flow.name,
-            calls,
-            surveyor.classes(),
-            next(self._runs),
-            rc_params=rc_params,
+            path=self._path,
+            max_bytes=self._max_bytes,
+            workflow=flow.name,
+            calls=calls,
+            classes=surveyor.classes(),
+            run=next(self._runs),
+            rc_params=digest_of(settings.rc_params).hex() if settings.rc_params else "",
             max_age=self._max_age,
         )
 
 
-def _checksums(call: Call, digests: Sequence[bytes]) -> dict[int | str, int]:
+def _argument_checksums(call: Call, digests: Sequence[bytes]) -> dict[int | str, int]:
     """Return the `arguments` of a `CallKey`, given the digests of the function and the arguments."""
     if not call.kwargs and len(digests) > 1:
         return dict(enumerate(map(zlib.crc32, digests)))
@@ -584,26 +494,23 @@ def _checksums(call: Call, digests: Sequence[bytes]) -> dict[int | str, int]:
 def _of_settings(settings: CallerSettings) -> tuple[bytes, Reach, str]:
     """Return what library settings add to every key, their reach, and the reason if they are incomparable."""
     if settings.initializer:
-        return (
-            _SALT,
-            Reach(_VERSIONS),
-            "the cache cannot see what initializer= sets up; @af.once_per_process works with it",
-        )
+        reason = "the cache cannot see what initializer= sets up; @af.once_per_process works with it"
+        return _SALT, Reach(_VERSIONS), reason
     if not settings.values:
         return _SALT, Reach(_VERSIONS), ""
     digests = {f"the {kind}": code_digest(values) for kind, values in sorted(settings.values.items())}
-    doubt = next((f"{kind} cannot be compared" for kind, digest in digests.items() if not digest), "")
+    reason = next((f"{kind} cannot be compared" for kind, digest in digests.items() if not digest), "")
     parts = {kind: zlib.crc32(digest) for kind, digest in digests.items()}
-    return digest_of(_SALT, digests), Reach(_VERSIONS | parts), doubt
+    return digest_of(_SALT, digests), Reach(_VERSIONS | parts), reason
 
 
-def anonymous(call: Call, *, is_map: bool) -> tuple[Call, tuple[TaskId, ...]]:
+def number_inputs(call: Call, *, is_map: bool) -> tuple[Call, tuple[TaskId, ...]]:
     """Replace the handles of a call by numbered ones. Return it, and the tasks in the order of their numbers."""
     numbered: dict[TaskId, TaskHandle] = {}
 
     def number(handle: TaskHandle | MapHandle) -> Any:
         if isinstance(handle, MapHandle) and handle.static:
-            return [number(each) for each in handle]
+            return [number(item) for item in handle]
         return numbered.setdefault(handle.id, TaskHandle(_INPUTS, str(len(numbered))))
 
     item = (TaskHandle(_INPUTS, "item"),) if is_map else ()

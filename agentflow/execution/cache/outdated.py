@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -12,8 +11,16 @@ import msgspec
 
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.signatures import PassesKeywords
+from agentflow.execution.cache import lookup
 from agentflow.execution.cache.entry_files import Entry
-from agentflow.execution.cache.keys import CallKey, Makeup, RunKeys, combined, gathered
+from agentflow.execution.cache.keys import (
+    CallKey,
+    KeyChecksums,
+    RunKeys,
+    combine_digests,
+    items_key,
+    map_receipt,
+)
 from agentflow.execution.cache.plan import AFTER_FAILURE, in_order
 from agentflow.execution.cache.serving import NO_VALUE
 from agentflow.execution.cache.survey import changed_parts
@@ -59,13 +66,14 @@ class _Forecast:
     def pass_on(self, task: TaskId, before: Sequence[TaskId]) -> None:
         """Account for a task without a function."""
         if task not in self._flow.sources:
-            self._receipts[task] = Receipt(NO_VALUE, combined([self._receipt(each).token for each in before]))
+            tokens = [self._receipt(parent).token for parent in before]
+            self._receipts[task] = Receipt(NO_VALUE, combine_digests(tokens))
 
     def of(self, task: TaskId) -> Iterator[Outdated]:
         """Yield a task, or those items of a map, that would run."""
         call, source = self._keys.calls[task], self._flow.expansions.get(task)
-        if call.doubt:
-            yield Outdated(task, call.doubt)
+        if call.uncacheable_reason:
+            yield Outdated(task, call.uncacheable_reason)
             return
         inputs = call.inputs(self._receipt)
         if source is None:
@@ -80,13 +88,13 @@ class _Forecast:
             return
         found = []
         for at, (name, item) in enumerate(items):
-            key = self._keys.key_to_find(call, inputs, item, at)
-            if (hit := self._keys.find(key, is_used=False)) is not None:
+            key = lookup.key_to_find(self._keys, call, inputs, item, at)
+            if (hit := lookup.find(self._keys, key, is_used=False)) is not None:
                 found.append(hit.receipt)
             else:
                 yield self._why(task, name, call, inputs, key)
         if len(found) == len(items):
-            self._receipts[task] = found[0] if source is None else gathered(found)
+            self._receipts[task] = found[0] if source is None else map_receipt(found)
 
     def _has_result(self, call: CallKey) -> bool:
         return call.digest in self._calls or call.former_digest in self._calls
@@ -98,22 +106,22 @@ class _Forecast:
         source = self._receipt(task)
         if source.items is not None:
             return source.items
-        found = self._keys.find(self._keys.items_key(source), is_used=False)
+        found = lookup.find(self._keys, items_key(source), is_used=False)
         return None if found is None else found.receipt.items
 
     def _why(
         self, task: TaskId, name: TaskId, call: CallKey, inputs: Sequence[bytes], key: bytes
     ) -> Outdated:
-        if key and (found := self._keys.entries([key], is_used=False).get(key)) is not None:
-            return Outdated(name, self._keys.flaw(found.entry) or "its entry in the cache is damaged")
+        if key and (found := lookup.find_entries(self._keys, [key], is_used=False).get(key)):
+            reason = lookup.stale_reason(self._keys, found.entry)
+            return Outdated(name, reason or "its entry in the cache is damaged")
         unknown = [at for at, digest in enumerate(inputs) if not digest]
         if not unknown or not self._has_result(call):
             absent = _ABSENT if name == task else f"{_ABSENT} for its item"
             return Outdated(name, self._changes(task, name, call, inputs) or absent)
         if unknown[-1] >= len(call.takes):
-            return Outdated(
-                name, f"it runs whenever {call.after[unknown[-1] - len(call.takes)]!r} does", False
-            )
+            awaited = call.after[unknown[-1] - len(call.takes)]
+            return Outdated(name, f"it runs whenever {awaited!r} does", certain=False)
         return Outdated(name, f"it runs if the result of {call.takes[unknown[0]]!r} changes", certain=False)
 
     def _changes(self, task: TaskId, name: TaskId, call: CallKey, inputs: Sequence[bytes]) -> str:
@@ -125,8 +133,8 @@ class _Forecast:
     @cached_property
     def _entries(self) -> list[Entry]:
         """The entries of calls, least recently used first."""
-        found = [(each.used, each.entry) for each in self._keys.folder.results() if each.entry.call]
-        return [entry for _, entry in sorted(found, key=lambda each: each[0])]
+        results = sorted(self._keys.folder.results(), key=lambda found: found.used)
+        return [found.entry for found in results if found.entry.call]
 
     @cached_property
     def _calls(self) -> set[bytes]:
@@ -146,7 +154,7 @@ def changes_since(entry: Entry, call: CallKey, inputs: Sequence[bytes], fn: Any)
     """Name what differs between a call of `fn` and that of an entry, apart from inputs that are not known yet."""
     if entry.facts is None:
         return "its result is from an earlier agentflow, which did not record the files that it used"
-    old, new = msgspec.msgpack.decode(entry.makeup, type=Makeup), call.makeup(inputs)
+    old, new = msgspec.msgpack.decode(entry.checksums, type=KeyChecksums), call.checksums(inputs)
     changes = [f"{part} changed" for part in changed_parts(old.parts, new.parts)]
     for which in {**old.arguments, **new.arguments}:
         # Another function or file is an argument that differs too, but its name says more.
@@ -155,13 +163,10 @@ def changes_since(entry: Entry, call: CallKey, inputs: Sequence[bytes], fn: Any)
     if len(old.inputs) != len(inputs):
         changes.append("its dependencies changed")
     else:
-        for at, (other, was, digest) in enumerate(
-            zip((*call.takes, *call.after), old.inputs, inputs, strict=True)
-        ):
-            if digest and was != zlib.crc32(digest):
-                changes.append(
-                    f"the result of {other!r} changed" if at < len(call.takes) else f"{other!r} ran again"
-                )
+        for at, task in enumerate((*call.takes, *call.after)):
+            if inputs[at] and old.inputs[at] != new.inputs[at]:
+                is_taken = at < len(call.takes)
+                changes.append(f"the result of {task!r} changed" if is_taken else f"{task!r} ran again")
     more = f", and {len(changes) - NAMED:,} more" if len(changes) > NAMED else ""
     return ", ".join(changes[:NAMED]) + more
 

@@ -23,20 +23,23 @@ from agentflow.core.nodes.messages import Order, sendable
 from agentflow.core.nodes.order_range import columns_of
 from agentflow.core.scheduling.handles import Call, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
-from agentflow.execution.cache.ambient import doubt_here, is_untouched
+from agentflow.execution.cache import lookup
+from agentflow.execution.cache.ambient import ambient_mismatch, is_untouched
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.far_writes import Written
+from agentflow.execution.cache.file_digests import changed_file
 from agentflow.execution.cache.fingerprints.cache_key import ignored_by_task
 from agentflow.execution.cache.folder import record_of_written
 from agentflow.execution.cache.keys import (
     CallKey,
     Checks,
-    Makeup,
+    KeyChecksums,
     RunKeys,
     Surveyor,
-    combined,
+    combine_digests,
     digest_of,
-    gathered,
+    items_key,
+    map_receipt,
 )
 from agentflow.execution.cache.observing.facts import ABSENT, Aspect, Fact
 from agentflow.execution.cache.observing.file_log import is_within
@@ -44,7 +47,7 @@ from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.memos import detached
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.pending import PendingEntries, Staged, why_unwritten
-from agentflow.execution.cache.survey import Watch
+from agentflow.execution.cache.survey import CodeWatch
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
 from agentflow.execution.placement.contents import is_sent_by_value
 from agentflow.execution.submission.arguments import unwrapped
@@ -61,7 +64,7 @@ NO_VALUE: Final = digest_of("a task without a function")
 _CALL: Final = TaskKind.CALL
 _GATHERS: Final = (TaskKind.GATHER, TaskKind.OPTIONAL_GATHER)
 _UNKNOWN: Final = Receipt()
-_UNOBSERVED: Final = Findings(doubt="what it did was not observed")
+_UNOBSERVED: Final = Findings(uncacheable_reason="what it did was not observed")
 _NO_KEY: Final = CallKey()
 """Stands for the key of a task without a function."""
 
@@ -76,14 +79,14 @@ def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Chec
         if kind not in CALLS:
             continue
         if table.cache and (call := table.cache.calls.get(_task_at(table, kind, at), _NO_KEY)).digest:
-            found[attempt] = shared.get(id(call.reaches)) or shared.setdefault(
-                id(call.reaches), Checks(call.ambient, [each.hints for each in call.reaches])
-            )
+            if (key := id(call.reaches)) not in shared:
+                shared[key] = Checks(call.ambient, [reach.hints for reach in call.reaches])
+            found[attempt] = shared[key]
         elif table.hints:
             hints = table.hints_at(at)
-            found[attempt] = shared.get(id(hints)) or shared.setdefault(
-                id(hints), Checks([], hints, is_cached=False)
-            )
+            if (key := id(hints)) not in shared:
+                shared[key] = Checks([], hints, is_cached=False)
+            found[attempt] = shared[key]
     return found
 
 
@@ -91,25 +94,25 @@ def for_copies(checks: Mapping[AttemptId, Checks]) -> dict[AttemptId, Checks]:
     """Adapt checks to calls on a snapshot in this process, whose memoized helpers have caches of their own."""
 
     def adapted(hints: Hints) -> Hints:
-        memos = [detached(each) if is_sent_by_value(each.helper) else each for each in hints.reading_memos]
+        memos = [detached(memo) if is_sent_by_value(memo.helper) else memo for memo in hints.reading_memos]
         return msgspec.structs.replace(hints, reading_memos=tuple(memos))
 
-    distinct = {id(each): each for each in checks.values()}
-    made = {key: each._replace(hints=list(map(adapted, each.hints))) for key, each in distinct.items()}
-    return {attempt: made[id(each)] for attempt, each in checks.items()}
+    distinct = {id(old): old for old in checks.values()}
+    made = {key: old._replace(hints=list(map(adapted, old.hints))) for key, old in distinct.items()}
+    return {attempt: made[id(old)] for attempt, old in checks.items()}
 
 
-class _Code(msgspec.Struct, frozen=True):
-    """What calls with the same `reaches` share once they have ended. `doubt` is the reason to store none of them.
+class _CheckedCode(msgspec.Struct, frozen=True):
+    """What calls with the same `reaches` share once they have ended. `uncacheable_reason` is the reason to store none of them.
 
     `guards` are the watches that may take their entries back later.
     """
 
     fn: Any
     is_chunk: bool
-    doubt: str
+    uncacheable_reason: str
     parts: dict[str, int]
-    guards: list[Watch]
+    guards: list[CodeWatch]
 
 
 class _Storable(msgspec.Struct, frozen=True, gc=False):
@@ -117,7 +120,7 @@ class _Storable(msgspec.Struct, frozen=True, gc=False):
 
     entry: Entry
     value: Any
-    guards: list[Watch]
+    guards: list[CodeWatch]
     fn: Any = None
     is_built_in: bool = False
 
@@ -152,7 +155,7 @@ class Serving:
         self._workflow = sendable(table.cache.workflow)
         self._ended = time.monotonic()
         self._receipts: dict[AttemptId, Receipt] = {}
-        self._codes: dict[int, _Code] = {}
+        self._codes: dict[int, _CheckedCode] = {}
         self._staged: dict[bytes, Staged] = {}
 
     # --- Before the calls -----------------------------------------------------------------------------------
@@ -161,9 +164,9 @@ class Serving:
         """Return the key of each call's result; empty if it has none."""
         return {attempt: self._key(at) for at, attempt in enumerate(self._attempts)}
 
-    def watches(self) -> list[list[Watch]]:
-        """Return what to `glance` at after each call in this process, since its result is recorded only later."""
-        shared = {id(call.reaches): call.watches for call in self._unlike_calls()}
+    def watches(self) -> list[list[CodeWatch]]:
+        """Return the watches to check after each call in this process, since its result is recorded only later."""
+        shared = {id(call.reaches): call.watches for call in self._one_call_per_code()}
         return [shared[id(call.reaches)] for call in self._calls]
 
     def find(self) -> dict[AttemptId, CachedValue | None]:
@@ -173,15 +176,16 @@ class Serving:
         """
         keys, first, own = self._keys, self._orders[0], set(self._attempts)
         keys.refresh_for(first.batch or first.attempt)
-        for call in self._unlike_calls():
-            doubt_here(call.ambient)
+        for call in self._one_call_per_code():
+            ambient_mismatch(call.ambient)
         found: dict[AttemptId, CachedValue | None] = {}
         wanted = {}
         rows = zip(self._attempts, self._kinds, *columns_of(self._orders, "number", "inputs"), strict=True)
         for at, (attempt, kind, number, inputs) in enumerate(rows):
+            is_first_attempt = number == 1 and attempt >= 0
             if inputs and not own.isdisjoint(dict(inputs).values()):
                 found[attempt] = None
-            elif number != 1 or attempt < 0 or self._missing[at] or self._tasks[at] in keys.served:
+            elif not is_first_attempt or self._missing[at] or self._tasks[at] in keys.served:
                 continue
             elif kind in CALLS:
                 wanted[attempt] = self._key(at)
@@ -189,20 +193,20 @@ class Serving:
                 find = self._find_gathered if kind in _GATHERS else self._find_items
                 if hit := find(at):
                     found[attempt] = hit
-        hits = keys.find_all(set(wanted.values()) - {b""})
+        hits = lookup.find_all(keys, set(wanted.values()) - {b""})
         return found | {attempt: hits[key] for attempt, key in wanted.items() if key in hits}
 
     def find_result_of(self, attempt: AttemptId) -> CachedValue | None:
         """Return the value that an earlier attempt at the first task had, if the cache has that very value."""
         if self._kinds[0] not in CALLS:
             return None
-        return self._keys.find_again(self._key(0), self._receipt_of(attempt).digest)
+        return lookup.find_again(self._keys, self._key(0), self._receipt_of(attempt).digest)
 
-    def _unlike_calls(self) -> Iterable[CallKey]:
+    def _one_call_per_code(self) -> Iterable[CallKey]:
         return {id(call.reaches): call for call in self._calls}.values()
 
     def _key(self, at: int) -> bytes:
-        return self._keys.key_to_find(self._calls[at], self._inputs(at), *self._item(at))
+        return lookup.key_to_find(self._keys, self._calls[at], self._inputs(at), *self._item(at))
 
     def _find_gathered(self, at: int) -> CachedValue | None:
         parts: list[CachedValue] = []
@@ -210,18 +214,22 @@ class Serving:
             if (part := self._reference(attempt)) is None:
                 return None
             parts.append(part)
-        receipt = gathered([part.receipt for part in parts], is_hit=True)
+        receipt = map_receipt([part.receipt for part in parts], is_hit=True)
         return CachedValue(receipt, size=sum(part.size for part in parts), parts=tuple(parts))
 
     def _find_items(self, at: int) -> CachedValue | None:
         """Return the items of a map if no task will read them, since the results for all of them are in the cache."""
-        keys, (attempt, source) = self._keys, self._source(at)
-        found = self._reference(attempt) if source.items is not None else keys.find(keys.items_key(source))
+        keys = self._keys
+        attempt, source = self._source(at)
+        if source.items is not None:  # the results of another map, whose receipt has the digest of each
+            found = self._reference(attempt)
+        else:
+            found = lookup.find(keys, items_key(source))
         if found is None:
             return None
         call, inputs, items = self._calls[at], self._inputs(at), found.receipt.items or ()
-        wanted = {keys.key_to_find(call, inputs, item, position) for position, item in enumerate(items)}
-        return found if len(keys.find_all(wanted)) == len(wanted) else None
+        wanted = {lookup.key_to_find(keys, call, inputs, item, index) for index, item in enumerate(items)}
+        return found if len(lookup.find_all(keys, wanted)) == len(wanted) else None
 
     def _reference(self, attempt: AttemptId) -> CachedValue | None:
         """Return the value of an attempt if it came from the cache, without reading any other."""
@@ -251,13 +259,13 @@ class Serving:
         examined = list(map(self._examine, range(len(values)), values, secs, findings))
         self._surveyor = None  # a result to which it still referred would be copied for the store
         receipts = [
-            self._stage(at, each, values[at]) if isinstance(each, _Storable) else each
-            for at, each in enumerate(examined)
+            self._stage(at, item, values[at]) if isinstance(item, _Storable) else item
+            for at, item in enumerate(examined)
         ]
         for at, receipt in enumerate(receipts):
-            if receipt.note and self._kinds[at] in CALLS:
+            if receipt.unstored_reason and self._kinds[at] in CALLS:
                 if values[at] is not None:  # otherwise it is called for its effects, and needs no warning
-                    pending.warn(keys, self._attempts[at], self._call_at(at).fn, receipt.note)
+                    pending.warn(keys, self._attempts[at], self._call_at(at).fn, receipt.unstored_reason)
                 if written := _written(values[at]):
                     keys.folder.discard([record_of_written(written.entry, written.size)])
             put_receipt(self._objects, self._attempts[at], receipt)
@@ -281,36 +289,43 @@ class Serving:
                 return self._examine_items(at, value)
             if kind is TaskKind.JOIN:
                 digest, _, _ = self._digest(_written(value) or self._plain(value))
-                return Receipt(digest, note="it returned a workflow, whose tasks are cached instead")
+                reason = "it returned a workflow, whose tasks are cached instead"
+                return Receipt(digest, unstored_reason=reason)
         except ObjectLost:  # its first reader has it recomputed
             return _UNKNOWN
         if kind in _GATHERS:
-            return gathered([self._receipt_of(attempt) for attempt in self._results_of_items(at)])
+            return map_receipt([self._receipt_of(attempt) for attempt in self._results_of_items(at)])
         if kind is _CALL:
+            # A task without a function only passes on which executions it has waited for.
             tokens = [self._receipt_of(attempt).token for _, attempt in self._orders[at].inputs]
-            return Receipt(NO_VALUE, b"" if self._missing[at] else combined(tokens))
+            return Receipt(NO_VALUE, b"" if self._missing[at] else combine_digests(tokens))
         return _UNKNOWN
 
     def _examine_call(self, at: int, result: Any, secs: float, findings: Findings) -> Receipt | _Storable:
         call, inputs = self._calls[at], self._inputs(at)
         value = _written(result) or self._plain(result)  # what was written need not be fetched
-        (digest, files, is_built_in), key = self._digest(value), call.key(inputs, *self._item(at))
+        digest, files, is_built_in = self._digest(value)
+        key = call.key(inputs, *self._item(at))
         if not key or self._missing[at]:
-            return Receipt(digest, note=self._why_no_key(at, inputs))
+            return Receipt(digest, unstored_reason=self._why_no_key(at, inputs))
         code = self._codes.get(id(call.reaches)) or self._check(at, secs)
-        if why := code.doubt or findings.doubt or _why_not_value(value, findings, code):
-            return Receipt(digest, note=why, flaw=self._keys.take_flaw(key))
+        reason = code.uncacheable_reason or findings.uncacheable_reason
+        if reason := reason or _why_not_value(value, findings, code):
+            stale_reason = lookup.pop_stale_reason(self._keys, key)
+            return Receipt(digest, unstored_reason=reason, stale_reason=stale_reason)
+        checksums = KeyChecksums(code.parts, call.arguments, tuple(map(zlib.crc32, inputs)))
         entry = Entry(
-            key,
-            digest,
+            key=key,
+            digest=digest,
             secs=secs,
             files=files,
-            makeup=msgspec.msgpack.encode(Makeup(code.parts, call.arguments, tuple(map(zlib.crc32, inputs)))),
+            checksums=msgspec.msgpack.encode(checksums),
             call=call.digest,
             versions=(self._keys.chart_version,) if findings.has_chart else (),
             facts=findings.facts and _undeclared(findings.facts, files, call),
         )
-        return _Storable(entry, value, code.guards, None if value is None else code.fn, is_built_in)
+        fn_to_warn_of = None if value is None else code.fn
+        return _Storable(entry, value, code.guards, fn=fn_to_warn_of, is_built_in=is_built_in)
 
     def _examine_items(self, at: int, result: Any) -> Receipt | _Storable:
         call, (_, source) = self._calls[at], self._source(at)
@@ -321,13 +336,14 @@ class Serving:
         files: dict[bytes, bytes] = {}
         for position, item in enumerate(items):
             digest, inside, _ = self._digest(item)
-            digest = digest or (source.token and digest_of(source.token, position))
+            if not digest and source.token:  # an incomparable item is known by its place in a cached list
+                digest = digest_of(source.token, position)
             counts[digest] += 1
             digests.append(digest and digest_of(digest, counts[digest]))
             files.update(inside)
-        if not (key := self._keys.items_key(source)):
+        if not (key := items_key(source)):
             return Receipt(items=tuple(digests))
-        entry = Entry(key, combined(digests), items=tuple(digests), files=tuple(files.items()))
+        entry = Entry(key, combine_digests(digests), items=tuple(digests), files=tuple(files.items()))
         return _Storable(entry, items, call.watches)
 
     def _plain(self, value: Any) -> Any:
@@ -338,8 +354,8 @@ class Serving:
 
     def _why_no_key(self, at: int, inputs: Sequence[bytes]) -> str:
         call = self._calls[at]
-        if call.doubt or self._missing[at]:
-            return call.doubt or "it ran without the results of some dependencies"
+        if call.uncacheable_reason or self._missing[at]:
+            return call.uncacheable_reason or "it ran without the results of some dependencies"
         for task, digest in zip((*call.takes, *call.after), inputs, strict=True):
             if not digest and task in call.takes:
                 return f"the result of {task!r}, which it takes, cannot be compared"
@@ -347,7 +363,7 @@ class Serving:
                 return f"it waits for {task!r}, which is not cached"
         return "its item cannot be compared"
 
-    def _check(self, at: int, secs: float) -> _Code:
+    def _check(self, at: int, secs: float) -> _CheckedCode:
         """Check the code of a call, for all that share it."""
         call, fn = self._calls[at], self._call_at(at).fn
         place, watches = self._table.place_at(self._orders[at].call), call.watches
@@ -358,20 +374,24 @@ class Serving:
                 watches = [
                     watch for watch in watches if not (changes[watch] and unwrapped(watch.code) in snapshot)
                 ]
-        guards = [watch for watch in watches if not watch.is_frozen]
-        code = _Code(
-            fn, isinstance(fn, InBatches), self._doubt(call, watches, secs), call.makeup(()).parts, guards
+        code = _CheckedCode(
+            fn=fn,
+            is_chunk=isinstance(fn, InBatches),
+            uncacheable_reason=self._why_not_code(call, watches, secs),
+            parts=call.checksums(()).parts,
+            guards=[watch for watch in watches if not watch.is_frozen],
         )
         return self._codes.setdefault(id(call.reaches), code)
 
-    def _doubt(self, call: CallKey, watches: list[Watch], secs: float) -> str:
+    def _why_not_code(self, call: CallKey, watches: list[CodeWatch], secs: float) -> str:
         for reach in call.reaches:
             watch = reach.watch if reach.watch in watches else None
-            if part := self._keys.changed_file(reach.files) or (watch and watch.change(secs, self._ended)):
+            file = changed_file(reach.files, self._keys.folder)
+            if part := file or (watch and watch.change(secs, self._ended)):
                 return f"{part} changed after the task was submitted"
-            if part := reach.effect or (watch and watch.effect):
+            if part := reach.written_variable or (watch and watch.written_variable):
                 return f"{part} is changed by the call, and would not be by a cached result"
-        return doubt_here(call.ambient)
+        return ambient_mismatch(call.ambient)
 
     def _digest(self, value: Any) -> tuple[bytes, tuple[tuple[bytes, bytes], ...], bool]:
         """Return the digest of a value, empty if it is incomparable, its files, and whether it is all built-in data."""
@@ -380,22 +400,24 @@ class Serving:
         surveyor = self._surveyor = self._surveyor or Surveyor(self._keys.folder)
         data, code, is_built_in = surveyor.of_value(value)
         if not code:
-            return combined([data]), (), is_built_in
+            return combine_digests([data]), (), is_built_in
         known = self._keys.class_digests
-        digests = [known.get(id(each)) or surveyor.code_mark(each)[1] for each in code]
-        files = [file for each in code if id(each) not in known for file in surveyor.reach(each).files]
-        return combined([data, *digests]), tuple(files), False
+        digests = [known.get(id(piece)) or surveyor.code_mark(piece)[1] for piece in code]
+        files = [file for piece in code if id(piece) not in known for file in surveyor.reach(piece).files]
+        return combine_digests([data, *digests]), tuple(files), False
 
     def _stage(self, at: int, storable: _Storable, result: Any) -> Receipt:
         """Pickle the plain value of a result for the cache, and return its receipt."""
         entry, value, guards, fn, is_built_in = msgspec.structs.astuple(storable)
-        keys, written = self._keys, value if type(value) is Written else None
-        token, flaw = written.entry.token if written else new_token(), keys.take_flaw(entry.key)
+        keys = self._keys
+        written = value if type(value) is Written else None
+        token = written.entry.token if written else new_token()
+        stale_reason = lookup.pop_stale_reason(keys, entry.key)
         try:
             packed = written.packed if written else pack(value, keys.class_digests, is_built_in=is_built_in)
         except Exception as error:
-            note = f"its result, {a_kind(value)}, cannot be pickled ({shorten(str(error), 200)})"
-            return Receipt(entry.digest, items=entry.items, note=note, flaw=flaw)
+            reason = f"its result, {a_kind(value)}, cannot be pickled ({shorten(str(error), 200)})"
+            return _unstored_receipt(entry, reason, stale_reason)
         whole = msgspec.structs.replace(
             entry,
             digest=entry.digest or token,  # an incomparable value equals only itself
@@ -414,12 +436,13 @@ class Serving:
             elif (record := record_of_written(whole, written.size)).size > (keys.max_bytes or math.inf):
                 record = None
         except (OSError, InvalidConfig) as error:
-            return Receipt(entry.digest, items=entry.items, note=why_unwritten(error, keys.path), flaw=flaw)
+            return _unstored_receipt(entry, why_unwritten(error, keys.path), stale_reason)
         if record is None:
-            note = f"its result is larger than the cache's limit of {keys.max_bytes:,} bytes"
-            return Receipt(entry.digest, items=entry.items, note=note, flaw=flaw)
-        attempt, receipt = self._attempts[at], Receipt(whole.digest, token, entry.items, flaw=flaw)
-        self._staged[entry.key] = Staged(record, attempt, receipt, fn, guards, self._ended)
+            reason = f"its result is larger than the cache's limit of {keys.max_bytes:,} bytes"
+            return _unstored_receipt(entry, reason, stale_reason)
+        attempt = self._attempts[at]
+        receipt = Receipt(whole.digest, token, entry.items, stale_reason=stale_reason)
+        self._staged[entry.key] = Staged(record, attempt, receipt, fn=fn, watches=guards, ended=self._ended)
         if type(result) is EngineValue:
             cached = CachedValue(receipt, keys.path, entry.key, classes=keys.classes)
             result.load_cached = functools.partial(cached.load, attempt)
@@ -471,10 +494,14 @@ def _task_at(table: CallTable, kind: TaskKind, position: int) -> TaskId:
     return "" if kind is TaskKind.JOIN else table.name_at(position).removesuffix(ITEMS_SUFFIX)
 
 
-def _why_not_value(value: Any, findings: Findings, code: _Code) -> str:
+def _unstored_receipt(entry: Entry, reason: str, stale_reason: str) -> Receipt:
+    return Receipt(entry.digest, items=entry.items, unstored_reason=reason, stale_reason=stale_reason)
+
+
+def _why_not_value(value: Any, findings: Findings, code: _CheckedCode) -> str:
     is_chunk = code.is_chunk and type(value) is not Written
-    is_none = all(each is None for each in value) if is_chunk else value is None
-    if is_none and not any(each.aspect is Aspect.OUTPUT and each.state != ABSENT for each in findings.facts):
+    is_none = all(item is None for item in value) if is_chunk else value is None
+    if is_none and not any(fact.aspect is Aspect.OUTPUT and fact.state != ABSENT for fact in findings.facts):
         return "it returned None and wrote no file, so it is called for its effect"
     is_random = findings.randomness and "random" not in ignored_by_task(code.fn)
     return findings.randomness if is_random else ""
@@ -488,11 +515,10 @@ def _undeclared(
     facts: Sequence[Fact], files: Sequence[tuple[bytes, bytes]], call: CallKey
 ) -> tuple[Fact, ...]:
     """Drop the facts about the `files` of a result and of its call. They count by their contents, and not by their stamps."""
-    declared = {
-        os.fsdecode(path) for each in (files, *(reach.files for reach in call.reaches)) for path, _ in each
-    }
+    of_call = [file for reach in call.reaches for file in reach.files]
+    declared = {os.fsdecode(path) for path, _ in (*files, *of_call)}
     return tuple(
-        each
-        for each in facts
-        if each.aspect is Aspect.METADATA or not is_within(os.fsdecode(each.path), declared)
+        fact
+        for fact in facts
+        if fact.aspect is Aspect.METADATA or not is_within(os.fsdecode(fact.path), declared)
     )

@@ -11,7 +11,6 @@ import functools
 import hashlib
 import math
 import os
-import stat
 import threading
 import time
 import types
@@ -23,17 +22,15 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of
-from agentflow.execution.cache.entry_files import Entry
-from agentflow.execution.cache.fingerprints.code_hash import Bindings, CodeHash
+from agentflow.execution.cache.file_digests import file_digest
+from agentflow.execution.cache.fingerprints.bindings import Bindings
+from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.fingerprints.files import File, path_now
 from agentflow.execution.cache.fingerprints.value_hash import Budget, NumberTemplate
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder
-from agentflow.execution.cache.observing.facts import secs_to_settle
-from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
 from agentflow.execution.cache.observing.memos import Inputs, Memo, memo_of
 from agentflow.execution.cache.writes import WrittenVariable
@@ -41,9 +38,6 @@ from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.objects.copying import IMMUTABLE
-
-REMEMBERED_BYTES: Final = 1 << 18
-"""The digest of a file of this size is kept in the cache, so that the file is read again only after a change."""
 
 CHEAP_SECS: Final = 0.002
 """Code that is hashed within this time is checked after every task."""
@@ -93,7 +87,7 @@ class Survey(CodeHash):
     @property
     def written(self) -> list[tuple[str, WrittenVariable | None]]:
         """The variables that the code only writes, by name; None stands for one that every call writes."""
-        return [each for each in self._written if each[0] not in self.parts]
+        return [(name, variable) for name, variable in self._written if name not in self.parts]
 
     def note_written(self, name: str, read: Callable[[], Any] | None, method: str) -> None:  # noqa: D102
         self._written.append((f"`{name}`", None if read is None else WrittenVariable(read, method)))
@@ -168,19 +162,17 @@ class Survey(CodeHash):
     def reach(self, code: Any, digest: bytes) -> Reach:
         """Return the findings that a run keeps, given the code that was surveyed and its digest."""
         rest = {UNNAMED: self._checksum} if self._checksum else {}
-        watch = self._watch(code, digest) if digest and type(code) is not File else None
-        ambient = ambient_of(self._reads) if digest else ()
-        effect = next((name for name, each in self.written if each is None), "")
+        needs_watch = digest and type(code) is not File  # `files` shows the change of a file
         return Reach(
-            self.parts | rest,
-            tuple(self.files.items()),
-            watch,
-            ambient,
+            parts=self.parts | rest,
+            files=tuple(self.files.items()),
+            watch=self._watch(code, digest) if needs_watch else None,
+            ambient=ambient_of(self._reads) if digest else (),
             hints=hints_of(self, self.memos),
-            effect=effect,
+            written_variable=next((name for name, variable in self.written if variable is None), ""),
         )
 
-    def _watch(self, code: Any, digest: bytes) -> Watch:
+    def _watch(self, code: Any, digest: bytes) -> CodeWatch:
         """Return a watch of the code. Our wrappers never change, and take longer to hash than most functions."""
         inner = code
         while isinstance(inner, Wrapper):
@@ -194,8 +186,8 @@ class Survey(CodeHash):
                 inner_digest = survey.digest_of(inner)
                 if survey.parts.items() <= self.parts.items():
                     survey.memos = self.memos
-                    return Watch(inner, survey, inner_digest)
-        return Watch(code, self, digest)
+                    return CodeWatch(inner, survey, inner_digest)
+        return CodeWatch(code, self, digest)
 
     @functools.cached_property
     def memos(self) -> tuple[Memo, ...]:
@@ -204,7 +196,7 @@ class Survey(CodeHash):
         for helper, ignored in self._memoized.items():
             if type(helper) is OncePerProcess:
                 helper._renew(is_thorough=True)  # the key has the contents of its large variables too
-            objects = (each for _, each in self.seen.values())
+            objects = (value for _, value in self.seen.values())
             survey = functools.partial(_inputs_of, helper, ignored, self.folder)
             found.append(memo_of(helper, self.functions, objects, survey))
         return tuple(filter(None, found))
@@ -228,9 +220,8 @@ def _for_checksum(tag: bytes, data: Any) -> Any:
 @functools.lru_cache(64)
 def _surveyed(template: NumberTemplate) -> tuple[bytes, bytes, dict[str, int]]:
     """Return what a template adds to a checksum before and after its number, and what it adds to the parts."""
-    head, tail = (
-        b"".join(_for_checksum(*each) for each in half) for half in (template.before, template.after)
-    )
+    head = b"".join(_for_checksum(tag, data) for tag, data in template.before)
+    tail = b"".join(_for_checksum(tag, data) for tag, data in template.after)
     return head, tail, dict(part for name in template.installed for part in _version_part(name).items())
 
 
@@ -254,24 +245,25 @@ def _inputs_of(helper: Any, ignored: frozenset[str], folder: CacheFolder | None,
     except Incomparable:
         digest = os.urandom(16)  # it equals no other
     return Inputs(
-        digest,
-        {name: each for name, each in survey.parts.items() if not name.startswith("the version of ")},
-        tuple(each.digest for each in ambient_of(survey._reads)),
-        any(module == ENVIRONMENT for module, _ in survey._reads),
-        any(type(each) is MEMOIZED for each in survey._memoized if each is not helper),
-        hints_of_names(survey.installed).is_opaque,
+        digest=digest,
+        variables={name: crc for name, crc in survey.parts.items() if not name.startswith("the version of ")},
+        ambient=tuple(ambient.digest for ambient in ambient_of(survey._reads)),
+        reads_environment=any(module == ENVIRONMENT for module, _ in survey._reads),
+        has_helpers=any(type(other) is MEMOIZED for other in survey._memoized if other is not helper),
+        is_opaque=hints_of_names(survey.installed).is_opaque,
     )
 
 
+# Pickled into homes: its module, its name and the order of its fields must stay.
 class Reach(msgspec.Struct):
-    """The `parts` and `files` of a `Survey`, a `Watch` of its code if that needs one, and what it reads from its process."""
+    """The `parts` and `files` of a `Survey`, a `CodeWatch` of its code if that needs one, and what it reads from its process."""
 
     parts: dict[str, int]
     files: tuple[tuple[bytes, bytes], ...] = ()
-    watch: Watch | None = None
+    watch: CodeWatch | None = None
     ambient: tuple[Ambient, ...] = ()
     hints: Hints = Hints()
-    effect: str = ""
+    written_variable: str = ""
     """The name of a variable that every call writes."""
 
 
@@ -283,12 +275,11 @@ def changed_parts(old: dict[str, int], new: dict[str, int]) -> list[str]:
     >>> changed_parts({"f": 1, "g": 2}, {"f": 1, "g": 3, "h": 4}), changed_parts({"f": 1}, {"f": 1, "h": 4})
     (['g'], ['h'])
     """
-    return [name for name in new if old.get(name, new[name]) != new[name]] or [
-        name for name in new if name not in old
-    ]
+    changed = [name for name in new if name in old and old[name] != new[name]]
+    return changed or [name for name in new if name not in old]
 
 
-class Watch:
+class CodeWatch:
     """Detects that code has changed since its fingerprint was taken.
 
     A task in this process, or in one that it started, sees helpers and globals as they are when it runs. Its result must
@@ -310,7 +301,7 @@ class Watch:
     ----------
     is_frozen : bool
         As for `Survey`.
-    effect : str
+    written_variable : str
         The name of a variable outside the key that `change` has found the tasks may have written, or "".
     """
 
@@ -321,7 +312,7 @@ class Watch:
         self.is_frozen = survey.is_frozen
         self._written, self._memos = survey.written, survey.memos
         self._bound = Bindings(self._functions)
-        self._change = self.effect = ""
+        self._change = self.written_variable = ""
         self._cost, self._next_check = time.thread_time() - survey.began_cpu_secs, 0.0
         self._is_checking = False
         self._checked_at = self._confirmed_at = -math.inf
@@ -347,7 +338,7 @@ class Watch:
             self._checked_at = max(began, self._checked_at)
         return self._change
 
-    def glance(self, task_secs: float) -> None:
+    def check_between_calls(self, task_secs: float) -> None:
         """Check between two calls of a batch, since the next may undo a change. Edits of files are left to `change`."""
         self._check(task_secs, has_same_bindings=self._bound.are_same(self._functions))
 
@@ -360,12 +351,12 @@ class Watch:
         if (is_due and not is_covered) or not has_same_bindings:
             self._survey_again()
         else:
-            self._note_effect()
+            self._note_written()
 
-    def _note_effect(self) -> None:
-        for name, each in self._written:
-            if each and each.may_have_changed():
-                self.effect = self.effect or name
+    def _note_written(self) -> None:
+        for name, variable in self._written:
+            if variable and variable.may_have_changed():
+                self.written_variable = self.written_variable or name
 
     def _survey_again(self) -> None:
         if self._change:
@@ -385,7 +376,7 @@ class Watch:
                 memo.note_change()
         elif not self._change:
             self._confirmed_at = max(began, self._confirmed_at)
-        self._note_effect()
+        self._note_written()
         self._bound = bound
         self._functions, self._cost = survey.functions, time.monotonic() - began
         self._checked_at = max(began, self._checked_at)
@@ -397,7 +388,7 @@ class Watch:
         """Remove entries again if the first check after their task finds a change. Each is a key and when its task ended."""
         if not self.is_frozen:
             with self._lock:
-                self._unconfirmed += [each for each in entries if each[1] >= self._confirmed_at]
+                self._unconfirmed += [(key, ended) for key, ended in entries if ended >= self._confirmed_at]
             if self._change:
                 self._resolve()
 
@@ -409,52 +400,8 @@ class Watch:
     def _resolve(self) -> None:
         """Drop the entries that a check has confirmed, and remove the others from the cache if the code has changed."""
         with self._lock:
-            self._unconfirmed = [each for each in self._unconfirmed if each[1] >= self._confirmed_at]
+            self._unconfirmed = [pair for pair in self._unconfirmed if pair[1] >= self._confirmed_at]
             if self._change and self._unconfirmed:
                 assert self._folder is not None, "only a cache has entries to guard"
                 self._folder.remove(*[key for key, _ in self._unconfirmed])
                 self._unconfirmed = []
-
-
-def file_digest(path: bytes, folder: CacheFolder) -> bytes:
-    """Return the digest of a file's contents, or of the names and contents of all files in a folder; empty if it is missing.
-
-    Raises
-    ------
-    Incomparable
-        If it cannot be read, or is a device or a pipe.
-    """
-    try:
-        seen = os.stat(path)
-        if stat.S_ISDIR(seen.st_mode):
-            inside = [
-                (name, file_digest(os.path.join(path, name), folder)) for name in sorted(os.listdir(path))
-            ]
-            return hashlib.sha256(b"folder" + msgspec.msgpack.encode(inside)).digest()
-        if stat.S_ISREG(seen.st_mode):
-            return _contents(path) if seen.st_size < REMEMBERED_BYTES else _remembered(path, seen, folder)
-        why = "is not a regular file"
-    except FileNotFoundError:
-        return b""
-    except OSError as error:
-        why = f"cannot be read ({error.strerror})"
-    raise Incomparable(f"{os.fsdecode(path)} {why}", "pass the data instead")
-
-
-def _remembered(path: bytes, seen: os.stat_result, folder: CacheFolder) -> bytes:
-    version = (path, seen.st_ino, seen.st_size, seen.st_mtime_ns, seen.st_ctime_ns)
-    key = hashlib.sha256(ascii(version).encode()).digest()
-    if (found := folder.find(key)) is not None:
-        return found.entry.digest
-    is_settled = not secs_to_settle(seen.st_mtime_ns, seen.st_ctime_ns)
-    digest = _contents(path)
-    if is_settled:
-        with suppress(OSError, InvalidConfig):  # the file is then read again next time
-            folder.write(Entry(key, digest), (), None)
-    return digest
-
-
-def _contents(path: bytes) -> bytes:
-    WATCH.explain(os.fsdecode(path))
-    with open(path, "rb") as file:
-        return hashlib.file_digest(file, "sha256").digest()

@@ -38,17 +38,18 @@ _first_logins: Final[weakref.WeakKeyDictionary[Any, list[Any]]] = weakref.WeakKe
 def configuration_of(value: Any) -> tuple[Any, ...] | None:
     """Return the parts of an object that using it does not change, or None if no rule applies."""
     kind = type(value)
-    base = next(each for each in kind.__mro__ if not is_local(each.__module__))
+    base = _installed_base(kind)
     rule = _rule_for(base)
     if isinstance(rule, tuple):
-        return None if base is not kind and list(slots_of(kind)) else _attributes_except(value, rule)
+        may_have_own_slots = base is not kind and list(slots_of(kind))
+        return None if may_have_own_slots else _attributes_except(value, rule)
     # A function would not see what the user's subclass adds.
     return rule(value) if rule and base is kind else None
 
 
 def client_parts(kind: type, parts: tuple[Any, ...]) -> tuple[Any, ...] | None:
     """Return the `parts_of` a client without its timeouts, its retries and the cookies of servers; None for other objects."""
-    filters = _filters_for(next(each for each in kind.__mro__ if not is_local(each.__module__)))
+    filters = _filters_for(_installed_base(kind))
     return None if filters is None else _filtered(parts, filters)
 
 
@@ -59,7 +60,7 @@ def _filtered(part: Any, filters: _Filters) -> Any:
     if type(part) is not tuple:
         return part
     if len(part) != 2 or type(part[0]) is not str:
-        return tuple(_filtered(each, filters) for each in part)
+        return tuple(_filtered(item, filters) for item in part)
     name, value = part
     if name not in filters:
         return part
@@ -69,7 +70,7 @@ def _filtered(part: Any, filters: _Filters) -> Any:
 
 def without_derived(value: Any, parts: tuple[Any, ...]) -> tuple[Any, ...] | None:
     """Return the `parts_of` an object without what its library has added, or None if no rule applies."""
-    names = _derived_in(next(each for each in type(value).__mro__ if not is_local(each.__module__)))
+    names = _derived_in(_installed_base(type(value)))
     if "id" in names and (value.id is None or "id" in getattr(value, "model_fields_set", names)):
         return None  # the id was not generated
     return _without(parts, names) if names else None
@@ -78,12 +79,12 @@ def without_derived(value: Any, parts: tuple[Any, ...]) -> tuple[Any, ...] | Non
 def _without(part: Any, names: tuple[str, ...]) -> Any:
     """Drop attributes from a pickled state, and from the pairs that the user's subclass adds to that."""
     if type(part) is tuple and not _attribute_name(part):
-        return tuple(_without(each, names) for each in part if _attribute_name(each) not in names)
+        return tuple(_without(item, names) for item in part if _attribute_name(item) not in names)
     if type(part) is not dict:
         return part
     if "__dict__" in part:  # the state of a pydantic model
         return part | {"__dict__": _without(part["__dict__"], names)}
-    return {name: each for name, each in part.copy().items() if name not in names}
+    return {name: value for name, value in part.copy().items() if name not in names}
 
 
 def _attribute_name(part: Any) -> str:
@@ -100,13 +101,13 @@ def cookies_given(jar: Any) -> tuple[Any, ...]:
     """Return the cookies that the program has put into a jar. Those that a server sent are the state of the service."""
     with jar._cookies_lock:
         return tuple(
-            (each.domain, each.path, each.name, each.value)
-            for each in jar
+            (cookie.domain, cookie.path, cookie.name, cookie.value)
+            for cookie in jar
             # A jar gives a server's cookie the host as an unspecified domain, or else a domain with a leading dot.
-            if not each.domain
-            or (each.domain_specified and not each.domain.startswith("."))
+            if not cookie.domain
+            or (cookie.domain_specified and not cookie.domain.startswith("."))
             # These are the defaults of `cookies.set` in requests and httpx.
-            or (each.domain_initial_dot and each.discard and each._rest == {"HttpOnly": None})
+            or (cookie.domain_initial_dot and cookie.discard and cookie._rest == {"HttpOnly": None})
         )
 
 
@@ -116,7 +117,8 @@ def login_cookies(client: Any) -> tuple[Any, ...]:
     if (jar := getattr(cookies, "jar", cookies)) is None:
         return ()
     with jar._cookies_lock:
-        found = {(each.domain, each.path, each.name): each.value for each in jar if _LOGIN.search(each.name)}
+        logins = (cookie for cookie in jar if _LOGIN.search(cookie.name))
+        found = {(login.domain, login.path, login.name): login.value for login in logins}
     return tuple((place, found.get(place)) for place in _first_logins.setdefault(client, sorted(found)))
 
 
@@ -125,7 +127,7 @@ def part_used(value: Any, attribute: str) -> Any:
     kind: type = type(value)
     if kind.__module__ == "builtins":
         return value
-    if attribute in _OUTPUT_METHODS and any(_matches(kind, each) for each in _DISPLAYS):
+    if attribute in _OUTPUT_METHODS and any(_matches(kind, pattern) for pattern in _DISPLAYS):
         return None
     if attribute in _SEARCH_RESULTS and _matches(kind, "sklearn.*.BaseSearchCV"):
         return kind, _attributes_except(value, ("cv_results_", "refit_time_"))  # they hold durations
@@ -147,6 +149,10 @@ def _derived_in(kind: type) -> tuple[str, ...]:
     return next((names for pattern, names in _DERIVED.items() if _matches(kind, pattern)), ())
 
 
+def _installed_base(kind: type) -> type:
+    return next(base for base in kind.__mro__ if not is_local(base.__module__))
+
+
 def _matches(kind: type, pattern: str) -> bool:
     """Return whether a class belongs to a library, and has or inherits such a name."""
     return not is_local(kind.__module__) and any(
@@ -164,21 +170,20 @@ def _attributes_except(value: Any, names: tuple[str, ...]) -> tuple[Any, ...]:
         return type(attribute).__module__.partition(".")[0] == module.partition(".")[0]
 
     # The copy is atomic; a task may be adding an attribute.
-    return tuple(each for each in vars(value).copy().items() if each[0] not in names and not is_view(*each))
+    return tuple(pair for pair in vars(value).copy().items() if pair[0] not in names and not is_view(*pair))
 
 
 def _custom_adapters(adapters: Any) -> Any:
     """Leave out the adapters of a session if all are the usual one, which is mounted only for its retries and pool size."""
-    return (
-        None if all(type(each).__module__ == "requests.adapters" for each in adapters.values()) else adapters
-    )
+    are_usual = all(type(adapter).__module__ == "requests.adapters" for adapter in adapters.values())
+    return None if are_usual else adapters
 
 
 def _pool_options(options: dict[str, Any]) -> tuple[Any, ...]:
     """Leave out the timeout and the retries of urllib3, except that those also decide whether it follows a redirect."""
     retries = options.get("retries")
     limits = getattr(retries, "total", retries), getattr(retries, "redirect", None)
-    return 0 in limits, {name: each for name, each in options.items() if name not in ("timeout", "retries")}
+    return 0 in limits, {name: value for name, value in options.items() if name not in ("timeout", "retries")}
 
 
 def _aws_client(client: Any) -> tuple[Any, ...] | None:
@@ -201,14 +206,14 @@ def _engine(engine: Any) -> tuple[Any, ...] | None:
     arguments = dict(inspect.getclosurevars(connect).nonlocals["cparams"])
     arguments.pop("context", None)  # the type adapters of psycopg
     events = (*engine.pool.dispatch.connect, *engine.dispatch.before_cursor_execute)
-    listeners = [each for each in events if is_local(getattr(each, "__module__", None))]
+    listeners = [listener for listener in events if is_local(getattr(listener, "__module__", None))]
     address = url.render_as_string(hide_password=False)
     return address, arguments, dict(engine.get_execution_options()), listeners
 
 
 def _neighbour_tree(tree: Any) -> tuple[Any, ...]:
     """Leave out the integers of the state: they count queries, or follow from the arrays."""
-    return tuple(each for each in tree.__getstate__() if type(each) is not int)
+    return tuple(part for part in tree.__getstate__() if type(part) is not int)
 
 
 def _tokenizer(tokenizer: Any) -> tuple[Any, ...] | None:
@@ -234,7 +239,7 @@ _RULES: Final[dict[str, _Rule]] = {
     # The standard library
     "http.cookiejar.CookieJar": ("_now",),
     "http.cookiejar.CookiePolicy": ("_now",),
-    "ssl.SSLContext": lambda each: (int(each.verify_mode), each.check_hostname),
+    "ssl.SSLContext": lambda context: (int(context.verify_mode), context.check_hostname),
     "threading.Semaphore": lambda _: (),
     "asyncio.locks.Semaphore": lambda _: (),
     "asyncio.locks.Lock": lambda _: (),

@@ -1,6 +1,8 @@
 """`File`, a path whose fingerprint includes the state of the file.
 
 It keeps referring to the same file, whatever its reader's working directory is.
+
+Keys and stored pickles refer by name to this module, to `File` and its members, to `_Origin` and to `_path_here`.
 """
 
 from __future__ import annotations
@@ -73,11 +75,9 @@ class File(str):
         origin = path._origin if isinstance(path, File) else None
         if origin is None and not os.path.isabs(name):
             origin = _Origin(name, os.getcwd(), socket.gethostname())
-        return (
-            cls._known(name, stamp)
-            if origin is None
-            else cls._found_from(origin, (*stamp[:2], origin.folder))
-        )
+        if origin is None:
+            return cls._known(name, stamp)
+        return cls._found_from(origin, (*stamp[:2], origin.folder))
 
     @classmethod
     def _known(cls, name: str, stamp: Stamp) -> Self:
@@ -121,8 +121,8 @@ def stamp_of(path: str) -> Stamp:
     """Return a file's current stamp."""
     origin = path._origin if isinstance(path, File) else None
     try:
-        seen = os.stat(path_now(path))
+        status = os.stat(path_now(path))
     except OSError:
         return None
-    stamp = seen.st_size, seen.st_mtime_ns
+    stamp = status.st_size, status.st_mtime_ns
     return stamp if origin is None else (*stamp, origin.folder)

@@ -12,22 +12,15 @@ from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.memoized import MEMOIZED
 
 _BOOKKEEPERS: Final = (
-    *(
-        "importlib.",
-        "_frozen_importlib",
-        "importlib_metadata.",
-        "inspect.",
-        "linecache.",
-        "logging.",
-        "loguru.",
-    ),
+    *("importlib.", "_frozen_importlib", "importlib_metadata."),
+    *("inspect.", "linecache.", "logging.", "loguru."),
     *("filelock.", "matplotlib.font_manager.", "multiprocessing.util.", "numba.", "threadpoolctl."),
-    *(f"agentflow.{each}." for each in ("executors", "locks", "objects", "remote", "storage", "transport")),
+    *(f"agentflow.{name}." for name in ("executors", "locks", "objects", "remote", "storage", "transport")),
     "agentflow.serialization.",
     # Not all of `task_output`: a progress bar iterates for the user, and so reads the call's inputs.
     *(
-        f"agentflow.task_output.{each}."
-        for each in ("captured_output", "log_records", "output_buffer", "task_warnings")
+        f"agentflow.task_output.{name}."
+        for name in ("captured_output", "log_records", "output_buffer", "task_warnings")
     ),
 )
 """The modules whose files are neither a call's input nor its output."""
@@ -69,7 +62,7 @@ class Caller(NamedTuple):
     @property
     def packages(self) -> set[str]:
         """The top-level packages of `between`."""
-        return {module_of(each).partition(".")[0] for each in self.between}
+        return {module_of(frame).partition(".")[0] for frame in self.between}
 
 
 def caller(skipped: int = 0) -> Caller:
@@ -87,7 +80,7 @@ def caller(skipped: int = 0) -> Caller:
             if module == "asyncio.events":  # what runs the event loop has no part in this
                 break
             if _keeps_books(module):
-                return Caller(between, None, True, [])
+                return Caller(between, user=None, is_bookkeeping=True, memos=[])
             between.append(frame)
         frame = frame.f_back
     return Caller(between, user, False, memos)
