@@ -41,15 +41,15 @@ class RootCauses:
     def _failed_input(self, run: RunProgress, at: int, root: int) -> int:
         """Return the input that leads to `root`, unless an earlier item of the same map leads to a failure too."""
         inputs = _inputs_of(run, run.ids[at])
-        cause = next((each for each in inputs if recorded_root(run, each) == root), None)
+        cause = next((task for task in inputs if recorded_root(run, task) == root), None)
         if cause is None:  # the task belongs to a returned workflow, or has returned one
             return root
         whole = _map_of(run.ids[cause])
-        for each in inputs[: inputs.index(cause)] if whole else ():
-            if _map_of(run.ids[each]) == whole:
-                self._await_settled(run, each)
-                if run.states[each] == StateCode.FAILED or each in run.roots:
-                    return each
+        for task in inputs[: inputs.index(cause)] if whole else ():
+            if _map_of(run.ids[task]) == whole:
+                self._await_settled(run, task)
+                if run.states[task] == StateCode.FAILED or task in run.roots:
+                    return task
         return cause
 
 
@@ -57,13 +57,13 @@ def _inputs_of(run: RunProgress, task: TaskId) -> Sequence[int]:
     """Return the items or chunks whose results a task joins, or else its dependencies as submitted."""
     flow, position = run.flow, run.position
     if task in flow.expansions:
-        items = itertools.takewhile(position.__contains__, (f"{task}[{each}]" for each in itertools.count()))
+        items = itertools.takewhile(position.__contains__, (f"{task}[{at}]" for at in itertools.count()))
         return [item for item in map(run.find, items) if item not in run.retired]
     chunks = flow.maps.get(task.removesuffix(JOINED_SUFFIX))
     if chunks is not None and chunks.static:
         return run.find_all(item_ids(chunks))
     dependencies = flow.tasks[task].dependencies if task in flow.tasks else ()
-    return [position[each] for each in dependencies if each in position]  # the workflow may have grown since
+    return [position[task] for task in dependencies if task in position]  # the workflow may have grown since
 
 
 def _map_of(task: TaskId) -> str:

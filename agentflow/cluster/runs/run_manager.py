@@ -393,7 +393,7 @@ class RunManager:
             )
             raise InvalidConfig(f"reuse={run!r} is not a run of this cluster{hint}", field="reuse")
         progress_of(run).note_outcome_read()
-        kept = {task: each for task, each in run.values_made().items() if not self.is_freed(run.id, each)}
+        kept = {task: made for task, made in run.values_made().items() if not self.is_freed(run.id, made)}
         tables = self._read_current(run.id, lambda: tables_of(self.backend.plane().runs.get(run.id)), timeout)
         return reusable(
             flow,
@@ -498,7 +498,7 @@ class RunManager:
     def all(self) -> dict[RunId, Run]:
         """Return all runs by id."""
         # The loop may remove a run between the listing and the lookup.
-        return {each: run for each in self.registry if (run := self.registry.get(each)) is not None}
+        return {run_id: run for run_id in self.registry if (run := self.registry.get(run_id)) is not None}
 
     def count(self) -> int:
         """Return the number of runs, without contacting any node."""
@@ -585,8 +585,8 @@ class RunManager:
         command = RetryRun(run.id, with_failed_dependents(progress, tasks), everything)
         count = self._send_retry(progress, command, reports_repeats=not is_recomputing)
         earlier = earlier_runs(progress)
-        for each in earlier:
-            self._revise(each, RetryRun(each.id), has_work=False)
+        for source in earlier:
+            self._revise(source, RetryRun(source.id), has_work=False)
         progress.revision = progress.revision._replace(inputs=stale_inputs(progress, earlier))
         for advice in filter(None, (stale_advice(progress), progress.revision.inputs)):
             _log.warning("the retry of %s kept %s", run.id, advice)
@@ -644,7 +644,7 @@ class RunManager:
         lost = {task: attempt for task, attempt in values.items() if self._is_lost(attempt)}
         if not lost or not self._has_calls(run.key):
             return ()
-        if run.done and run.places and any(each.is_captured for each in run.places.of_run):
+        if run.done and run.places and any(place.is_captured for place in run.places.of_run):
             self._renew_places(run)
         self._run_again(run, lost)
         return lost
@@ -666,7 +666,7 @@ class RunManager:
         self._check_can_run_again(run)
         self.wait_for_tables(run.id)
         order = backend.read(lambda: order_again(backend.plane(), run.id, at))
-        restored = restore(run, [order.base + each for each, _ in order.inputs])
+        restored = restore(run, [order.base + task for task, _ in order.inputs])
         for task, attempt in order.inputs:
             if (cause := restored.get(attempt)) is not None:
                 raise freed_error(run, order.base + task, cause)
@@ -844,9 +844,9 @@ class _Submission:
             return
         progress.id = run_id
         sources = map(
-            manager.registry.progress, dict.fromkeys(each.run for each in progress.flow.sources.values())
+            manager.registry.progress, dict.fromkeys(output.run for output in progress.flow.sources.values())
         )
-        progress.output.begin(run_id, [each.output for each in sources if each is not None])
+        progress.output.begin(run_id, [source.output for source in sources if source is not None])
         self._run = None
         manager.register(run, is_followed=is_followed)
         reuse, self._reuse = self._reuse, None

@@ -96,7 +96,7 @@ class SharedRunManager(RunManager):
         """Return all runs that the masters know, by id."""
         backend = self.backend
         if not backend.closed:
-            new = backend.read(lambda: [each for each in backend.plane().runs if each not in self.registry])
+            new = backend.read(lambda: [name for name in backend.plane().runs if name not in self.registry])
             if new:
                 self._load(*new)
                 self._await_updates([run for run in map(self.registry.progress, new) if run is not None])
@@ -124,9 +124,9 @@ class SharedRunManager(RunManager):
         backend = self.backend
         states = backend.read(lambda: list(map(backend.plane().runs.get, run_ids)))
         runs = [
-            read_run(backend.calls.objects, each, self)
-            for each in states
-            if each and each.id not in self.registry
+            read_run(backend.calls.objects, state, self)
+            for state in states
+            if state and state.id not in self.registry
         ]
         backend.driver.call(self._register_foreign, runs)
 
@@ -268,7 +268,7 @@ def _run_without_calls(state: RunState, manager: RunManager) -> Run:
     # Tasks that were added during the run come last, and arrive with its updates.
     ids = state.ids[: min([len(state.ids), *state.item_of, *(first for first, _, _ in state.within)])]
     dependencies = [
-        [ids[each] for each in needs if each < len(ids)] for needs in state.dependencies[: len(ids)]
+        [ids[need] for need in needs if need < len(ids)] for needs in state.dependencies[: len(ids)]
     ]
     flow = Workflow(state.name, zip(ids, dependencies, strict=True))
     flow.origin = state.origin

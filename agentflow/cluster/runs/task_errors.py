@@ -79,7 +79,7 @@ class TaskErrors:
         else:
             reason = reason_of(run.errors.get(root))
             message = f"{name!r} of {run.id} never ran: {function!r} before it failed{item or self._call(root)}: {reason}"
-        facts = {each: getattr(failure, each) for each in ("attempt", "worker", "traceback")}
+        facts = {field: getattr(failure, field) for field in ("attempt", "worker", "traceback")}
         error = _in_place_of(failure, UpstreamFailed(message, task=name, root=cause, **facts))
         error.__cause__ = failure
         return error

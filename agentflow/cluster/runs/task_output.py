@@ -112,7 +112,7 @@ class TaskOutput:
 
     def begin(self, run: RunId, sources: Iterable[TaskOutput]) -> None:
         """Take the id that the masters gave a submitted run, before any other thread can use it."""
-        self.run, self.sources = run, [each for each in sources if each._may_show_more]
+        self.run, self.sources = run, [source for source in sources if source._may_show_more]
         self.renew()
 
     @property
@@ -124,14 +124,14 @@ class TaskOutput:
         with self._lock:
             if update.printed and (now := self.backend.clock()) > self._arrived_at + TOGETHER_SECS:
                 self._arrived_at = now
-            self._warnings += tuple(each for each in update.warnings if each not in self._warnings)
-            for each in update.printed:
-                is_wanted = self._chars < PRINTED_CHARS or (each.has_failed and not self._has_failure)
-                if each.row >= self._next_row and is_wanted:
-                    self._ended.append((self._arrived_at, each))
-                    self._chars += each.size
-                    self._has_failure |= each.has_failed
-                self._next_row = max(self._next_row, each.row + 1)
+            self._warnings += tuple(warning for warning in update.warnings if warning not in self._warnings)
+            for end in update.printed:
+                is_wanted = self._chars < PRINTED_CHARS or (end.has_failed and not self._has_failure)
+                if end.row >= self._next_row and is_wanted:
+                    self._ended.append((self._arrived_at, end))
+                    self._chars += end.size
+                    self._has_failure |= end.has_failed
+                self._next_row = max(self._next_row, end.row + 1)
             self._is_done = update.done
 
     def add_running(self, attempt: AttemptId, text: str) -> None:
@@ -150,8 +150,8 @@ class TaskOutput:
         """Write what has arrived, in the calling thread."""
         if not (self._ended or self._running or self.sources):
             return
-        for each in self.with_sources():
-            each._show_own()
+        for output in self.with_sources():
+            output._show_own()
 
     @contextlib.contextmanager
     def of_call_here(self) -> Iterator[contextvars.Context]:
@@ -183,15 +183,15 @@ class TaskOutput:
         with self._lock:
             arrived, running = self._ended, self._running
             self._ended, self._running, self._chars, self._has_failure = [], {}, 0, False
-        ended = [each for _, each in sorted(arrived, key=lambda pair: (pair[0], pair[1].attempt))]
-        of_killed = self._left_by([each for each in ended if not each.text])
+        ended = [end for _, end in sorted(arrived, key=lambda pair: (pair[0], pair[1].attempt))]
+        of_killed = self._left_by([end for end in ended if not end.text])
         with _showing:
             # Or a loop in which each run takes the result of the last would keep them all.
-            self.sources = [each for each in self.sources if each._may_show_more]
+            self.sources = [source for source in self.sources if source._may_show_more]
             parts = []
-            for each in ended:
-                text = each.text or of_killed.get(each.attempt, "")
-                parts.append(self._new_part(each.attempt, text, is_final=True, has_failed=each.has_failed))
+            for end in ended:
+                text = end.text or of_killed.get(end.attempt, "")
+                parts.append(self._new_part(end.attempt, text, is_final=True, has_failed=end.has_failed))
             parts += [self._new_part(attempt, text) for attempt, text in running.items()]
             _write("".join(parts))
 
@@ -214,8 +214,8 @@ class TaskOutput:
             return {}
         telemetry = self.backend.telemetry()
         telemetry.refresh_output()
-        found = self.backend.read(lambda: [telemetry.output(each.worker, each.attempt) for each in killed])
-        return {each.attempt: each.text for each in found if each is not None}
+        found = self.backend.read(lambda: [telemetry.output(end.worker, end.attempt) for end in killed])
+        return {end.attempt: end.text for end in found if end is not None}
 
 
 def wait_showing(
@@ -262,9 +262,9 @@ def show_running(outputs: Iterable[TaskOutput], patience_secs: float = PATIENCE_
     outputs = list(outputs)
     wanted: dict[Backend, dict[RunId, TaskOutput]] = {}
     for output in outputs:
-        for each in output.with_sources():
-            if not (each.limit.is_reached or each.backend.closed):
-                wanted.setdefault(each.backend, {})[each.run] = each
+        for source in output.with_sources():
+            if not (source.limit.is_reached or source.backend.closed):
+                wanted.setdefault(source.backend, {})[source.run] = source
 
     def poll_all() -> None:
         with _polling:

@@ -180,8 +180,8 @@ def _on_drop(runs: Runs, run: RunProgress, notes: list[str], at: int, still_runn
 
 def _is_unwanted(runs: Runs, run: RunProgress) -> bool:
     others = runs.registry.all_progress() if run.caller.has_passed_on else []
-    readers = [each for each in others if not (each.done or each.caller.has_cancelled)]
-    return _ends_with_its_handle(run) and not any(run.id in _sources_of(each) for each in readers)
+    readers = [other for other in others if not (other.done or other.caller.has_cancelled)]
+    return _ends_with_its_handle(run) and not any(run.id in _sources_of(reader) for reader in readers)
 
 
 def _sources_of(run: RunProgress) -> set[RunId]:

@@ -22,7 +22,7 @@ def check_handles(backend: Backend, command: SubmitRun, table: CallTable) -> Non
     for place in sorted(set(places) - {""}):
         calls = table.calls
         if command.option_of:
-            calls = [calls[at] for at, each in enumerate(command.option_of) if places[each] == place]
+            calls = [calls[at] for at, option in enumerate(command.option_of) if places[option] == place]
         initializer = table.settings.initializer
         if handle := handle_in((initializer and initializer.call, calls)):
             raise Unpicklable(

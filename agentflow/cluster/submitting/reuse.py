@@ -108,7 +108,7 @@ def reusable(
         )
         if not doubt:
             findings = results.findings(
-                earlier, may_use_files=any(each.may_use_files for each in hints.of(task))
+                earlier, may_use_files=any(hint.may_use_files for hint in hints.of(task))
             )
             if not findings.doubt:
                 return not broken(findings.facts)
@@ -152,7 +152,7 @@ def reusable(
         {
             task: attempts
             for task, (attempts, _) in items.items()
-            if attempts and flow.tasks[task].cache and all(each in current for each in _inputs_of(flow, task))
+            if attempts and flow.tasks[task].cache and all(name in current for name in _inputs_of(flow, task))
         },
         [task for task in current if task in gone],
     )
@@ -184,8 +184,8 @@ def _repeated(flow: Workflow, completed: set[TaskId], gone: set[TaskId], keep: K
     inputs = dict(zip(ids, dependencies, strict=True))
     readers: dict[TaskId, list[TaskId]] = {task: [] for task in ids}
     for task, before in inputs.items():
-        for each in before:
-            readers[each].append(task)
+        for source in before:
+            readers[source].append(task)
     kept = gone if keep is True else set(kept_tasks(keep))
     needed = [
         task for task in gone if task in kept or not readers[task] or not completed.issuperset(readers[task])
@@ -220,11 +220,11 @@ class _Results:
         if attempt < 0:  # it was skipped
             return Findings()
         try:
-            inner = [findings_of(self._objects, each) for each in self._tables.inner.get(task, ())]
+            inner = [findings_of(self._objects, maker) for maker in self._tables.inner.get(task, ())]
             if parts := list(filter(None, inner)):
                 # A run that takes the result over has only this attempt.
-                facts = tuple(dict.fromkeys(fact for each in parts for fact in each.facts))
-                keep_findings(self._objects, attempt, Findings(facts, max(each.doubt for each in parts)))
+                facts = tuple(dict.fromkeys(fact for part in parts for fact in part.facts))
+                keep_findings(self._objects, attempt, Findings(facts, max(part.doubt for part in parts)))
             found = findings_of(self._objects, attempt)
         except ObjectLost:
             return Findings(doubt=_UNOBSERVED)
@@ -265,10 +265,10 @@ class _Results:
 
 def _other_settings(was: CallerSettings, now: CallerSettings) -> str:
     """Return the first kind of library settings that may differ between two submissions, or "" if none does."""
-    if len({each.initializer and each.initializer.token for each in (was, now)}) > 1:
+    if len({side.initializer and side.initializer.token for side in (was, now)}) > 1:
         return "initializer"
     for kind in sorted({*was.values, *now.values}):
-        before, after = (code_digest(each.values.get(kind)) for each in (was, now))
+        before, after = (code_digest(side.values.get(kind)) for side in (was, now))
         if not before or before != after:
             return kind
     return ""
@@ -286,7 +286,7 @@ def tables_of(run: RunState | None) -> RunTables:
         attempts = [made_by.get(task, -1), run.grafts[task].attempt if task in run.grafts else -1]
         outer: int | None = caller
         while outer is not None:
-            inner[run.ids[outer]] += [each for each in attempts if each >= 0]
+            inner[run.ids[outer]] += [attempt for attempt in attempts if attempt >= 0]
             if task in run.uncached:
                 with_effects.add(run.ids[outer])
             outer = caller_of.get(outer)
@@ -323,7 +323,7 @@ def _up_to_date(
         if not needs.cache or at in run.errors:  # it has effects, or skipped itself and may not this time
             continue
         is_tolerant = needs.when is not TriggerRule.ALL_SUCCESS and state[at] == StateCode.COMPLETED
-        if is_tolerant and any(attempts[position[same[each]]] > attempts[at] for each in before):
+        if is_tolerant and any(attempts[position[same[source]]] > attempts[at] for source in before):
             continue
         if is_valid(task):
             up_to_date.add(task)

@@ -69,7 +69,7 @@ def revise(
         return fn if id(new) in submitted else new
 
     replacer = _Replacer(choose)
-    code = [replacer.value(each, each) for each in submitted.values()]
+    code = [replacer.value(fn, fn) for fn in submitted.values()]
     held = superseded(code if run.definitions is not None else submitted.values())
     edits: list[Edit] = []
     if run.definitions is not None:  # otherwise another program submitted it, whose names are not ours
@@ -169,8 +169,8 @@ def _edits(
 
 
 def _callables(calls: Iterable[Call]) -> dict[int, Any]:
-    parts = (each for call in calls for each in (call.fn, *call.args, *call.kwargs.values()))
-    return {id(each): each for each in parts if callable(each)}
+    parts = (part for call in calls for part in (call.fn, *call.args, *call.kwargs.values()))
+    return {id(part): part for part in parts if callable(part)}
 
 
 def _revised_tables(
@@ -260,5 +260,5 @@ class _Replacer:
     def _arguments(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], live: tuple[Any, ...], named: dict[str, Any]
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        replaced = {name: self.value(each, named[name]) for name, each in kwargs.items()}
+        replaced = {name: self.value(value, named[name]) for name, value in kwargs.items()}
         return tuple(map(self.value, args, live)), replaced

@@ -23,7 +23,7 @@ class SlotShortage:
 
     def check(self, command: SubmitRun) -> None:
         """Log a warning if the slots will limit a run's calls before their cap does."""
-        if not any(each.cap for each in command.options):
+        if not any(options.cap for options in command.options):
             return
         counts = Counter(command.option_of or {0: len(command.ids)})
         for at, options in enumerate(command.options):
@@ -59,11 +59,10 @@ def count_slots(backend: Backend, group: str | None, *, with_drained: bool = Fal
 
     def count() -> int:
         specs, workers = backend.deployment.worker_specs, backend.plane().workers
-        able = [each for each in workers.values() if each.takes_tasks or (with_drained and each.alive)]
-        # The slots of an engine's backlog do not count, or a stream would grow to fill them, and they with it.
-        slots = sum(min(each.slots, MAX_DEPTH * each.parallelism) for each in able if each.serves(group))
+        able = [node for node in workers.values() if node.takes_tasks or (with_drained and node.alive)]
+        slots = sum(min(node.slots, MAX_DEPTH * node.parallelism) for node in able if node.serves(group))
         # Workers register a moment after they have started.
-        starting = [specs[each] for each in specs.keys() - workers.keys()]
-        return slots + sum(each.max_tasks for each in starting if each.serves(group))
+        starting = [specs[name] for name in specs.keys() - workers.keys()]
+        return slots + sum(spec.max_tasks for spec in starting if spec.serves(group))
 
     return max(1, backend.read(count))

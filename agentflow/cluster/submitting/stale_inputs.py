@@ -30,19 +30,19 @@ def earlier_runs(run: RunProgress) -> list[RunProgress]:
 
 def stale_inputs(run: RunProgress, earlier: list[RunProgress]) -> str:
     """Count a run's stale inputs, with the line that recomputes them; "" if it has none. The `earlier` runs are revised."""
-    names = sorted({edit.name for each in earlier for edit in each.revision.edits if edit.results})
+    names = sorted({edit.name for source in earlier for edit in source.revision.edits if edit.results})
     if not names:
         return ""
     chain = [*earlier, run]
-    stale = {each.id: set(map(each.find, stale_ids(each))) for each in earlier} | {run.id: set[int]()}
+    stale = {source.id: set(map(source.find, stale_ids(source))) for source in earlier} | {run.id: set[int]()}
     count = run.backend.read(lambda: _spread(run.backend.plane(), stale))
     if not count:
         return ""
-    variables = [each.revision.variable for each in chain if stale[each.id]]
+    variables = [member.revision.variable for member in chain if stale[member.id]]
     remedy = "submit those runs again"
     if len(variables) <= LISTED:
         remedy = "recompute with " + "; ".join(
-            f"{each}.wait().retry(failed_only=False)" for each in variables
+            f"{name}.wait().retry(failed_only=False)" for name in variables
         )
     return f"{plural(count, 'stale input')} of other runs, from the old definition of {', '.join(names)}; {remedy}"
 

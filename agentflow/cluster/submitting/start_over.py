@@ -168,14 +168,14 @@ class _Map:
     def _identities(self, task: TaskId) -> list[bytes]:
         """Identify each item of a task without its stream and its row's label, which move with it. Empty bytes are unknown."""
         call, is_chunk = self._plan.keys.calls[task], isinstance(self._fn, InBatches)
-        arguments = {which: each for which, each in call.arguments.items() if which != SEED}
+        arguments = {which: argument for which, argument in call.arguments.items() if which != SEED}
         own = [b"in the arguments"]
         if is_chunk or self._with_row:
             del arguments[1]
             first = call_in(self._flow, task).args[0]
             items = first if is_chunk else [first]
-            own = [_digest(each[:-1] if self._with_row else each) for each in items]
-        return [each and digest_of(each, arguments, call.inputs(self._plan.receipt))[:8] for each in own]
+            own = [_digest(item[:-1] if self._with_row else item) for item in items]
+        return [item and digest_of(item, arguments, call.inputs(self._plan.receipt))[:8] for item in own]
 
     # --- The trail ------------------------------------------------------------------------------------------
 
@@ -216,7 +216,7 @@ class _Map:
     def _steps(self, items: dict[bytes, _Item]) -> dict[bytes, _Step]:
         found = self._folder.find_all(items, lists=False)
         return {
-            key: msgspec.msgpack.decode(each.packed, type=_Step) for key, each in found.items() if each.packed
+            key: msgspec.msgpack.decode(hit.packed, type=_Step) for key, hit in found.items() if hit.packed
         }
 
     # --- Following it ---------------------------------------------------------------------------------------
@@ -233,12 +233,12 @@ class _Map:
         self, items: dict[bytes, _Item], steps: dict[bytes, _Step], added: Sequence[Any]
     ) -> _Finding | None:
         """Return why the results at the end of a trail do not serve, if they are enough and were slow."""
-        found = self._folder.find_all([each.key for each in steps.values()], is_used=False, lists=False)
+        found = self._folder.find_all([step.key for step in steps.values()], is_used=False, lists=False)
         oldest = time.time() - (self._plan.keys.max_age or time.time())  # the user has asked for expiry
-        entries = {key: each.entry for key, each in found.items() if each.entry.created >= oldest}
+        entries = {key: hit.entry for key, hit in found.items() if hit.entry.created >= oldest}
         if 2 * len(entries) < TRAIL_ITEMS:
             return None
-        secs = statistics.median_low(each.secs for each in entries.values())
+        secs = statistics.median_low(entry.secs for entry in entries.values())
         if secs < SLOW_CALL_SECS or secs * len(self._tasks) < SLOW_MAP_SECS:
             return None
         key = next(key for key in reversed(items) if key in steps and steps[key].key in entries)

@@ -59,11 +59,11 @@ def yield_to_function(
 
 def check_iterables(iterables: Sequence[Any]) -> None:
     """Raise unless each is an iterable other than text."""
-    for each in iterables:
-        refuse_text(each, "iterables")
-        if not isinstance(each, Iterable):
+    for iterable in iterables:
+        refuse_text(iterable, "iterables")
+        if not isinstance(iterable, Iterable):
             raise InvalidConfig(
-                f"a map takes a list, a range or another sequence, not {each!r}", field="iterables"
+                f"a map takes a list, a range or another sequence, not {iterable!r}", field="iterables"
             )
 
 
@@ -71,18 +71,18 @@ def warn_of_zipped_constant(fn: Callable[..., Any], iterables: Sequence[Any]) ->
     """Warn if one of several iterables looks like a value that every call should get whole."""
     if len(iterables) < 2 or (isinstance(iterables[0], MappingView) and _are_equally_long(iterables)):
         return
-    for at, each in enumerate(iterables):
-        if isinstance(each, Mapping) or (hasattr(each, "columns") and hasattr(each, "keys")):
+    for at, iterable in enumerate(iterables):
+        if isinstance(iterable, Mapping) or (hasattr(iterable, "columns") and hasattr(iterable, "keys")):
             if at == 0 and _are_equally_long(iterables):
                 continue  # as in map(fn, prices, prices.values())
             fact, wanted = "one of its keys", "pass its keys()"
-        elif 0 < 2 * (length_of(each) or 0) < (length_of(iterables[0]) or 0):
-            fact, wanted = f"one of its {len(each):,} items", "make the iterables equally long"
+        elif 0 < 2 * (length_of(iterable) or 0) < (length_of(iterables[0]) or 0):
+            fact, wanted = f"one of its {len(iterable):,} items", "make the iterables equally long"
         else:
             continue
         name = positional_names(fn, len(iterables))[at]
         warn_of_results(
-            f"a map zips its iterables and stops at the shortest. {name!r} is {a_kind(each)}, so each call of "
+            f"a map zips its iterables and stops at the shortest. {name!r} is {a_kind(iterable)}, so each call of "
             f"{name_of(fn)} gets {fact}. To give every call all of it, write map(fn, items, {name}=...); "
             f"otherwise {wanted}"
         )
@@ -96,7 +96,7 @@ def positional_names(fn: Callable[..., Any], count: int) -> list[str]:
     """Return the names of a function's first parameters; `item`, or `item_0` and so on, where they are unknown."""
     kinds = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
     try:
-        names = [name for name, each in signature_of(fn).parameters.items() if each.kind in kinds]
+        names = [name for name, parameter in signature_of(fn).parameters.items() if parameter.kind in kinds]
     except (TypeError, ValueError):
         names = []
     return [*names[:count], *("item" if count == 1 else f"item_{at}" for at in range(len(names), count))]
@@ -110,7 +110,7 @@ def map_flow(
         raise InvalidConfig("map needs items to call the function with: map(fn, items)", field="iterables")
     flow = Workflow(f"map {name_of(fn)}")
     if len(iterables) > 1 or chunksize is not None:
-        iterables = [_results_as_items(each) if isinstance(each, HasOutput) else each for each in iterables]
+        iterables = [_results_as_items(arg) if isinstance(arg, HasOutput) else arg for arg in iterables]
     if len(iterables) == 1:
         items, call = iterables[0], fn
     else:

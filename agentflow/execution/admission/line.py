@@ -89,17 +89,18 @@ class Line:
                 awake.append(ticket)
         return awake
 
-    def limits(self, most: float) -> dict[RunId, str]:
+    def limits(self, max_tasks: float) -> dict[RunId, str]:
         """Return what limits each run: "memory", "gil", "cores", or "" if most of its batches sleep."""
         runs = [ticket.order.run for ticket in self.tickets()]
-        if self.waiting and len(self.running) >= most:
+        if self.waiting and len(self.running) >= max_tasks:
             return dict.fromkeys(runs, "memory")
         counts = self._counts()
-        busy = [
-            each.order.run for each in self.tickets() if counts[each.profile] >= 2 * each.profile.sleepers
-        ]
-        limits = dict.fromkeys(runs, "") | dict.fromkeys(busy, "gil" if self.is_gil_bound else "cores")
-        return limits | {each.order.run: "cores" for each in self.waiting.values() if not each.most_threads}
+        limits = dict.fromkeys(runs, "")
+        for ticket in self.tickets():
+            if counts[ticket.profile] >= 2 * ticket.profile.sleepers:
+                limits[ticket.order.run] = "gil" if self.is_gil_bound else "cores"
+        need_process = [ticket.order.run for ticket in self.waiting.values() if not ticket.most_threads]
+        return limits | dict.fromkeys(need_process, "cores")
 
     def note_sleepers(self, sleepers: Mapping[Profile, float], busy_secs: float) -> None:
         """Record how many batches of each function are asleep, after the process has computed for `busy_secs`."""
@@ -127,19 +128,20 @@ class Line:
         if self.running.pop(key, None) is not None:
             self._moved = now
 
-    def advance(self, now: float, most: float) -> list[AttemptId]:
-        """Start the batches that may start, and return them. `most` is the number that fit into memory."""
+    def advance(self, now: float, max_tasks: float) -> list[AttemptId]:
+        """Start the batches that may start, and return them. `max_tasks` is the number that fit into memory."""
         self._now = now
         started: list[AttemptId] = []
-        overdue = self._count_overdue(now, most)
+        overdue = self._count_overdue(now, max_tasks)
         while self.waiting:
-            able = list(self.waiting.values()) if len(started) < overdue else self._able(now, most)
-            if any(each.most_threads <= len(self.running) for each in able):
+            is_overdue = len(started) < overdue
+            eligible = list(self.waiting.values()) if is_overdue else self._eligible(now, max_tasks)
+            if any(ticket.most_threads <= len(self.running) for ticket in eligible):
                 counts = self._counts()
-                able = [each for each in able if counts[each.profile] < each.most_threads]
-            if not able:
+                eligible = [ticket for ticket in eligible if counts[ticket.profile] < ticket.most_threads]
+            if not eligible:
                 break
-            key = self.take_turn(able).order.attempt
+            key = self.take_turn(eligible).order.attempt
             self.running[key], self._moved = self.begin(key), now
             started.append(key)
         return started
@@ -148,8 +150,8 @@ class Line:
         """Choose the run whose turn it is, and its first batch in depth-first order, which frees the most memory."""
         oldest = min(tickets, key=self._position)
         run, priority = oldest.order.run, oldest.order.priority
-        alike = [each for each in tickets if each.order.run == run and each.order.priority == priority]
-        first = min(alike, key=lambda each: (each.order.place, each.order.task))
+        alike = [other for other in tickets if other.order.run == run and other.order.priority == priority]
+        first = min(alike, key=lambda ticket: (ticket.order.place, ticket.order.task))
         # The run has used its oldest position. If it kept it, other runs would never get a turn.
         oldest.arrived = first.arrived
         return first
@@ -170,13 +172,14 @@ class Line:
         return Counter(ticket.profile for ticket in self.running.values())
 
     def _width(self, now: float) -> int:
-        are_short = all(each.call_secs is not None and each.call_secs < SHORT_SECS for each in self._counts())
+        durations = (profile.call_secs for profile in self._counts())
+        are_short = all(secs is not None and secs < SHORT_SECS for secs in durations)
         return 1 if are_short and now < self._alone_until else self._cores
 
-    def _count_overdue(self, now: float, most: float) -> int:
+    def _count_overdue(self, now: float, max_tasks: float) -> int:
         """Return how many batches start regardless of the limits, because nothing has moved for too long."""
         stuck_secs, running = now - self._moved, self.running.values()
-        if len(running) >= most:  # each further task may exhaust the memory
+        if len(running) >= max_tasks:  # each further task may exhaust the memory
             return int(stuck_secs >= PATIENCE_SECS)
         patience_secs = SERIAL_PATIENCE_SECS if self.is_gil_bound or len(running) == 1 else PATIENCE_SECS
         if stuck_secs < patience_secs:
@@ -184,14 +187,14 @@ class Line:
         # Calls that have ended before after as long a time are not waiting for each other.
         if stuck_secs < 2 * sum(ticket.profile.call_secs or 0.0 for ticket in running):
             return 0
-        return int(min(len(running), most - len(running)))
+        return int(min(len(running), max_tasks - len(running)))
 
-    def _able(self, now: float, most: float) -> list[Ticket]:
+    def _eligible(self, now: float, max_tasks: float) -> list[Ticket]:
         running = self.running.values()
-        if len(running) >= most:
+        if len(running) >= max_tasks:
             return []
         # The first test spares counting the hundreds of slots that a user may have chosen.
-        if not any(each.adapts for each in self.waiting.values()) or len(self.awake()) < self._width(now):
+        if not any(ticket.adapts for ticket in self.waiting.values()) or len(self.awake()) < self._width(now):
             return list(self.waiting.values())
         counts, runs = self._counts(), {ticket.order.run for ticket in running}
         priority = max(ticket.order.priority for ticket in running)

@@ -98,18 +98,17 @@ class Meter:
         """Estimate how many of each function's threads, given by their native ids, are asleep."""
         total, times = Usage.read(), _thread_times()
         usage = self.usage = total.since(self._total)
-        shares = {each: (secs - self._thread_secs.get(each, 0)) / usage.secs for each, secs in times.items()}
+        shares = {tid: (secs - self._thread_secs.get(tid, 0)) / usage.secs for tid, secs in times.items()}
         self._total, self._thread_secs = total, times
 
         sleepers: dict[Profile, float] = {}
         for profile, ids in threads.items():
-            if (
-                profile.is_light and not usage.is_helped
-            ):  # it may wait at a lock or a queue, as gRPC and s3fs do
+            if profile.is_light and not usage.is_helped:
+                # It may wait at a lock or a queue, as gRPC and s3fs do.
                 most_share, sleeps = QUIET_SHARE, _is_blocked
             else:
                 most_share, sleeps = BUSY_SHARE, _waits_for_io
-            sleepers[profile] = _estimate(sleeps, [each for each in ids if shares.get(each, 0) < most_share])
+            sleepers[profile] = _estimate(sleeps, [tid for tid in ids if shares.get(tid, 0) < most_share])
 
         # The user's cell may compute while the tasks wait.
         main, cores = threading.main_thread().native_id or 0, usage.cpu_secs / usage.secs
@@ -150,9 +149,8 @@ class Meter:
 
 def _thread_times() -> dict[int, float]:
     """Return the CPU time of each Python thread by its native id, or nothing if this system cannot tell."""
-    return {
-        each.native_id or 0: secs for each in threading.enumerate() if (secs := cpu_time_of(each)) is not None
-    }
+    times = {thread.native_id or 0: cpu_time_of(thread) for thread in threading.enumerate()}
+    return {tid: secs for tid, secs in times.items() if secs is not None}
 
 
 def _estimate(sleeps: Callable[[int], bool], threads: Sequence[int]) -> float:

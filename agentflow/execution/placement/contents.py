@@ -113,9 +113,9 @@ class Contents:
             return Links({"closure", "default", "global"} if is_copied else {"function", "argument", "owner"})
 
         # An instance of the user's class would bring along the variables of its methods.
-        data = [each for each in reach(self.objects, links_of) if not is_local(type(each).__module__)]
+        data = [value for value in reach(self.objects, links_of) if not is_local(type(value).__module__)]
         return sorted(
-            [each for each in data if size_bytes(each) >= _LARGE_BYTES], key=size_bytes, reverse=True
+            [value for value in data if size_bytes(value) >= _LARGE_BYTES], key=size_bytes, reverse=True
         )
 
     def add_calls(self, calls: Sequence[Call]) -> None:
@@ -126,10 +126,10 @@ class Contents:
         arguments = list(itertools.chain(*bound, arguments_of(calls), *columns))
         pickler = pickler_with(self._search, self, self.write)
         try:
-            pickler.dump([each for each in arguments if type(each) in _REPLACED_WHOLE])
+            pickler.dump([value for value in arguments if type(value) in _REPLACED_WHOLE])
             self.has_nested_code = False
             pickler.clear_memo()
-            pickler.dump([each for each in arguments if type(each) not in _REPLACED_WHOLE])
+            pickler.dump([value for value in arguments if type(value) not in _REPLACED_WHOLE])
         except Exception:  # otherwise only the call that has this argument fails, when it is sent
             if self._is_strict:
                 raise
@@ -141,7 +141,7 @@ class Contents:
     def visit(self, obj: Any, usual: Callable[[Any], Any]) -> Any:
         """Note a part of the functions while they are pickled, and return its usual reduction."""
         if type(obj) is type and obj in self.namespaces:
-            settings = {name: each for name, each in vars(obj).items() if name not in _SLOTS}
+            settings = {name: value for name, value in vars(obj).items() if name not in _SLOTS}
             return type, (obj.__name__, (), settings)
         self._note(obj)
         self.has_objects |= not isinstance(obj, _CODE) and type(obj).__module__ != "builtins"

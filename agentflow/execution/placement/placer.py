@@ -61,10 +61,10 @@ class Placer:
             return
         classes: dict[int, type] = {}
         own = [
-            self._new_place(run, table, each, classes)
-            for each in _alike(run, table)
+            self._new_place(run, table, positions, classes)
+            for positions in _alike(run, table)
             # The user knows of no task that joins the chunks of a map.
-            if table.calls[each[0]] is not None and not run.ids[each[0]].endswith(JOINED_SUFFIX)
+            if table.calls[positions[0]] is not None and not run.ids[positions[0]].endswith(JOINED_SUFFIX)
         ]
         if not own:
             return
@@ -99,7 +99,7 @@ class Placer:
             _check_option(name, asked, options, executors)
         elif "auto" in executors:
             asked = "auto"
-        sent = [each for each in ([asked] if asked else executors) if not stays_in_process(each)]
+        sent = [executor for executor in ([asked] if asked else executors) if not stays_in_process(executor)]
         # Steps that each need the one before leave no work for a second process.
         is_chain = len(positions) > 1 and positions[-2] in run.dependencies[positions[-1]]
         is_serial = is_chain or (options.cap and options.cap.count == 1)
@@ -120,7 +120,7 @@ class Placer:
             if asked:
                 self._examine(place, contents, table, options)
             place.is_as_submitted = not place.may_share and all(map(stays_on_machine, sent))
-        if asked == "auto" and place.may_copy and all(each == "processes" for each in executors):
+        if asked == "auto" and place.may_copy and all(executor == "processes" for executor in executors):
             place.settle("processes", "their workers have only processes")
         return place
 
@@ -141,9 +141,9 @@ class Placer:
                 contents.passed |= classes
             if is_auto:
                 contents.namespaces = {
-                    each
-                    for each in SharedState(contents.objects).namespaces()
-                    if id(each) not in contents.passed
+                    cls
+                    for cls in SharedState(contents.objects).namespaces()
+                    if id(cls) not in contents.passed
                 }
             # A thread keeps its copy, so a process does too: a table that the calls fill as a memo stays filled.
             is_kept = is_auto and len(calls) > 1
@@ -161,7 +161,7 @@ class Placer:
                     culprit=culprit,
                 ) from None
             return None  # without an option, each call that goes to a process reports it
-        classes |= {key: each for key, each in contents.code.items() if _has_copied_methods(each)}
+        classes |= {key: code for key, code in contents.code.items() if _has_copied_methods(code)}
         self._latest_files = (snapshot and snapshot.files) or self._latest_files
         place.snapshot, place.argument_bytes = snapshot, contents.argument_bytes / len(calls)
         place.job = place.job._replace(
@@ -178,7 +178,7 @@ class Placer:
             place.why, place.modules = Choice.UNMEASURED.value, state.of_modules()
             place.imports = [
                 *state.imports(),
-                *(each for each in contents.modules if each in sys.modules and not is_local(each)),
+                *(module for module in contents.modules if module in sys.modules and not is_local(module)),
             ]
             shared = "the variables of the initializer" if initializer else state.beyond_copies()
             if initializer and not is_picklable(initializer):
@@ -202,7 +202,7 @@ class Placer:
             return "there is only one core" if self._cores == 1 else "this Python has no GIL"
         if options.locks or options.rate or options.share:
             return "they have a lock, a rate limit or a shared event loop"
-        loader = next((each for each in code if type(each) is OncePerProcess), None)
+        loader = next((fn for fn in code if type(fn) is OncePerProcess), None)
         return "" if loader is None else f"every process would have to call {name_of(loader)}() again"
 
     def _warn(self, text: str) -> None:
@@ -215,17 +215,17 @@ def _alike(run: SubmitRun | Grown, table: CallTable) -> Collection[Sequence[int]
     """Group the positions of the calls that have the same function, and the same options for where it runs."""
     kinds = [
         (
-            each.group,
-            each.requires,
-            each.cap,
-            each.share,
-            bool(each.locks or each.rate),
-            *dict(each.resources),
+            option.group,
+            option.requires,
+            option.cap,
+            option.share,
+            bool(option.locks or option.rate),
+            *dict(option.resources),
         )
-        for each in run.options
+        for option in run.options
     ]
     options = list(map(kinds.__getitem__, run.option_of))
-    columns = [each for each in (run.functions, options, table.executors) if len(set(each)) > 1]
+    columns = [column for column in (run.functions, options, table.executors) if len(set(column)) > 1]
     if not columns:
         return [range(len(table.calls))] if table.calls else []
     groups: dict[object, list[int]] = {}
@@ -236,14 +236,14 @@ def _alike(run: SubmitRun | Grown, table: CallTable) -> Collection[Sequence[int]
 
 def _check_option(name: str, asked: str, options: TaskOptions, executors: Collection[Any]) -> None:
     refusal = f"{name} was not submitted: executor={asked!r} cannot be honoured, because"
-    for each in executors:
-        if each not in ("auto", "threads", "processes"):
+    for executor in executors:
+        if executor not in ("auto", "threads", "processes"):
             raise InvalidConfig(
-                f"{refusal} the calls may go to a worker whose executor is {each!r}; leave it out, or name a group= of "
+                f"{refusal} the calls may go to a worker whose executor is {executor!r}; leave it out, or name a group= of "
                 "workers with threads",
                 field="executor",
             )
-        if asked == "processes" != each and options.share and not options.share.is_implied:
+        if asked == "processes" != executor and options.share and not options.share.is_implied:
             raise InvalidConfig(
                 f"{refusal} concurrency= needs a process that belongs to the worker; leave out one of the two, or use "
                 'af.Cluster(executor="processes")',

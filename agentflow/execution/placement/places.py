@@ -119,7 +119,7 @@ class Places:
 
     def rules_for(self, run: SubmitRun) -> Rules:
         """Return the rules by which the masters should batch the calls."""
-        if len({each.way for each in self.own}) > 1:
+        if len({place.way for place in self.own}) > 1:
             return replace(run.rules, mixes_functions=False)
         if self.own[0].executor in ("auto", "processes") and not any(run.dependencies):
             # The pool has fewer processes than the workers have slots, and a batch costs more there than on a thread.
@@ -128,7 +128,7 @@ class Places:
 
     def count_alike(self, orders: Sequence[Order]) -> int:
         """Return how many of the first orders of a batch can run together."""
-        if not (self.by_position and any(each.asked for each in self.of(orders))):
+        if not (self.by_position and any(place.asked for place in self.of(orders))):
             return len(orders)
         ways = [place and place.way for place in map(self.at, calls_of(orders))]
         return next((at for at, way in enumerate(ways) if way != ways[0]), len(ways))
@@ -150,7 +150,7 @@ class Places:
             clauses.append(
                 f"{'those' if clauses else 'The calls'} of {whose} {'ran' if is_done else 'run'} {text}"
             )
-        if any(each.in_processes and each.on_threads for each in self.of_run):
+        if any(place.in_processes and place.on_threads for place in self.of_run):
             clauses.append(
                 'only executor="processes" keeps every call out of the kernel, in case one crashes'
             )

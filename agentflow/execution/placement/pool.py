@@ -8,6 +8,7 @@ Invariant: a batch of `executor="auto"` is kept from the threads only while its 
 from __future__ import annotations
 
 import functools
+import math
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -56,9 +57,8 @@ class _Process:
         if offer.places[0].executor == "processes":
             return True
         # The program may have changed its modules since the previous run.
-        return offer.costs in self.loaded and all(
-            each in self.loaded for each in offer.places if each.modules
-        )
+        has_modules = all(place in self.loaded for place in offer.places if place.modules)
+        return has_modules and offer.costs in self.loaded
 
 
 class ProcessPool:
@@ -87,7 +87,7 @@ class ProcessPool:
 
     def runners(self) -> dict[ProcessRunner, NodeId]:
         """Return the runner of each process, with the worker that it has served last. This needs no lock."""
-        return {each.runner: each.worker for each in self._processes.copy()}
+        return {process.runner: process.worker for process in self._processes.copy()}
 
     def add(self, key: AttemptId, offer: Offer) -> None:
         """Consider a batch that has joined the line."""
@@ -128,66 +128,69 @@ class ProcessPool:
         if offer is None or offer.places[0].executor != "auto" or not (totals := list(_totals(ends))):
             return
         calls, secs, cpu_secs, result_bytes = map(sum, zip(*totals, strict=True))
-        place, is_here = offer.places[0], key in self._line.running
-        offer.costs.add(calls, cpu_secs, result_bytes + calls * (place.argument_bytes + offer.input_bytes))
+        is_on_thread = key in self._line.running
+        argument_bytes = calls * (offer.places[0].argument_bytes + offer.input_bytes)
+        offer.costs.add(calls, cpu_secs, result_bytes + argument_bytes)
         offer.busy_secs = 0.0
-        if not is_here or len(self._line.running) == 1:
+        had_own_core = not is_on_thread or len(self._line.running) == 1
+        if had_own_core:
             offer.costs.compare(secs / (speed or 1.0), cpu_secs)
-        why = self._choice(offer).value
-        for each in offer.places:
+        choice = self._choice(offer)
+        for place in offer.places:
             # A batch of a graph may have several functions, whose calls are not counted apart.
-            count = -(-calls // len(offer.places))
-            each.on_threads += count * is_here
-            each.in_processes += count * (not is_here)
+            count = math.ceil(calls / len(offer.places))
+            if is_on_thread:
+                place.on_threads += count
+            else:
+                place.in_processes += count
             # The last calls of a job are always few, which says nothing about the others.
-            if each.executor == "auto" and (why != Choice.ALONE.value or each.why == Choice.UNMEASURED.value):
-                each.why = why
+            is_informative = choice is not Choice.ALONE or place.why == Choice.UNMEASURED.value
+            if place.executor == "auto" and is_informative:
+                place.why = choice.value
 
     def _choice(self, offer: Offer) -> Choice:
-        alike = [each for each in self._offers.values() if each.costs is offer.costs]
+        alike = [other for other in self._offers.values() if other.costs is offer.costs]
         job = offer.places[0].job
         # A single call runs beside others in a loop of submissions, or as a step of a graph.
-        calls = max(
-            job.calls, sum(each.calls for each in alike) if len(alike) > 1 else min(len(self._offers), 2)
-        )
-        long = [each.busy_secs / each.calls for each in alike if each.busy_secs >= RECENT_SECS]
-        job = job._replace(calls=calls, running_secs=max(long, default=0.0))
+        queued = sum(other.calls for other in alike) if len(alike) > 1 else min(len(self._offers), 2)
+        long = [other.busy_secs / other.calls for other in alike if other.busy_secs >= RECENT_SECS]
+        job = job._replace(calls=max(job.calls, queued), running_secs=max(long, default=0.0))
         return choose(offer.costs, job, has_processes=bool(self._processes))
 
     # --- Assigning ------------------------------------------------------------------------------------------
 
     def advance(self) -> list[Callable[[], None]]:
         """Give work to free processes, and hold back the batches that should wait. Call the results without the lock."""
-        waiting = {
-            self._line.waiting[key]: each for key, each in self._offers.items() if key in self._line.waiting
-        }
+        tickets = self._line.waiting
+        waiting = {tickets[key]: offer for key, offer in self._offers.items() if key in tickets}
         if not waiting:
             return []
-        firsts = {each.places[0]: each for each in waiting.values() if each.places[0].executor == "auto"}
+        firsts = {offer.places[0]: offer for offer in waiting.values() if offer.places[0].executor == "auto"}
         choices = {place: self._choice(offer) for place, offer in firsts.items()}
         wanted = {
             ticket: offer
             for ticket, offer in waiting.items()
-            if all(each.executor != "threads" for each in offer.places)
+            if all(place.executor != "threads" for place in offer.places)
             and choices.get(offer.places[0], Choice.PROCESSES) is Choice.PROCESSES
         }
         actions = list(self._assign(wanted))
         for ticket, offer in waiting.items():
-            ticket.most_threads = self._most_threads(
-                offer, choices.get(offer.places[0]), moves=ticket in wanted
-            )
+            choice = choices.get(offer.places[0])
+            ticket.most_threads = self._most_threads(offer, choice, moves=ticket in wanted)
         return actions
 
     def _assign(self, wanted: dict[Ticket, Offer]) -> Iterator[Callable[[], None]]:
         left = dict(wanted)
-        while left and ((free := [each for each in self._processes if each.key is None]) or self._may_grow()):
+        while left:
+            free = [process for process in self._processes if process.key is None]
+            if not free and len(self._processes) >= self._cores:
+                return
             offer = left.pop(ticket := self._line.take_turn(list(left)))
             process = max(
-                free, key=lambda each: (each.is_ready_for(offer), offer.costs in each.loaded), default=None
+                free, key=lambda idle: (idle.is_ready_for(offer), offer.costs in idle.loaded), default=None
             )
-            is_cold = offer.places[0].executor == "auto" and (
-                process is None or offer.costs not in process.loaded
-            )
+            is_loaded = process is not None and offer.costs in process.loaded
+            is_cold = offer.places[0].executor == "auto" and not is_loaded
             if is_cold and not self._may_load(len(wanted)):
                 continue
             process = process or self._new_process()
@@ -200,12 +203,9 @@ class ProcessPool:
                 process.key = -1 - self._processes.index(process)
                 yield functools.partial(self._load, process, process.key, offer)
 
-    def _may_grow(self) -> bool:
-        return len(self._processes) < self._cores
-
     def _may_load(self, batches: int) -> bool:
         """Return whether another process may start importing. One core is left for the calls on threads."""
-        loading = sum(each.key is not None and each.key < 0 for each in self._processes)
+        loading = sum(process.key is not None and process.key < 0 for process in self._processes)
         return loading < min(self._cores - 1, batches)
 
     def _new_process(self) -> _Process:
@@ -215,7 +215,7 @@ class ProcessPool:
 
     def _load(self, process: _Process, key: int, offer: Offer) -> None:
         places, costs = offer.places, offer.costs
-        snapshots = [each.snapshot for each in places]  # their files must outlast a run that ends meanwhile
+        snapshots = [place.snapshot for place in places]  # their files must outlast a run that ends meanwhile
 
         def done(_: int, outcome: CallOutcome) -> None:
             snapshots.clear()
@@ -235,14 +235,14 @@ class ProcessPool:
         """Return how many batches of a function may run on threads."""
         if moves:
             is_served = any(
-                each.key is not None and each.costs is offer.costs and each.costs in each.loaded
-                for each in self._processes
+                process.key is not None and process.costs is offer.costs and process.costs in process.loaded
+                for process in self._processes
             )
             return 0 if is_served or choice is None else 1
         if choice is Choice.UNMEASURED:  # a call cannot move once it has begun, however long it takes
             return 1
         # Each thread has a copy of the variables.
-        copy_bytes = sum(snapshot.private_bytes for each in offer.places if (snapshot := each.snapshot))
+        copy_bytes = sum(snapshot.private_bytes for place in offer.places if (snapshot := place.snapshot))
         return max(self._cores, LARGE_BYTES // (copy_bytes or 1))
 
 

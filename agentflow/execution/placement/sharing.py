@@ -30,7 +30,7 @@ class SharedState:
 
     def __init__(self, code: Sequence[Any]) -> None:
         self._code = [
-            each for each in code if isinstance(each, FunctionType | type) and is_local(each.__module__)
+            obj for obj in code if isinstance(obj, FunctionType | type) and is_local(obj.__module__)
         ]
         functions = functions_in(code)
         self._uses = list(_uses_in(functions))
@@ -49,7 +49,7 @@ class SharedState:
             for name in (*self._attributes_of(cls), *_variables_of(cls)) if isinstance(cls, type) else ():
                 return f"`{name}` of the class {cls.__name__}"
         # Pickle refuses a function that is not the one which its module has under that name.
-        if sum(type(each) is FunctionType for each in copied) > 1:
+        if sum(type(code) is FunctionType for code in copied) > 1:
             for _, use, value in self._uses:
                 if type(value) is ModuleType and f"{value.__name__}.{'.'.join(use.path or ())}" in _PICKLERS:
                     return f"the functions that {value.__name__} saves"
@@ -68,9 +68,9 @@ class SharedState:
     def of_modules(self) -> list[tuple[str, str]]:
         """List what the calls use of the user's imported modules, as the names of a module and of its variable."""
         found = [
-            (each.__module__, each.__qualname__.partition(".")[0])
-            for each in self._code
-            if not is_sent_by_value(each)
+            (code.__module__, code.__qualname__.partition(".")[0])
+            for code in self._code
+            if not is_sent_by_value(code)
         ]
         for _, use, value in self._uses:
             members = zip(members_along(value, use.path or ()), use.path or (), strict=False)
@@ -101,7 +101,7 @@ class SharedState:
                     writes[name] = is_imported
             else:
                 reads.add(name)
-        return (each for each in writes.items() if each[0] not in reads)
+        return (write for write in writes.items() if write[0] not in reads)
 
 
 def _uses_in(functions: Iterable[FunctionType]) -> Iterator[tuple[FunctionType, Use, Any]]:
@@ -129,7 +129,7 @@ def _is_namespace(value: Any) -> bool:
     """Return whether a value is a class of the program that has data, and no methods, bases or subclasses."""
     if type(value) is not type or value.__bases__ != (object,) or value.__subclasses__():
         return False
-    own = [each for name, each in vars(value).items() if not name.endswith("__")]
+    own = [member for name, member in vars(value).items() if not name.endswith("__")]
     return bool(own) and all(map(_is_data, own)) and "__init__" not in vars(value) and is_sent_by_value(value)
 
 

@@ -68,7 +68,7 @@ class Snapshot:
     def __init__(self, contents: Contents, blobs: Blobs, *, is_kept: bool) -> None:
         self.files: list[TemporaryValue] = []
         objects = self._originals = contents.objects  # they stay alive, so that their ids are not reused
-        self._numbers = {id(each): at for at, each in enumerate(objects)}
+        self._numbers = {id(obj): at for at, obj in enumerate(objects)}
         self._is_in_arguments, self._is_nested = bool(contents.passed), contents.has_nested_code
         self._copies: dict[int, list[Any]] = {}
         file, ends = io.BytesIO(), [0]
@@ -87,7 +87,7 @@ class Snapshot:
         pickles = (file.getbuffer()[start:end] for start, end in itertools.pairwise(ends))
         self.private_bytes, self.size_bytes = ends[-1], ends[-1] + sum(map(len, buffers))
         self._parts = _Pickles(
-            *([self._own(blobs.add(each)) for each in part] for part in (pickles, buffers))
+            *([self._own(blobs.add(data)) for data in part] for part in (pickles, buffers))
         )
         self._blobs, self._is_kept = blobs, is_kept or bool(self.files)
 
@@ -146,8 +146,8 @@ class Snapshot:
         if type(fn) is functools.partial:
             args, kwargs = fn.args, fn.keywords
             if self._is_in_arguments:
-                args = tuple([self._argument(each, objects) for each in args])
-                kwargs = {name: self._argument(each, objects) for name, each in kwargs.items()}
+                args = tuple([self._argument(value, objects) for value in args])
+                kwargs = {name: self._argument(value, objects) for name, value in kwargs.items()}
             return functools.partial(self._copy_of(fn.func, objects), *args, **kwargs)
         if isinstance(fn, Wrapper):
             wrapper = object.__new__(type(fn))  # `copy.copy` takes as long as a short call

@@ -78,7 +78,7 @@ class Importer:
     def loaded(self) -> dict[str, Source]:
         """Return the source of each module that it has loaded."""
         loaders = {name: module_attribute(sys.modules.get(name), "__loader__") for name in self._found.copy()}
-        return {name: each.source for name, each in loaders.items() if isinstance(each, SourceLoader)}
+        return {name: loader.source for name, loader in loaders.items() if isinstance(loader, SourceLoader)}
 
     def unload(self, others: Collection[str] = ()) -> dict[str, ModuleType]:
         """Remove and return all modules that it has loaded, since they may refer to each other, and these others."""
@@ -102,7 +102,7 @@ class Importer:
     def unload_edited(self) -> list[str]:
         """Unload everything if a file was edited, and return the edited modules. Running functions keep theirs."""
         specs = [module_attribute(sys.modules.get(name), "__spec__") for name in self._found.copy()]
-        if any(getattr(each, "_initializing", False) for each in specs):
+        if any(getattr(spec, "_initializing", False) for spec in specs):
             return []  # another thread is importing one; the next call checks again
         if edited := sorted(name for name, source in self.loaded().items() if not is_current(source)):
             self.unload()
@@ -125,7 +125,7 @@ class Importer:
             return importlib.util.spec_from_file_location(name, file, loader=SourceLoader(name, source, file))
         spec = self.find_own(name, path, target)
         if spec is None:
-            if any(each.startswith(f"{name}.") for each in sources):  # a folder without `__init__.py`
+            if any(source.startswith(f"{name}.") for source in sources):  # a folder without `__init__.py`
                 self._found.add(name)
                 return ModuleSpec(name, None, is_package=True)
         elif type(spec.loader) is SourceFileLoader and is_user_source(file := spec.loader.path):
@@ -141,8 +141,8 @@ class Importer:
         """Find a module as this process would without the sources that were sent."""
         finders = sys.meta_path.copy()
         first = finders.index(self) + 1 if self in finders else 0
-        later = (each for each in finders[first:] if hasattr(each, "find_spec"))
-        return next(filter(None, (each.find_spec(name, path, target) for each in later)), None)
+        later = (finder for finder in finders[first:] if hasattr(finder, "find_spec"))
+        return next(filter(None, (finder.find_spec(name, path, target) for finder in later)), None)
 
     def _check_version(self, module: str) -> None:
         wanted, installed, (known, seen, changed) = self.packages, installed_packages(), self._compared

@@ -112,8 +112,8 @@ class CodeRecorder:
                 IMPORTER.has_submitted = True
             program = parent or repr(process_id())
             if (state := (files, folder, list(sys.path), origin, inherited, program)) != self._state:
-                entries = [os.path.join(folder, each) for each in sys.path if isinstance(each, str)]
-                path = tuple(dict.fromkeys(os.path.normpath(each) for each in entries if os.path.isabs(each)))
+                entries = [os.path.join(folder, entry) for entry in sys.path if isinstance(entry, str)]
+                path = tuple(dict.fromkeys(map(os.path.normpath, filter(os.path.isabs, entries))))
                 sources = {**_read(files, self._limit_bytes), **inherited}
                 installed = tuple(filter(is_installed, path))
                 code = RunCode(python_here(), path, installed, sources, program, bool(parent), origin)

@@ -184,11 +184,11 @@ class CallTable:
         if type(self.calls) is CallColumns:
             return 0
         if self._reader_counts is None:
-            late = {each for name, each in self.position.items() if name.endswith(ITEMS_SUFFIX)}
+            late = {task for name, task in self.position.items() if name.endswith(ITEMS_SUFFIX)}
             readers: Counter[int] = Counter()
-            for each in range(len(self.calls)):
-                count = MANY_READERS + 1 if each in late else 1
-                readers.update(dict.fromkeys(self.taken_by(each, is_item=each in late).values(), count))
+            for reader in range(len(self.calls)):
+                count = MANY_READERS + 1 if reader in late else 1
+                readers.update(dict.fromkeys(self.taken_by(reader, is_item=reader in late).values(), count))
             self._reader_counts = readers
         return self._reader_counts[at]
 
@@ -325,7 +325,7 @@ class Parts(msgspec.Struct, frozen=True):
         The result is empty if the user gave durations, in which case the masters start the critical path
         first.
         """
-        if any(each.duration != DEFAULT_DURATION_SECS for each in self.options):
+        if any(options.duration != DEFAULT_DURATION_SECS for options in self.options):
             return ()
         places = [0] * len(self.ids)
         for place, task in enumerate(memory_order(self.dependencies), 1):
@@ -467,7 +467,7 @@ def split_workflow(flow: Workflow) -> tuple[Parts, CallTable]:
     functions = function_numbers(calls)
     parts = Parts(
         ids=tuple(ids),
-        dependencies=tuple([tuple([position[d] for d in each]) if each else () for each in dependencies]),
+        dependencies=tuple([tuple([position[d] for d in needs]) if needs else () for needs in dependencies]),
         options=options,
         option_of=option_of,
         expands=tuple(sorted((position[task + ITEMS_SUFFIX], position[task]) for task in flow.expansions)),
@@ -639,7 +639,7 @@ def _kept(
         # The chunks of a final map are results to the user, although one more task joins them.
         ends = parts.ends if any(parts.dependencies) else ()
         joins = [end for end in ends if parts.dependencies[end] and parts.ids[end].endswith(JOINED_SUFFIX)]
-        chunks = tuple(each for end in joins for each in parts.dependencies[end])
+        chunks = tuple(chunk for end in joins for chunk in parts.dependencies[end])
         return parts.ends + chunks, max(1, int(min(ALLOWANCE_BYTES, ALLOWANCE_SHARE * memory_bytes)))
     if isinstance(keep, bool):
         return parts.ends, (-1 if keep else 0)

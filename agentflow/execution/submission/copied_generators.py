@@ -68,7 +68,7 @@ def _generators_among(fn: Any, args: Sequence[Any], kwargs: dict[str, Any], with
         fn, values = fn.func, [*values, *fn.args, *fn.keywords.values()]
     if with_function:
         values += reach([fn], _links_sent)
-    return {id(each) for each in values if _is_generator(each)}
+    return {id(value) for value in values if _is_generator(value)}
 
 
 def _is_generator(value: Any) -> bool:

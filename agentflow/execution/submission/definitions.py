@@ -25,14 +25,14 @@ Definitions: TypeAlias = set[tuple[str, bytes]]
 
 def functions_in(code: Iterable[Any]) -> list[FunctionType]:
     """List the user's functions that callables reach through variables, decorators, classes and modules."""
-    return [each for each in reach(code, _links_to_code) if is_users_function(each)]
+    return [value for value in reach(code, _links_to_code) if is_users_function(value)]
 
 
 def functions_called(code: Sequence[Any]) -> list[FunctionType]:
     """List the `functions_in` callables, without the methods that none of them names and what only those reach."""
     names = {"__call__", *map(name_of, code)}
     while True:
-        reached = reach(code, lambda each: _links_to_code(each) if is_named(each, names) else Links())
+        reached = reach(code, lambda value: _links_to_code(value) if is_named(value, names) else Links())
         functions = list(filter(is_users_function, reached))
         called = [fn for fn in functions if is_named(fn, names)]
         names.update(*(reading_of(fn.__code__).names for fn in called))
@@ -71,7 +71,7 @@ def links_to_data(value: Any) -> Links:
 def definitions_in(code: Iterable[Any]) -> Definitions:
     """Return the definitions that callables use at present."""
     found: Definitions = set()
-    for fn in {id(each.__code__): each for each in functions_in(code)}.values():
+    for fn in {id(fn.__code__): fn for fn in functions_in(code)}.values():
         found.add((_name(fn), _digest(fn)))
         for use in reading_of(fn.__code__).uses:
             if use.scope == "global" and use.name not in fn.__globals__ and not hasattr(builtins, use.name):
@@ -92,19 +92,19 @@ def _name(fn: FunctionType) -> str:
 
 def _digest(fn: FunctionType) -> bytes:
     defaults = (*(fn.__defaults__ or ()), *(fn.__kwdefaults__ or {}).values())
-    plain = [hex(each) if type(each) is int else each for each in defaults if type(each) in ATOMS]
+    plain = [hex(value) if type(value) is int else value for value in defaults if type(value) in ATOMS]
     return reading_of(fn.__code__).digest + ascii(plain).encode()
 
 
 def layers_of(value: Any) -> list[Any]:
     """Return the wrappers of a decorated function from the outside in, then the function; nothing for other values."""
     layers: list[Any] = []
-    while value is not None and type(value) is not MethodType and not any(value is each for each in layers):
+    while value is not None and type(value) is not MethodType and not any(value is layer for layer in layers):
         layers.append(value)
         outer, value = value, wrapped_by(value)
         if value is None and type(outer) is FunctionType and _named_like(outer) is None:
             # A decorator without `functools.wraps` has the function only in its closure.
-            inside = [each for each in cells_of(outer).values() if type(each) is FunctionType]
+            inside = [value for value in cells_of(outer).values() if type(value) is FunctionType]
             value = inside[0] if len(inside) == 1 else None
     return layers if layers and type(layers[-1]) is FunctionType else []
 
@@ -128,9 +128,7 @@ def latest(value: Any, namespace: dict[str, Any] | None = None) -> Any:
 
 
 def _kinds(layers: list[Any]) -> list[str]:
-    return [
-        each.__code__.co_qualname if type(each) is FunctionType else type(each).__name__ for each in layers
-    ]
+    return [fn.__code__.co_qualname if type(fn) is FunctionType else type(fn).__name__ for fn in layers]
 
 
 def _successor(fn: FunctionType, namespace: dict[str, Any] | None) -> list[Any]:
@@ -147,16 +145,16 @@ def _named_like(fn: FunctionType, namespace: dict[str, Any] | None = None) -> An
     scope: Any = fn.__globals__ if namespace is None else namespace
     if outer:
         frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
-        scope = next((each.f_locals for each in frames if _defines(each.f_code, fn.__code__)), {})
+        scope = next((frame.f_locals for frame in frames if _defines(frame.f_code, fn.__code__)), {})
     *classes, name = name.split(".")
-    for each in classes:
-        scope = vars(scope[each]) if isinstance(scope.get(each), type) else {}
+    for cls in classes:
+        scope = vars(scope[cls]) if isinstance(scope.get(cls), type) else {}
     found = scope.get(name)
     return found.__func__ if type(found) in (staticmethod, classmethod) else found
 
 
 def _defines(outer: CodeType, inner: CodeType) -> bool:
-    return any(each is inner for each in outer.co_consts)
+    return any(constant is inner for constant in outer.co_consts)
 
 
 def superseded(code: Iterable[Any]) -> list[str]:

@@ -101,7 +101,7 @@ class JoblibTask:
 
 
 def _call(fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    return fn(*map(_opened, args), **{name: _opened(each) for name, each in kwargs.items()})
+    return fn(*map(_opened, args), **{name: _opened(value) for name, value in kwargs.items()})
 
 
 class CallBatch:
@@ -201,7 +201,7 @@ def with_maps_by_name(calls: Sequence[Delayed]) -> Sequence[Delayed]:
     if getattr(sys.modules.get("numpy"), "memmap", None) not in kinds:
         return calls
     return [
-        (fn, tuple(map(WritableMap.of, args)), {name: WritableMap.of(each) for name, each in kwargs.items()})
+        (fn, tuple(map(WritableMap.of, args)), {name: WritableMap.of(arg) for name, arg in kwargs.items()})
         for fn, args, kwargs in calls
     ]
 
@@ -258,12 +258,12 @@ def _has_callbacks(*values: Any) -> bool:
         if is_estimator(value):
             # scikit-learn keeps them in a private list, `_skl_callbacks`, whose name may change.
             if any(
-                "callback" in name and type(each) in (list, tuple) and each
-                for name, each in vars(value).items()
+                "callback" in name and type(member) in (list, tuple) and member
+                for name, member in vars(value).items()
             ):
                 return True
             # The grid of a search is left out: each fit has its own candidate.
-            waiting += [each for name, each in vars(value).items() if not name.startswith("param_")]
+            waiting += [member for name, member in vars(value).items() if not name.startswith("param_")]
         elif type(value) in (dict, list, tuple):
             waiting += value.values() if type(value) is dict else value
     return False

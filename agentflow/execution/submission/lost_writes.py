@@ -40,7 +40,7 @@ class LostWrites:
         """Check one call of each function of a workflow."""
         if type(calls) is CallColumns:  # they have the same function
             calls = calls[:1]
-        for call in {id(each.fn): each for each in calls if each is not None}.values():
+        for call in {id(call.fn): call for call in calls if call is not None}.values():
             self.check(call)
 
     def check(self, call: Call) -> None:

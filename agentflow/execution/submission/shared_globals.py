@@ -197,14 +197,14 @@ class GlobalsWatch:
         """Warn if a call is about to read another value than at its submission."""
         if variables := self.variables.get(self.number_of(at)):
             variables.check()
-        for each in self.suspects.get(self.number_of(at), ()) if self.suspects else ():
-            if each.is_early:
-                each.check()
+        for suspect in self.suspects.get(self.number_of(at), ()) if self.suspects else ():
+            if suspect.is_early:
+                suspect.check()
 
     def after(self, at: int) -> None:
         """Warn if a call has changed a model, a dict or a generator."""
-        for each in self.suspects.get(self.number_of(at), ()) if self.suspects else ():
-            each.check()
+        for suspect in self.suspects.get(self.number_of(at), ()) if self.suspects else ():
+            suspect.check()
 
     def close(self) -> None:
         """End with the run. That frees the old values, and a retry is meant to see corrected ones."""
@@ -219,7 +219,7 @@ class _Model(NamedTuple):
 
     def attributes(self) -> list[Any]:
         # Private ones may be caches, which a prediction fills.
-        return [each for name, each in vars(self.estimator).copy().items() if not name.startswith("_")]
+        return [value for name, value in vars(self.estimator).copy().items() if not name.startswith("_")]
 
 
 class _Code:
@@ -378,7 +378,7 @@ def _differ(old: Any, new: Any) -> bool:
         return definitions_in([old]) != definitions_in([new])
     if issubclass(type(new), CONTAINERS) and not new:
         return False
-    before, after = (Fingerprinter(is_thorough=True).of_value(each)[0] for each in (old, new))
+    before, after = (Fingerprinter(is_thorough=True).of_value(value)[0] for value in (old, new))
     return bool(before and after) and before != after
 
 

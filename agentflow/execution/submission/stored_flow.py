@@ -27,7 +27,7 @@ def pack_flow(flow: Workflow, marks: CodeMarks | None) -> bytes:
     made = outline(flow)
     if flow.rows:
         made.rows, made.row_layout = flow.rows, flow.row_layout
-    made.sources = {task: RunOutput(None, each.run, each.task) for task, each in flow.sources.items()}
+    made.sources = {task: RunOutput(None, output.run, output.task) for task, output in flow.sources.items()}
     for handle in made.maps.values():
         ids = item_ids(handle)
         handle._items = Columns(tuple, TaskHandle, [made] * len(ids), ids)  # type: ignore[assignment]
@@ -59,7 +59,7 @@ def unpack_flow(
         args, kwargs = substitute(call.args, own), substitute(call.kwargs, own)
         return msgspec.structs.replace(call, args=args, kwargs=kwargs)
 
-    flow.sources = {task: RunOutput(home, each.run, each.task) for task, each in flow.sources.items()}
+    flow.sources = {task: RunOutput(home, output.run, output.task) for task, output in flow.sources.items()}
     calls = {task: call_of(task) for task in flow.tasks if task not in flow.sources}
     flow.calls = {task: owned(call) for task, call in calls.items() if call is not None}
     return flow, marks

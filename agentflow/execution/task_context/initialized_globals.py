@@ -49,10 +49,10 @@ class InitializedGlobals:
         self._values: dict[_Variable, Any] = {}
         # An assignment counts even if it changes nothing, as in `count = 0`.
         self._changed = {
-            _Variable(_module_of(each), "", name)
-            for each in self._own
-            if isinstance(each, FunctionType)
-            for name in assigned_globals(each.__code__, nested=False)
+            _Variable(_module_of(fn), "", name)
+            for fn in self._own
+            if isinstance(fn, FunctionType)
+            for name in assigned_globals(fn.__code__, nested=False)
         }
 
     def collect(self) -> None:
@@ -77,7 +77,7 @@ class InitializedGlobals:
                 return
             if self._latest and isinstance(earlier := self._latest[0], FunctionType):
                 current = _values_of([earlier])  # a task may have assigned a global again
-                self._values.update({each: current[each] for each in self._values.keys() & current.keys()})
+                self._values.update({key: current[key] for key in self._values.keys() & current.keys()})
             self._latest = [first, *found]
             for definition in self._latest:
                 self._assign(definition)
@@ -96,18 +96,18 @@ def _definitions_in(call: functools.partial[Any]) -> Iterator[Definition]:
     """Yield the functions and classes that were pickled by value and that a call can reach, nearest first."""
     roots, seen = deque([call.func, *call.args, *call.keywords.values()]), set[int]()
     while roots:
-        for each in _definitions_among_parts(roots.popleft()):
-            if id(each) in seen:
+        for definition in _definitions_among_parts(roots.popleft()):
+            if id(definition) in seen:
                 continue
-            seen.add(id(each))
-            if isinstance(each, type):
-                keep_attributes(each)  # another thread may be unpickling it again
-                roots += each.__bases__
-            yield each
-            roots += vars(each).values()
-            if isinstance(each, FunctionType):
-                roots += each.__closure__ or ()
-                roots += _public(each.__globals__).values()
+            seen.add(id(definition))
+            if isinstance(definition, type):
+                keep_attributes(definition)  # another thread may be unpickling it again
+                roots += definition.__bases__
+            yield definition
+            roots += vars(definition).values()
+            if isinstance(definition, FunctionType):
+                roots += definition.__closure__ or ()
+                roots += _public(definition.__globals__).values()
 
 
 def _definitions_among_parts(root: object) -> Iterator[Definition]:
@@ -134,11 +134,11 @@ def _definitions_among_parts(root: object) -> Iterator[Definition]:
 
 def _values_of(definitions: list[Definition]) -> dict[_Variable, Any]:
     values = {}
-    for each in definitions:
-        scopes = {each.__qualname__: vars(each), "": getattr(each, "__globals__", {})}
+    for code in definitions:
+        scopes = {code.__qualname__: vars(code), "": getattr(code, "__globals__", {})}
         for owner, scope in scopes.items():
             values.update(
-                {_Variable(_module_of(each), owner, name): value for name, value in _public(scope).items()}
+                {_Variable(_module_of(code), owner, name): value for name, value in _public(scope).items()}
             )
     return values
 

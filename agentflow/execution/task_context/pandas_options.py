@@ -45,7 +45,7 @@ class PandasOptions:
     def _list_columns(self, count: int) -> list[tuple[Any, ...]]:
         """Return the keys, holding dicts, names there, defaults and callbacks of the first `count` options."""
         options = list(self.known.items())[:count]
-        rows = [(key, *self._locate(key), each.defval, each.cb) for key, each in options if _has_effect(key)]
+        rows = [(key, *self._locate(key), spec.defval, spec.cb) for key, spec in options if _has_effect(key)]
         return list(zip(*rows, strict=True)) or [()] * 5  # there are none while pandas is being imported
 
     def get(self, key: str) -> Any:

@@ -68,7 +68,7 @@ def shell(
     is_line = isinstance(command, str)
     line = command if isinstance(command, str) else shlex.join(map(os.fspath, command))
     process = subprocess.Popen(
-        command if is_line else [os.fspath(each) for each in command],
+        command if is_line else [os.fspath(word) for word in command],
         shell=is_line,
         cwd=cwd,
         env=None if env is None else {**os.environ, **env},
@@ -113,7 +113,7 @@ def _communicate(process: subprocess.Popen[bytes], text: str) -> tuple[str, str]
             received[piece[0]].append(piece[1])
             if (stream := streams[piece[0]]) is not None:
                 stream.write(piece[1])
-    output, errors = ("".join(each).replace("\r\n", "\n").replace("\r", "\n") for each in received)
+    output, errors = ("".join(chunks).replace("\r\n", "\n").replace("\r", "\n") for chunks in received)
     return output, errors
 
 

@@ -81,7 +81,7 @@ def uses_async_objects(call: Any) -> bool:
 
 def explain_other_loop(error: RuntimeError) -> None:
     """Say what to write, if a call has failed because it used an object of another event loop."""
-    if not any(each in str(error) for each in _OTHER_LOOP):
+    if not any(phrase in str(error) for phrase in _OTHER_LOOP):
         return
     if any(place.module.startswith("aiohttp.") for place in places_of(error.__traceback__)):
         # In the message, since tables show no notes, and aiohttp's own words do not mention the session.
@@ -165,7 +165,7 @@ def _mentioned(fn: Any) -> Names:
 
 def _is_async_class(kind: type) -> bool:
     # The user's own classes are searched instead, and ours work on any loop.
-    return any(_is_of_library(each.__module__) and _has_coroutines(each) for each in kind.__mro__[:-1])
+    return any(_is_of_library(base.__module__) and _has_coroutines(base) for base in kind.__mro__[:-1])
 
 
 def _is_of_library(module: Any) -> bool:
@@ -179,5 +179,5 @@ def _is_of_library(module: Any) -> bool:
 
 @functools.lru_cache(maxsize=1024)
 def _has_coroutines(kind: type) -> bool:
-    methods = [each for each in list(vars(kind).values()) if type(each) is FunctionType]
+    methods = [member for member in list(vars(kind).values()) if type(member) is FunctionType]
     return "__aenter__" in vars(kind) or any(map(inspect.iscoroutinefunction, methods))

@@ -49,10 +49,10 @@ def report_of(error: BaseException, *, retry: bool = True) -> ErrorReport:
 def report_chars(error: BaseException) -> int:
     """Return a high estimate of the length of `report_of(error)`, which takes much longer to compute."""
     chars = 0
-    for each in chain_of(error):
-        if "__notes__" in vars(each):
+    for cause in chain_of(error):
+        if "__notes__" in vars(cause):
             return 2 * MAX_ERROR_CHARS
-        chars += 2 * len(message_of(each)) + FRAME_CHARS * (1 + len(list(walk_tb(each.__traceback__))))
+        chars += 2 * len(message_of(cause)) + FRAME_CHARS * (1 + len(list(walk_tb(cause.__traceback__))))
     return min(chars, 2 * MAX_ERROR_CHARS)
 
 
@@ -142,10 +142,10 @@ def without_frames(error: BaseException) -> Raised:
     of the result.
     """
     places = places_of(error.__traceback__)
-    for each in chain_of(error):
-        passed = users(places_of(each.__traceback__))
+    for cause in chain_of(error):
+        passed = users(places_of(cause.__traceback__))
         is_users = any(not place.is_library for place in passed)
-        each.with_traceback(traceback_of(passed) if is_users and each is not error else None)
-        if isinstance(each, AttributeError):
-            each.obj = None
+        cause.with_traceback(traceback_of(passed) if is_users and cause is not error else None)
+        if isinstance(cause, AttributeError):
+            cause.obj = None
     return Raised(error, traceback_of(users(places)))

@@ -150,7 +150,7 @@ class RunnerLauncher:
     @property
     def overdue(self) -> dict[AttemptId, str]:
         """Descriptions of the attempts that were abandoned but are still running, since threads cannot be killed."""
-        return {attempt: text for each in self._current() for attempt, text in each.overdue.copy().items()}
+        return {key: text for worker in self._current() for key, text in worker.overdue.copy().items()}
 
     def overdue_of(self, run: RunId) -> list[str]:
         """Return descriptions of one run's attempts that were abandoned but are still running."""
@@ -165,15 +165,15 @@ class RunnerLauncher:
     def troubles(self) -> dict[NodeId, str]:
         """The workers whose executors are currently unusable, with the reasons."""
         workers = self._workers.copy() if self._has_left_calls else {}
-        return {node: HELD_UP for node, (_, each) in workers.items() if each.is_held_up} | {
+        return {node: HELD_UP for node, (_, worker) in workers.items() if worker.is_held_up} | {
             node: text for node, runner in self.runners.items() if (text := getattr(runner, "trouble", ""))
         }
 
     @property
     def asking(self) -> dict[AttemptId, tuple[str, ...]]:
         """The attempts that are waiting for locks, with the keys of those locks."""
-        works = [work for each in self._current() for work in list(each.locked.values())]
-        return {each.order.attempt: each.order.locks for each in works if not each.has_begun}
+        works = [work for worker in self._current() for work in list(worker.locked.values())]
+        return {work.order.attempt: work.order.locks for work in works if not work.has_begun}
 
     @property
     def waits(self) -> dict[AttemptId, tuple[RunId, bool]]:
@@ -188,7 +188,7 @@ class RunnerLauncher:
     @property
     def queued(self) -> frozenset[AttemptId]:
         """The first attempts of the batches that wait for admission, a thread, a process, or in a pool's queue."""
-        return frozenset[AttemptId]().union(*[each.queued for each in self._current()])
+        return frozenset[AttemptId]().union(*[worker.queued for worker in self._current()])
 
     @property
     def held(self) -> dict[RunId, str]:
@@ -197,7 +197,7 @@ class RunnerLauncher:
 
     def began_at(self, key: AttemptId) -> float:
         """Return when a running batch or single attempt got its thread, or 0."""
-        return max((each.began_at(key) for each in self._current()), default=0.0)
+        return max((worker.began_at(key) for worker in self._current()), default=0.0)
 
     def stack(self, node_id: NodeId, attempt: AttemptId) -> Stack:
         """Return where an attempt is. This may wait for another process, so do not call it on the loop."""
@@ -213,12 +213,12 @@ class RunnerLauncher:
     def activity(self) -> Activity:
         """Return what the attempts are waiting for, including those in helper processes."""
         found = Activity(self.asking, self.overdue, self.waits, self.queued, self.losses.by_run(), self.held)
-        for each in self._guests.activities() if self._guests else ():
-            found = Activity._make(map(operator.or_, found, each))
+        for activity in self._guests.activities() if self._guests else ():
+            found = Activity._make(map(operator.or_, found, activity))
         return found
 
     def _current(self) -> list[WorkerRunner]:
-        return [each for _, each in list(self._workers.values())] + list(self._on_threads.values())
+        return [worker for _, worker in list(self._workers.values())] + list(self._on_threads.values())
 
     def _holding(self, node_id: NodeId, attempt: AttemptId) -> WorkerRunner | None:
         on_threads = self._on_threads.get(node_id)
@@ -229,7 +229,7 @@ class RunnerLauncher:
         )
 
     def _is_idle(self) -> bool:
-        return all(each.is_idle for each in self._current())
+        return all(worker.is_idle for worker in self._current())
 
     def launch(
         self,
@@ -265,7 +265,7 @@ class RunnerLauncher:
 
     def _needs_threads(self, work: Order | Sequence[Order]) -> bool:
         first = work if isinstance(work, Order) else work[0]
-        return any(each.executor == "threads" for each in self._calls.places_of([first]))
+        return any(place.executor == "threads" for place in self._calls.places_of([first]))
 
     def expect_calls(self) -> None:
         """Patch on the submitting thread after a pause. The loop would swap the generators while that thread draws."""
@@ -338,9 +338,9 @@ class RunnerLauncher:
 
     def retire(self, node_id: NodeId) -> None:
         """Close the runner of a worker that has stopped, without waiting for its running tasks."""
-        for each in (self._workers.pop(node_id, _NO_WORKER)[1], self._on_threads.pop(node_id, None)):
-            if each is not None:
-                self._retire(node_id, each)
+        for worker_runner in (self._workers.pop(node_id, _NO_WORKER)[1], self._on_threads.pop(node_id, None)):
+            if worker_runner is not None:
+                self._retire(node_id, worker_runner)
 
     def _retire(self, node_id: NodeId, worker_runner: WorkerRunner) -> None:
         worker_runner.forsake()

@@ -101,7 +101,7 @@ def _is_only_read(fn: Any, place: int | str) -> bool:
 def is_named_in_text(fn: types.FunctionType, name: str) -> bool:
     """Return whether a query or formula in a function names a variable, which a library may then read from its frame."""
     # A query may be put together from several strings.
-    text = "\n".join(each for each in reading_of(fn.__code__).strings if each != fn.__doc__)
+    text = "\n".join(text for text in reading_of(fn.__code__).strings if text != fn.__doc__)
     return bool(re.search(rf"\b{name}\b", text) and re.search(_QUERY.format(name=name), text))
 
 

@@ -347,8 +347,8 @@ class LockedWork:
                 return None
             self._stop()
             try:
-                for each in held.values():
-                    each.ensure_held()
+                for lock in held.values():
+                    lock.ensure_held()
             except LockLost as lost:
                 self._notify(CallOutcome(None, lost, self._began, self._clock()))
 

@@ -211,8 +211,8 @@ class SharedSlots:
             fact = "a task with concurrency= was given up but still runs in %s: it blocks or ignores CancelledError"
             _log.warning(fact, thread, extra={"node": self._worker})
         # Their timeouts have not begun, so they would wait for as long as the loop is blocked.
-        for each in slot.loop.withdraw() if isinstance(slot.loop, SharedLoop) else ():
-            self._call_ended(each, self._failure(OrderReturned()))
+        for queued in slot.loop.withdraw() if isinstance(slot.loop, SharedLoop) else ():
+            self._call_ended(queued, self._failure(OrderReturned()))
 
     def _failure(self, error: BaseException) -> CallOutcome:
         return CallOutcome(None, error, now := self._clock(), now)

@@ -50,9 +50,10 @@ class SmallEnds(NamedTuple):
         ends: list[Ended] = []
         start = 0
         for stop in (*compress(range(count), self.peak_bytes), count):  # a range cannot carry a peak
-            if MIN_RANGE <= stop - start == attempts[stop - 1] - attempts[start] + 1:
-                columns = [each[start:stop] for each in (self.started, self.finished, self.cpu_secs, sizes)]
-                ends.append(CompletedRange.of(attempts[start], *columns))
+            is_range = MIN_RANGE <= stop - start == attempts[stop - 1] - attempts[start] + 1
+            if is_range:
+                columns = self.started, self.finished, self.cpu_secs, sizes
+                ends.append(CompletedRange.of(attempts[start], *[column[start:stop] for column in columns]))
                 start = stop
             for at in range(start, min(stop + 1, count)):
                 measures = self.started[at], self.finished[at], self.cpu_secs[at], sizes[at]
