@@ -154,7 +154,7 @@ MOVED: Final[dict[str, str | dict[str, str]]] = {
     "agentflow.cluster.waits": "agentflow.observe.tables.queue_stats",
     "agentflow.cluster.work": "agentflow.execution",
     "agentflow.cluster.work.columns": "agentflow.execution.submission.stored_flow",
-    "agentflow.cluster.work.log_stamps": "agentflow.execution.task_context.current_task",
+    "agentflow.cluster.work.log_stamps": "agentflow.execution.task_context.output_hooks",
     "agentflow.cluster.work.sent_handles": "agentflow.execution.submission.stored_flow",
     "agentflow.core.agents.bounds": "agentflow.core.agents.machine",
     "agentflow.core.agents.letters": "agentflow.core.agents.dead_letters",

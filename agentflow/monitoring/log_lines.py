@@ -14,7 +14,7 @@ import msgspec
 
 from agentflow._util.text import visible, visible_lines
 from agentflow.core.nodes.messages import sendable
-from agentflow.execution.task_context.current_task import STAMP
+from agentflow.execution.task_context.output_hooks import STAMP
 
 __all__ = ["JsonFormatter", "TextFormatter"]
 

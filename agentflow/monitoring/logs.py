@@ -14,7 +14,7 @@ from typing import Any, Final, TextIO
 
 from agentflow._util.patching import Patches
 from agentflow.errors import InvalidConfig
-from agentflow.execution.task_context.current_task import STAMP, stamp_records
+from agentflow.execution.task_context.output_hooks import STAMP, stamp_records
 from agentflow.monitoring.log_lines import JsonFormatter, TextFormatter
 from agentflow.monitoring.master_log import MasterLog
 from agentflow.runtime.host import Host

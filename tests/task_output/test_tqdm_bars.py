@@ -7,7 +7,8 @@ import pytest
 
 from agentflow._util.patching import FOR_TASKS
 from agentflow.core.nodes.messages import Order
-from agentflow.execution.task_context.current_task import current_task, enter, follow_libraries
+from agentflow.execution.task_context.current_task import current_task, enter
+from agentflow.execution.task_context.output_hooks import follow_libraries
 from agentflow.task_output import captured_output
 from agentflow.task_output.live_output import OutputBoard
 

@@ -21,7 +21,7 @@ from agentflow.core.nodes.worker import Notice
 from agentflow.execution.admission.gate import AdmissionGate
 from agentflow.execution.global_state.calls import running_calls
 from agentflow.execution.global_state.hooks import follow_global_state
-from agentflow.execution.task_context.current_task import follow_libraries
+from agentflow.execution.task_context.output_hooks import follow_libraries
 from agentflow.execution.telemetry.losses import Losses, LossTable
 from agentflow.execution.telemetry.stacks import OUTSIDE_CALL, Stack
 from agentflow.execution.worker.call_runner import CallRunner
