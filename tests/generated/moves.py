@@ -10,8 +10,8 @@ import probes
 from comparing import require
 from thresholds import shrink
 
+from agentflow.execution.admission.pool import ProcessPool
 from agentflow.execution.placement.choice import Choice
-from agentflow.execution.placement.pool import ProcessPool
 
 routes = collections.defaultdict(str)
 """For each function of each run, "t" or "p" for every batch that ended on a thread or in a process. The gate's lock guards it."""
@@ -46,9 +46,9 @@ def alternate(pattern, *, waits):
     # With one core nothing moves, and with many each program would start as many processes.
     shrink("executors.spawning:core_count", lambda: 2)
     shrink("execution.placement.choice:choose", choose)
-    shrink("execution.placement.pool:ProcessPool.note_ended", note_ended)
+    shrink("execution.admission.pool:ProcessPool.note_ended", note_ended)
     if waits:
-        shrink("execution.placement.pool:ProcessPool._most_threads", most_threads)
+        shrink("execution.admission.pool:ProcessPool._most_threads", most_threads)
 
 
 def require_round_trip():

@@ -74,7 +74,8 @@ from agentflow.execution.cache.run_facts import RunHints, hints_of_flow, needs_o
 from agentflow.execution.cache.unchanged import CodeMarks, differing_part, marks_of, note_retry
 from agentflow.execution.cache.unstored import warn_of_no_cache
 from agentflow.execution.cache.values import is_evicted, loaded, put_hit
-from agentflow.execution.engines.future_arguments import future_types, mark_futures
+from agentflow.execution.engines.future_arguments import future_types
+from agentflow.execution.engines.table_futures import mark_futures
 from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep, compile_flow
 from agentflow.execution.submission.copied_generators import warn_of_copied_generators
 from agentflow.execution.submission.definitions import Definitions, definitions_in

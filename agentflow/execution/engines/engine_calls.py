@@ -21,13 +21,9 @@ from agentflow.core.scheduling import Call
 from agentflow.errors import AgentflowError, ObjectLost, Unpicklable
 from agentflow.execution.cache.values import CachedValue, loaded
 from agentflow.execution.engines.engine_job import LARGE_BYTES, read_input, read_item
-from agentflow.execution.engines.future_arguments import (
-    FutureArgument,
-    checked_futures,
-    count_sharing,
-    pickled_by_name,
-)
+from agentflow.execution.engines.future_arguments import FutureArgument, pickled_by_name
 from agentflow.execution.engines.pickle_pieces import Piece, Pieces, Places, parcel_of
+from agentflow.execution.engines.table_futures import checked_futures, count_sharing
 from agentflow.execution.processes.run_code import CodeRecorder
 from agentflow.execution.processes.sent_calls import pack_calls, taken_by
 from agentflow.execution.submission.compile import CallTable

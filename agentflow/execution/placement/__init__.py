@@ -3,6 +3,6 @@
 - At submission, `placer` gives each function of a run one of the `places`. Unless its calls share the program's variables,
   that has a `snapshot` of the function, whose large parts are `blobs`. `contents` finds what the calls are made of, and
   `sharing` what a snapshot cannot separate from the program.
-- While the run lasts, `pool` takes batches from the line of `admission` to processes. For `executor="auto"` it follows the
+- While the run lasts, the pool of `admission` takes batches to processes. For `executor="auto"` it follows the
   rule of `choice`, after `loading` has tried the function there.
 """

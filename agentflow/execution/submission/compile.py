@@ -16,7 +16,7 @@ import operator
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -40,6 +40,7 @@ from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.reused_items import ReusedItems
 from agentflow.execution.cache.run_facts import RunHints
 from agentflow.execution.cache.unchanged import CodeMarks
+from agentflow.execution.placement.places import Place, Places
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
 from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.execution.submission.stored_flow import Columns, SentHandles, pack_flow
@@ -51,9 +52,6 @@ from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.copying import CopyHints
 from agentflow.objects.shared_memory import MANY_READERS
 from agentflow.serialization.sent_classes import Classes, classes_in_use
-
-if TYPE_CHECKING:
-    from agentflow.execution.placement.places import Place, Places
 
 ITEMS_SUFFIX = "/items"
 

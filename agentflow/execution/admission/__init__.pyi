@@ -1,1 +1,0 @@
-from .gate import AdmissionGate as AdmissionGate
