@@ -20,7 +20,7 @@ from agentflow.execution.placement.blobs import Blobs
 from agentflow.execution.placement.choice import Choice, Job
 from agentflow.execution.placement.contents import Contents, is_sent_by_value
 from agentflow.execution.placement.places import Place, Places
-from agentflow.execution.placement.sharing import SharedState
+from agentflow.execution.placement.sharing import SharedState, namespaces_in
 from agentflow.execution.placement.snapshot import Snapshot
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.batches import JOINED_SUFFIX
@@ -140,11 +140,8 @@ class Placer:
             if calls[-1].has_handles:
                 contents.passed |= classes
             if is_auto:
-                contents.namespaces = {
-                    cls
-                    for cls in SharedState(contents.objects).namespaces()
-                    if id(cls) not in contents.passed
-                }
+                namespaces = namespaces_in(contents.objects)
+                contents.namespaces = {cls for cls in namespaces if id(cls) not in contents.passed}
             # A thread keeps its copy, so a process does too: a table that the calls fill as a memo stays filled.
             is_kept = is_auto and len(calls) > 1
             snapshot = Snapshot(contents, self._blobs, is_kept=is_kept) if contents.objects else None

@@ -5,19 +5,16 @@ from __future__ import annotations
 import functools
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any
 
 from msgspec.structs import replace
 
-from agentflow._util.text import plural
 from agentflow.core.control.commands import CALLS, SubmitRun
 from agentflow.core.control.rules import Rules
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import calls_of
-from agentflow.execution.placement.choice import Choice, Job
+from agentflow.execution.placement.choice import Job
 from agentflow.execution.placement.snapshot import Snapshot
-
-_NAMED: Final = 3
 
 
 @dataclass(eq=False)
@@ -70,28 +67,6 @@ class Place:
         """Whether its option has taken most calls to processes."""
         return self.executor == "processes" or self.in_processes > self.on_threads
 
-    def where_and_why(self) -> str:
-        """Return the end of a sentence about the calls."""
-        if self.executor == "processes":
-            return f"in processes, because {self.why}"
-        if not self.in_processes:
-            why = (
-                "the processes were still starting or busy"
-                if self.why == Choice.PROCESSES.value
-                else self.why
-            )
-            return f"on threads, because {why}"
-        here, away = f"on threads ({self.on_threads:,})", f"in processes ({self.in_processes:,})"
-        # Calls may have tried a process before it was known that they wait, or have large results.
-        has_returned = (
-            self.why in (Choice.WAITING.value, Choice.SHORT.value, Choice.LARGE.value)
-            and not self.is_mostly_in_processes
-        )
-        if has_returned or self.executor == "threads":
-            return f"{away} and then {here}, because {self.why}"
-        where = f"{here} until processes were ready, and then {away}" if self.on_threads else "in processes"
-        return f"{where}, because {Choice.PROCESSES.value}"
-
 
 @dataclass(eq=False)
 class Places:
@@ -137,21 +112,3 @@ class Places:
         """Free the snapshots, because the run has ended."""
         for place in self.of_run:
             place.is_as_submitted, place.snapshot = False, None
-
-    def sentence(self, called: set[str], *, is_done: bool) -> str:
-        """Say where the functions with these names were called, if an option has decided that."""
-        groups: dict[str, dict[str, None]] = {}
-        for place in self.of_run:
-            if place.asked and place.name in called:
-                groups.setdefault(place.where_and_why(), {})[place.name] = None
-        clauses: list[str] = []
-        for text, names in sorted(groups.items())[:_NAMED]:
-            whose = " and ".join(names) if len(names) < _NAMED else plural(len(names), "function")
-            clauses.append(
-                f"{'those' if clauses else 'The calls'} of {whose} {'ran' if is_done else 'run'} {text}"
-            )
-        if any(place.in_processes and place.on_threads for place in self.of_run):
-            clauses.append(
-                'only executor="processes" keeps every call out of the kernel, in case one crashes'
-            )
-        return "; ".join(clauses)

@@ -36,12 +36,6 @@ class SharedState:
         self._uses = list(_uses_in(functions))
         self._names = {name for fn in functions for name in reading_of(fn.__code__).names}
 
-    def namespaces(self) -> set[type]:
-        """Return the classes that only hold settings, and that the code uses only as in `Config.rate`."""
-        uses = [(value, use.path) for _, use, value in self._uses if type(value) is type]
-        found = {cls for cls, path in uses if path} - {cls for cls, path in uses if not path}
-        return set(filter(_is_namespace, found))
-
     def beyond_copies(self) -> str:
         """Describe something of the program that the calls would use on a thread in spite of a snapshot, or return ""."""
         copied = list(filter(is_sent_by_value, self._code))
@@ -102,6 +96,13 @@ class SharedState:
             else:
                 reads.add(name)
         return (write for write in writes.items() if write[0] not in reads)
+
+
+def namespaces_in(code: Sequence[Any]) -> set[type]:
+    """Return the classes that only hold settings, and that some code uses only as in `Config.rate`."""
+    uses = [(value, use.path) for _, use, value in _uses_in(functions_in(code)) if type(value) is type]
+    found = {cls for cls, path in uses if path} - {cls for cls, path in uses if not path}
+    return set(filter(_is_namespace, found))
 
 
 def _uses_in(functions: Iterable[FunctionType]) -> Iterator[tuple[FunctionType, Use, Any]]:

@@ -13,6 +13,8 @@ from msgspec.structs import replace
 from agentflow._util.text import plural, seconds, shorten, visible
 from agentflow.backends.waiting import Reason, Stretch
 from agentflow.core.control.runs import SETTLED, StateCode
+from agentflow.execution.placement.choice import Choice
+from agentflow.execution.placement.places import Place
 from agentflow.observe.status.run_time.bottlenecks import WAITING_SHARE, bottlenecks, gil
 from agentflow.observe.status.run_time.measures import COMPUTING_SHARE, Measures, Setting
 from agentflow.observe.status.run_time.timeline import critical_of, run_clock
@@ -20,6 +22,8 @@ from agentflow.observe.status.statuses import Idle, RunStatus, Verdict
 
 WORTH_SHARE: Final = 0.2
 WORTH_SECS: Final = 0.1
+
+MAX_NAMED: Final = 3
 
 IDLE_CALLS: Final = 0.25
 """A stretch looks empty if fewer calls were running on average."""
@@ -45,10 +49,43 @@ def _verdict(run: Measures) -> Verdict:
     else:
         name, sentences = "none", _without_remedy(run)
     places = run.setting.places
-    if where := places and places.sentence(set(run.by_function), is_done=run.run.done):
+    if where := places and _where_calls_ran(places.of_run, set(run.by_function), is_done=run.run.done):
         sentences.append(where)
     option = best.option if best is not None and best.saved_secs >= run.secs / 2 else ""
     return Verdict(name, visible(" ".join(f"{each}." for each in [*_outcome(run.run), *sentences])), option)
+
+
+def _where_calls_ran(places: list[Place], called: set[str], *, is_done: bool) -> str:
+    """Say where the functions with these names were called, if an option has decided that."""
+    groups: dict[str, dict[str, None]] = {}
+    for place in places:
+        if place.asked and place.name in called:
+            groups.setdefault(_where_and_why(place), {})[place.name] = None
+    clauses: list[str] = []
+    for text, names in sorted(groups.items())[:MAX_NAMED]:
+        subject = "those" if clauses else "The calls"
+        functions = " and ".join(names) if len(names) < MAX_NAMED else plural(len(names), "function")
+        clauses.append(f"{subject} of {functions} {'ran' if is_done else 'run'} {text}")
+    if any(place.in_processes and place.on_threads for place in places):
+        clauses.append('only executor="processes" keeps every call out of the kernel, in case one crashes')
+    return "; ".join(clauses)
+
+
+def _where_and_why(place: Place) -> str:
+    if place.executor == "processes":
+        return f"in processes, because {place.why}"
+    if not place.in_processes:
+        if place.why == Choice.PROCESSES.value:
+            return "on threads, because the processes were still starting or busy"
+        return f"on threads, because {place.why}"
+    here, away = f"on threads ({place.on_threads:,})", f"in processes ({place.in_processes:,})"
+    # Calls may have tried a process before it was known that they wait, or have large results.
+    suits_threads = place.why in (Choice.WAITING.value, Choice.SHORT.value, Choice.LARGE.value)
+    has_returned = suits_threads and not place.is_mostly_in_processes
+    if has_returned or place.executor == "threads":
+        return f"{away} and then {here}, because {place.why}"
+    where = f"{here} until processes were ready, and then {away}" if place.on_threads else "in processes"
+    return f"{where}, because {Choice.PROCESSES.value}"
 
 
 def _outcome(run: RunStatus) -> list[str]:
