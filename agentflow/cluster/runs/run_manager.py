@@ -33,9 +33,9 @@ from agentflow.cluster.runs.run import Cancelled, Run, progress_of
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.submitting.handle_checks import check_handles
 from agentflow.cluster.submitting.reuse import Reusable, reusable, some_of, tables_of
-from agentflow.cluster.submitting.revision import revise, with_failed_dependents
+from agentflow.cluster.submitting.revision import revise
 from agentflow.cluster.submitting.slot_shortage import SlotShortage, count_slots
-from agentflow.cluster.submitting.stale_inputs import earlier_runs, stale_inputs
+from agentflow.cluster.submitting.stale_tasks import earlier_runs, stale_inputs, with_failed_dependents
 from agentflow.cluster.submitting.start_over import report_start_over
 from agentflow.cluster.submitting.submit import map_flow
 from agentflow.core.control.commands import (

@@ -10,27 +10,21 @@ import copy
 import functools
 import inspect
 import logging
-from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
 
 from agentflow.cluster.runs.run_progress import RunProgress
-from agentflow.core.control.added_tasks import origin_of
+from agentflow.cluster.submitting.stale_tasks import callables_in, find_edits, read_attempts
 from agentflow.core.control.commands import RetryRun
-from agentflow.core.control.lineage import Affected, descendants
-from agentflow.core.control.plane import Plane
-from agentflow.core.control.retry import unfinished
-from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.workflow import with_stored_calls
 from agentflow.execution.cache.keys import CallKey, RunKeys
 from agentflow.execution.cache.unchanged import note_retry
 from agentflow.execution.submission.arguments import Wrapper
-from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
+from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.definitions import (
-    Definitions,
     definitions_in,
     edited_names,
     functions_in,
@@ -39,11 +33,10 @@ from agentflow.execution.submission.definitions import (
     superseded,
 )
 from agentflow.execution.submission.stored_flow import unpack_flow
-from agentflow.ids import AttemptId, TaskId
+from agentflow.ids import TaskId
 from agentflow.objects.base import Key
 from agentflow.objects.lending import StoredValue
 from agentflow.observe.status.run_facts import Edit, Revision
-from agentflow.observe.status.stale_results import stale_ids
 
 _log = logging.getLogger("agentflow")
 
@@ -61,7 +54,7 @@ def revise(
     `returned` lists the payloads of the workflows that its tasks returned. Unless the command `has_work`, the
     stored calls stay as they are.
     """
-    submitted = _callables(run.flow.calls.values())
+    submitted = callables_in(run.flow.calls.values())
 
     def choose(fn: Any) -> Any:
         new = latest(fn)
@@ -78,11 +71,11 @@ def revise(
         if is_edited or replacer.has_replaced or earlier or run.revision.held:
             tables, flow = _revised_tables(run, replacer, code, returned())
             attempts, calls, planners = run.backend.read(
-                lambda: _read(run.backend.plane(), run, command, tables)
+                lambda: read_attempts(run.backend.plane(), run, command, tables)
             )
             if is_edited:
                 earlier = [*earlier, (run.definitions, attempts.difference(*(old for _, old in earlier)))]
-            edits, unused = _edits(run, earlier, now, calls, planners)
+            edits, unused = find_edits(run, earlier, now, calls, planners)
             held = sorted({*held, *unused})
             if has_work:
                 _store(run, tables, flow)
@@ -97,80 +90,6 @@ def revise(
             ", ".join(held),
         )
     run.revision = Revision(run.revision.number + 1, edits, held, variable, run.revision.inputs)
-
-
-def with_failed_dependents(run: RunProgress, tasks: tuple[TaskId, ...]) -> tuple[TaskId, ...]:
-    """Add the tasks that did not complete and depend on a stale result among these. It may be why they failed."""
-    stale = list(map(run.find, set(tasks).intersection(stale_ids(run))))
-
-    def read() -> list[TaskId]:
-        if (state := run.backend.plane().runs.get(run.id)) is None:
-            return []
-        dependents = descendants(state, stale)
-        return [state.ids[task] for task in unfinished(state, everything=False) if task in dependents]
-
-    return tuple(dict.fromkeys([*tasks, *run.backend.read(read)])) if stale else tasks
-
-
-def _read(
-    plane: Plane, run: RunProgress, command: RetryRun, tables: dict[Key, CallTable]
-) -> tuple[set[AttemptId], dict[int, Call], dict[int, AttemptId]]:
-    """Return the attempts so far, each task's call, and the attempts whose returned workflows the retry keeps."""
-    if (state := plane.runs.get(run.id)) is None:
-        return set(), {}, {}
-    attempts = state.finished_attempts().union(state.value, plane.live.singles)
-    attempts.update(*(range(first, first + count) for first, (_, count) in plane.live.ranges.items()))
-    calls = {}
-    for task in range(min(len(state.ids), len(run.ids))):
-        base, maker = origin_of(state, task)
-        table = tables.get(("payload", run.key if maker < 0 else growth_of(maker)))
-        caller, _ = state.item_of.get(task, (task, -1))
-        if table is not None and (call := table.calls[caller - base]) is not None:
-            calls[task] = call
-    chosen = list(map(run.find, command.tasks)) or unfinished(state, command.everything)
-    kept = state.grafts.keys() - Affected(state, chosen).grafts if state.grafts else ()
-    return attempts, calls, {task: state.grafts[task].attempt for task in kept}
-
-
-def _edits(
-    run: RunProgress,
-    earlier: list[tuple[Definitions, set[AttemptId]]],
-    now: Definitions,
-    calls: dict[int, Call],
-    planners: dict[int, AttemptId],
-) -> tuple[list[Edit], list[str]]:
-    """Return the edits, and the names of those that only the `planners` reach, which are not called again."""
-    old_attempts: defaultdict[str, set[AttemptId]] = defaultdict(set)
-    for was, attempts in earlier:
-        for name in edited_names(was, now):
-            old_attempts[name] |= attempts
-    reached: dict[int, set[str]] = {}
-    users: defaultdict[str, set[int]] = defaultdict(set)
-    for task, call in calls.items() if old_attempts else ():
-        for key, code in _callables([call]).items():
-            if key not in reached:
-                reached[key] = old_attempts.keys() & {name for name, _ in definitions_in([code])}
-            for name in reached[key]:
-                users[name].add(task)
-    replaced = {name for was, _ in earlier for name, digest in was - now if digest}
-    edits, unused = [], []
-    for name, old in sorted(old_attempts.items()):
-        tasks = sorted(users[name] - planners.keys())
-        if name not in replaced:  # it was undefined, so no call that completed has used it
-            edits.append(Edit(name, tasks or list(calls), [], old))
-        elif tasks:
-            # The task that lists a map's items has their call, but does not make it.
-            edits.append(
-                Edit(name, tasks, [at for at in tasks if not run.ids[at].endswith(ITEMS_SUFFIX)], old)
-            )
-        elif any(planners[task] in old for task in users[name]):
-            unused.append(name)
-    return edits, unused
-
-
-def _callables(calls: Iterable[Call]) -> dict[int, Any]:
-    parts = (part for call in calls for part in (call.fn, *call.args, *call.kwargs.values()))
-    return {id(part): part for part in parts if callable(part)}
 
 
 def _revised_tables(
