@@ -51,7 +51,7 @@ from typing import Any
 
 from agentflow.errors import Closed, Disconnected, PeerDown, Refused, TaskCancelled, Unpicklable
 from agentflow.executors.adapter import Adapter
-from agentflow.executors.base import Call, CallOutcome, Clock, Done
+from agentflow.executors.base import BoundCall, CallOutcome, Clock, Done
 from agentflow.executors.dispatcher import MAX_LOSSES, Dispatcher, EngineCall, Flight
 from agentflow.executors.engines import engine_of, has_given_up, names_of, problem_of
 from agentflow.executors.remote import SentCall, SentOutcome
@@ -126,7 +126,7 @@ class ExecutorRunner:
         self._capture = capture
         self._lock = threading.Lock()
         self._ended = threading.Condition(self._lock)
-        self._queued: dict[int, tuple[Call | EngineCall, Done]] = {}
+        self._queued: dict[int, tuple[BoundCall | EngineCall, Done]] = {}
         self._futures: dict[int, Future[SentOutcome | None] | None] = {}
         self._leaked: set[int] = set()
         self._losses: dict[int, int] = {}
@@ -153,7 +153,7 @@ class ExecutorRunner:
             self.adapter = adapter
             self._dispatcher = Dispatcher(self.name, adapter, self._capture, self._submitting)
 
-    def start(self, key: int, call: Call | EngineCall, done: Done) -> None:
+    def start(self, key: int, call: BoundCall | EngineCall, done: Done) -> None:
         """Submit the call when a slot is free; `done` is called from the executor's thread."""
         with self._lock:
             if self._is_closed:
@@ -248,7 +248,7 @@ class ExecutorRunner:
                 self._futures[key] = future
             future.add_done_callback(partial(self._on_done, key, call, done))
 
-    def _submit(self, key: int, call: Call | EngineCall) -> Future[SentOutcome | None]:
+    def _submit(self, key: int, call: BoundCall | EngineCall) -> Future[SentOutcome | None]:
         if isinstance(call, EngineCall):
             assert self._dispatcher is not None, "such a call is made for this runner's adapter"
             return self._dispatcher.submit(call)
@@ -279,7 +279,7 @@ class ExecutorRunner:
         self._rejection = ""
 
     def _requeue_if_lost(
-        self, key: int, call: Call | EngineCall, done: Done, future: Future[SentOutcome | None]
+        self, key: int, call: BoundCall | EngineCall, done: Done, future: Future[SentOutcome | None]
     ) -> bool:
         """If the engine lost a call with its scheduler, queue the call again and return True."""
         if not (self._engine.forgets and future.cancelled()):
@@ -295,7 +295,7 @@ class ExecutorRunner:
         log.warning("%s lost call %s with its scheduler, and submits it again", self.name, key)
         return True
 
-    def _requeue_remote(self, key: int, call: Call | EngineCall, done: Done) -> None:
+    def _requeue_remote(self, key: int, call: BoundCall | EngineCall, done: Done) -> None:
         """Queue a call again that could not mark its start, or raise `TaskCancelled` if that is because it was given up."""
         mark = _mark_of(call)
         with self._lock:
@@ -307,7 +307,7 @@ class ExecutorRunner:
         self._submit_queued()
 
     def _on_done(
-        self, key: int, call: Call | EngineCall, done: Done, future: Future[SentOutcome | None]
+        self, key: int, call: BoundCall | EngineCall, done: Done, future: Future[SentOutcome | None]
     ) -> None:
         if self._requeue_if_lost(key, call, done, future):
             self._submit_queued()
@@ -353,7 +353,7 @@ class ExecutorRunner:
             self._ended.notify_all()
 
 
-def _mark_of(call: Call | EngineCall) -> MarkFile | None:
+def _mark_of(call: BoundCall | EngineCall) -> MarkFile | None:
     return getattr(call, "mark_file", None)
 
 

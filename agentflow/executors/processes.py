@@ -18,7 +18,7 @@ from typing import Any
 
 from agentflow._util.system.forks import in_children
 from agentflow.errors import PeerDown, TaskCancelled
-from agentflow.executors.base import Call, CallOutcome, Clock, Done
+from agentflow.executors.base import BoundCall, CallOutcome, Clock, Done
 from agentflow.executors.leaks import next_allowance
 from agentflow.executors.own_modules import Reloads
 from agentflow.executors.remote import unpack_outcome
@@ -103,12 +103,12 @@ class ProcessRunner:
     def __repr__(self) -> str:
         return f"<ProcessRunner {self.name}: {len(self._jobs)} of {self.slots} slots busy>"
 
-    def start(self, key: int, call: Call, done: Done) -> None:
+    def start(self, key: int, call: BoundCall, done: Done) -> None:
         """Run `call()` in a free process, then `done(key, outcome)` in a thread of this one."""
         self.start_prepared(key, lambda: call, None, done)
 
     def start_prepared(
-        self, key: int, prepare: Callable[[], Call], receive: Callable[[Any], None] | None, done: Done
+        self, key: int, prepare: Callable[[], BoundCall], receive: Callable[[Any], None] | None, done: Done
     ) -> None:
         """Run the call that `prepare()` returns, as `start` does.
 
@@ -186,7 +186,7 @@ class ProcessRunner:
             return [each.pid for each in self._started if not each.is_stopped]
 
     def _run_job(
-        self, key: int, job: _Job, prepare: Callable[[], Call], receive: Callable[[Any], None] | None
+        self, key: int, job: _Job, prepare: Callable[[], BoundCall], receive: Callable[[Any], None] | None
     ) -> CallOutcome:
         """Send a call to a process, wait, and unpack the outcome. This runs on the slot's thread."""
         process, is_reusable = None, True

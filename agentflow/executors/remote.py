@@ -15,7 +15,7 @@ import msgspec
 
 from agentflow._util.patching import BORROWED, FOR_TASKS
 from agentflow.errors import AgentflowError, RemoteError
-from agentflow.executors.base import Call, CallOutcome, Clock, add_terminal_hint, perform
+from agentflow.executors.base import BoundCall, CallOutcome, Clock, add_terminal_hint, perform
 from agentflow.executors.nested_processes import pickle_main_by_value
 from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.timeouts import MarkFile
@@ -46,7 +46,7 @@ class SentCall:
 
     def __init__(
         self,
-        call: Call,
+        call: BoundCall,
         capture: int = captured_output.LIMIT,
         program: bytes = b"",
         mark: MarkFile | None = None,
@@ -80,7 +80,7 @@ class SentCall:
 
 
 def run_captured(
-    call: Call,
+    call: BoundCall,
     limit: int,
     program: bytes,
     *,

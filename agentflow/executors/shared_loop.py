@@ -23,7 +23,7 @@ from agentflow.executors.base import (
     CPU_ELSEWHERE,
     CPU_OF_CHILDREN,
     THREAD_TIME,
-    Call,
+    BoundCall,
     CallOutcome,
     Clock,
     Done,
@@ -72,11 +72,11 @@ class SharedLoop:
         self._early: list[Callable[[], None]] = []
         """The requests that were made before the loop existed."""
         self._tasks: dict[int, asyncio.Task[CallOutcome]] = {}
-        self._unbegun: dict[int, Call] = {}
+        self._unbegun: dict[int, BoundCall] = {}
         """Removing a key claims the call, either to begin it or to withdraw it."""
         self._is_closed = False
 
-    def start(self, key: int, call: Call) -> None:
+    def start(self, key: int, call: BoundCall) -> None:
         """Start a call."""
         self._unbegun[key] = call
         self._soon(functools.partial(self._start, key))
@@ -229,14 +229,14 @@ class ProcessLoop:
         self._report = report
         self._clock = clock
         self._requests: SimpleQueue[tuple[int, int]] = SimpleQueue()
-        self._unsent: dict[int, Call] = {}
+        self._unsent: dict[int, BoundCall] = {}
         """Removing a key claims the call, either to send it or to withdraw it."""
 
     def launch(self, done: Done) -> None:
         """Run the loop in a free process, then call `done`."""
         self._runner.start_prepared(self._key, lambda: _serve, self._receive, done)
 
-    def start(self, key: int, call: Call) -> None:
+    def start(self, key: int, call: BoundCall) -> None:
         """Start a call."""
         self._unsent[key] = call
         self._requests.put((START, key))

@@ -21,7 +21,7 @@ from typing import NoReturn, TypeAlias
 
 from agentflow._util.system.forks import ForkGuard
 from agentflow.errors import Closed, InvalidConfig
-from agentflow.executors.base import THREAD_TIME, Call, CallOutcome, Clock, Done, perform
+from agentflow.executors.base import THREAD_TIME, BoundCall, CallOutcome, Clock, Done, perform
 from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.thread_stack import TaskThread, ThreadStack
 from agentflow.task_output import captured_output
@@ -94,7 +94,7 @@ class ThreadRunner:
         self._clock = clock
         self._capture = capture
         self._stack = ThreadStack()
-        self._queued: dict[int, tuple[Call, Done, Then | None]] = {}
+        self._queued: dict[int, tuple[BoundCall, Done, Then | None]] = {}
         self._released: deque[int] = deque()
         """The keys of the calls that may start, in order. Those that are not in `_queued` were withdrawn."""
         self._exiting: list[TaskThread] = []
@@ -117,12 +117,12 @@ class ThreadRunner:
         if self._capture == captured_output.LIMIT and not self._cpu_secs:
             self._stack = stack
 
-    def start(self, key: int, call: Call, done: Done) -> None:
+    def start(self, key: int, call: BoundCall, done: Done) -> None:
         """Run `call()` on a free thread, then `done(key, outcome)` there."""
         self.hold(key, call, done)
         self.release(key)
 
-    def hold(self, key: int, call: Call, done: Done, then: Then | None = None) -> None:
+    def hold(self, key: int, call: BoundCall, done: Done, then: Then | None = None) -> None:
         """Queue a call that does not start before `release`.
 
         `then(key)` follows `done`, when the thread counts as idle. A call that it releases runs on the same thread.
@@ -244,7 +244,7 @@ class ThreadRunner:
         if then is not None:
             then(key)
 
-    def _perform(self, slot: _Slot, call: Call) -> CallOutcome:
+    def _perform(self, slot: _Slot, call: BoundCall) -> CallOutcome:
         capture = slot.thread.capture
         # In the program's own process, the memory of a task cannot be told from that of the user's cells.
         meter = peak_meter() if capture is not None and capture.is_remote else None

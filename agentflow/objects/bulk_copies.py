@@ -2,7 +2,7 @@
 
 A *group* is all containers of one type that are items of the group above, such as the rows of a table. They
 are copied shallowly in C, and then the containers within them are replaced by copies in the same way. The first
-copy of a value records where those are, as its `Layout`; later copies inspect nothing.
+copy of a value records where those are, as its `CopyLayout`; later copies inspect nothing.
 
 Invariant: a container that is reachable by two paths is copied through the memo, and so only once.
 """
@@ -55,7 +55,7 @@ class _Group:
         self.inner: list[_Group] | None = None
         """The groups within this one, or None if it must be inspected for each copy."""
         self.ids: list[int] = []
-        """The ids of the first copies, until `Layout.finish`."""
+        """The ids of the first copies, until `CopyLayout.finish`."""
 
     def read(self, parents: list[Any]) -> list[Any]:
         if self.rows:
@@ -72,7 +72,7 @@ class _Group:
             parents[0].update(zip(list(parents[0]), copies, strict=True))
 
 
-class Layout:
+class CopyLayout:
     """The copier for one value of plain data, and for its unmodified copies.
 
     Parameters

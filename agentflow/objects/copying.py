@@ -35,7 +35,7 @@ from agentflow._util.text import a_kind
 from agentflow.core.values.plain_data import PlainScan, are_immutable
 from agentflow.errors import Unpicklable
 from agentflow.introspection.global_generators import module_of_generator
-from agentflow.objects.bulk_copies import Layout
+from agentflow.objects.bulk_copies import CopyLayout
 from agentflow.objects.shared_memory import Pages
 
 IMMUTABLE: Final[frozenset[type]] = frozenset(
@@ -174,7 +174,7 @@ class CopyContext:
         self.revisited: set[int] = set()
         self.has_loose_items = False
         self._scan: PlainScan | None = None
-        self._layouts: list[tuple[Any, Layout]] = []
+        self._layouts: list[tuple[Any, CopyLayout]] = []
 
     def copy(self, value: Any) -> Any:
         """Copy a value."""
@@ -276,7 +276,7 @@ class CopyContext:
             self._scan = PlainScan(is_scalar)
         if not self._scan.is_plain(value):
             return None
-        layout = Layout()
+        layout = CopyLayout()
         copied = layout(self, value)
         # A recorded layout puts the copy into the memo before its items, which a tuple does not allow.
         if self.hints is not None and type(value) is not tuple:

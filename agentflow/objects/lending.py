@@ -23,7 +23,7 @@ from agentflow.core.values.plain_data import are_immutable, is_private_tree, is_
 from agentflow.core.values.references import other_references
 from agentflow.objects import weights  # noqa: F401  # it registers its copiers
 from agentflow.objects.arrays import are_unshared, view_to_lend
-from agentflow.objects.bulk_copies import Layout
+from agentflow.objects.bulk_copies import CopyLayout
 from agentflow.objects.copying import (
     BULK_BYTES,
     IMMUTABLE,
@@ -111,7 +111,7 @@ class Result:
         """Store the value and reset `value` to None. Large arrays and plain data are copied only if shared."""
         if size >= BULK_BYTES and self._is_private_tree():
             value = self._pop()
-            return StoredValue(value, {id(value): (value, Layout(is_tree=True))})
+            return StoredValue(value, {id(value): (value, CopyLayout(is_tree=True))})
         if size < 16 * LARGE_BUFFER_BYTES:
             return _keep(self._pop(), size, LARGE_ARRAY_BYTES, Storage.COPY)[0]
         if size >= LARGE_ARRAY_BYTES and _is_worth_mapping(size, self.count_readers()):
@@ -208,7 +208,7 @@ class Loan(CopyContext):
 
 REUSED_FROM_ITEMS: Final = 1000
 
-_snapshots: Final[weakref.WeakValueDictionary[int, Layout]] = weakref.WeakValueDictionary()
+_snapshots: Final[weakref.WeakValueDictionary[int, CopyLayout]] = weakref.WeakValueDictionary()
 """The latest stored copy of each long argument, by the argument's `id`, for as long as a run holds that copy."""
 
 
@@ -268,7 +268,7 @@ class ValueGroup:
         self._copying.finish()
         for at in self._long:
             snapshot, layout = self.hints.get(id(self._copying.memo.get(at)), (None, None))
-            if isinstance(layout, Layout) and layout.is_tree:
+            if isinstance(layout, CopyLayout) and layout.is_tree:
                 layout.snapshot, _snapshots[at] = snapshot, layout
 
 

@@ -34,7 +34,7 @@ _MERGED: Final = (
 )
 
 
-class Layout(msgspec.Struct, frozen=True, kw_only=True):
+class TableLayout(msgspec.Struct, frozen=True, kw_only=True):
     """The columns that a kind of table can have.
 
     Attributes
@@ -114,7 +114,7 @@ def is_decoration(cells: Sequence[Any]) -> bool:
     )
 
 
-def find_header(grid: Grid, layout: Layout) -> Grid:
+def find_header(grid: Grid, layout: TableLayout) -> Grid:
     """Return the grid without the rows above its header, or the same object if nothing needs to change."""
     _check_encoding(grid, layout)
     top = grid.rows[: TITLE_ROWS_MAX + 1]
@@ -143,7 +143,7 @@ def find_header(grid: Grid, layout: Layout) -> Grid:
     return grid
 
 
-def _check_encoding(grid: Grid, layout: Layout) -> None:
+def _check_encoding(grid: Grid, layout: TableLayout) -> None:
     """Reject a table whose byte order mark shows that it was decoded with a code page."""
     first = next((cell for cell in grid.rows[0] if isinstance(cell, str)), "")
     if first.startswith(("ÿþ", "þÿ")) or "\0" in first:
@@ -152,7 +152,7 @@ def _check_encoding(grid: Grid, layout: Layout) -> None:
         layout.refuse("comes from a file in UTF-8 with a byte order mark; read it with encoding='utf-8-sig'")
 
 
-def _check_title(grid: Grid, at: int, layout: Layout) -> None:
+def _check_title(grid: Grid, at: int, layout: TableLayout) -> None:
     """Raise if dropping the rows above the header would lose data."""
     if grid.is_from_dicts and "" in grid.rows[0]:
         layout.refuse(_MERGED)
@@ -166,7 +166,7 @@ def _check_title(grid: Grid, at: int, layout: Layout) -> None:
         )
 
 
-def find_separator(lines: Sequence[str], layout: Layout) -> HeaderLine | None:
+def find_separator(lines: Sequence[str], layout: TableLayout) -> HeaderLine | None:
     """Return the first line that names the most columns when it is split; None if no line is a header."""
     found = (
         HeaderLine(at, separator, score)
@@ -177,7 +177,7 @@ def find_separator(lines: Sequence[str], layout: Layout) -> HeaderLine | None:
     return max(found, key=lambda each: each.score, default=None)
 
 
-def _split(grid: Grid, header: HeaderLine, layout: Layout) -> Grid:
+def _split(grid: Grid, header: HeaderLine, layout: TableLayout) -> Grid:
     """Split the lines of a table that was read with the wrong separator."""
     at, separator, _ = header
     advice = f"was read with the wrong separator; read it again with sep={separator!r}"

@@ -16,7 +16,7 @@ import msgspec
 
 from agentflow._util.numeric import is_blank
 from agentflow.user_files.grids import Grid
-from agentflow.user_files.header import Layout, find_header, heading_of, is_decoration, unquoted
+from agentflow.user_files.header import TableLayout, find_header, heading_of, is_decoration, unquoted
 from agentflow.user_files.numbers import decimal_marks, inferred, readings
 from agentflow.user_files.text import folded, trimmed
 
@@ -53,14 +53,14 @@ class Fit(IntEnum):
     """Valid, and the rows agree with each other in a way that is unlikely to be a coincidence."""
 
 
-def read_table(grid: Grid, layout: Layout, fit: Callable[[Table], Fit] | None = None) -> Table:
+def read_table(grid: Grid, layout: TableLayout, fit: Callable[[Table], Fit] | None = None) -> Table:
     """Find the header and the rows of a table, and clean its cells.
 
     Parameters
     ----------
     grid : Grid
         The cells.
-    layout : Layout
+    layout : TableLayout
         The columns to look for.
     fit : callable, optional
         Rates one interpretation of a DataFrame whose columns may be shifted.
@@ -72,7 +72,7 @@ def read_table(grid: Grid, layout: Layout, fit: Callable[[Table], Fit] | None = 
 
     Examples
     --------
-    >>> layout = Layout(what="the plan", field="plan", name_of={"id": "id", "s": "s"}.get, numbers=["s"])
+    >>> layout = TableLayout(what="the plan", field="plan", name_of={"id": "id", "s": "s"}.get, numbers=["s"])
     >>> grid = Grid([["Plan", None, None], ["id", "s ", None], [" load", "2,5", None]], [None, 0, 1])
     >>> read_table(grid, layout).records()
     [{'id': 'load', 's': 2.5}]
@@ -106,7 +106,7 @@ def _unshifted(grid: Grid) -> Grid | None:
     return Grid([headings[width:], *(row[:-width] for row in rows)], [None, *range(len(rows))], is_typed=True)
 
 
-def _table(grid: Grid, layout: Layout, *, is_untyped: bool) -> Table:
+def _table(grid: Grid, layout: TableLayout, *, is_untyped: bool) -> Table:
     header = grid.rows[0]
     kept = _data_rows(grid, layout)
     cells = [[grid.rows[at][column] for at in kept] for column in range(len(header))]
@@ -126,7 +126,7 @@ def _table(grid: Grid, layout: Layout, *, is_untyped: bool) -> Table:
     return table
 
 
-def _data_rows(grid: Grid, layout: Layout) -> list[int]:
+def _data_rows(grid: Grid, layout: TableLayout) -> list[int]:
     """Return the positions of the rows that hold data. Files that were concatenated repeat their header."""
     header, width = grid.rows[0], grid.index_width
     headings = list(map(heading_of, header[width:]))
@@ -145,7 +145,7 @@ def _data_rows(grid: Grid, layout: Layout) -> list[int]:
     ]
 
 
-def _positions(grid: Grid, cells: list[list[Any]], layout: Layout) -> dict[str, int]:
+def _positions(grid: Grid, cells: list[list[Any]], layout: TableLayout) -> dict[str, int]:
     """Return the position of each column that has a meaning."""
     headings = list(map(heading_of, grid.rows[0]))
     found: dict[str, int] = {}
@@ -176,7 +176,9 @@ def _positions(grid: Grid, cells: list[list[Any]], layout: Layout) -> dict[str, 
     return found
 
 
-def _one_of(name: str, first: int, second: int, grid: Grid, cells: list[list[Any]], layout: Layout) -> int:
+def _one_of(
+    name: str, first: int, second: int, grid: Grid, cells: list[list[Any]], layout: TableLayout
+) -> int:
     """Merge two columns that map to the same name, and return the position of the result."""
     one, other = grid.rows[0][first], grid.rows[0][second]
     if layout.has_equal_duplicates:
@@ -216,7 +218,7 @@ def _cleaned(cells: Sequence[Any]) -> list[Any]:
     return [clean[cell] or None if isinstance(cell, str) else cell for cell in cells]
 
 
-def _read_numbers(table: Table, layout: Layout) -> None:
+def _read_numbers(table: Table, layout: TableLayout) -> None:
     """Convert the strings in numeric columns to numbers, in place."""
     columns = {name: cells for name, cells in table.columns.items() if name in layout.numbers}
     found = {cell: readings(cell) for cells in columns.values() for cell in cells if isinstance(cell, str)}

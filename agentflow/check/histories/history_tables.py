@@ -37,7 +37,7 @@ from agentflow.check.jepsen.tables import EVENT_LAYOUT, container
 from agentflow.core.scheduling.check_settings import nearest
 from agentflow.errors import InvalidConfig
 from agentflow.user_files.grids import grid_of, grid_of_records
-from agentflow.user_files.header import SEPARATORS, TITLE_ROWS_MAX, Layout
+from agentflow.user_files.header import SEPARATORS, TITLE_ROWS_MAX, TableLayout
 from agentflow.user_files.tables import Fit, Table, read_table
 from agentflow.user_files.text import folded
 
@@ -52,7 +52,7 @@ def _column_of(heading: str) -> str | None:
     return name if name in COLUMNS else None
 
 
-_LAYOUT: Final = Layout(
+_LAYOUT: Final = TableLayout(
     what="the history",
     field="history",
     name_of=_column_of,

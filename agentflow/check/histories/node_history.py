@@ -107,7 +107,7 @@ def history_of_asked(asked: Sequence[Asked], request: Translation, answer: Trans
 
 def _calls(
     messages: Mapping[int, tuple[NodeId, Any]], request: Translation, caveats: Caveats
-) -> dict[int, Call]:
+) -> dict[int, ModelCall]:
     """Parse numbered requests, except those that the user's `request` function maps to None."""
     if request is not None:
         translated = {number: (node, request(message)) for number, (node, message) in messages.items()}
@@ -160,7 +160,7 @@ _REQUEST_ID: Final = re.compile(r"((msg|message|request|req|client) )?id|client|
 _ADVICE: Final = "give history(request) a function that returns such a thing, or None for requests to ignore"
 
 
-class Call(NamedTuple):
+class ModelCall(NamedTuple):
     """A request in the terms of a model."""
 
     function: str
@@ -181,7 +181,7 @@ class _Request(NamedTuple):
         return _describe(self.message, self.node)
 
 
-def parse_requests(messages: Sequence[tuple[NodeId, Any]], caveats: Caveats) -> list[Call]:
+def parse_requests(messages: Sequence[tuple[NodeId, Any]], caveats: Caveats) -> list[ModelCall]:
     """Parse all `(node, request)` pairs of a history.
 
     A request that registers and keys do not support is parsed for a custom model, and recorded in `caveats`.
@@ -246,7 +246,7 @@ def _function(request: _Request) -> str:
     return words if words in _VALUE_COUNTS else _SYNONYMS.get(words, request.name)
 
 
-def _key_value_call(request: _Request) -> Call | None:
+def _key_value_call(request: _Request) -> ModelCall | None:
     """Parse a request to a register or a key; return None if it is incomplete or of another kind."""
     function, fields, values = _function(request), request.fields, request.values
     count = _VALUE_COUNTS.get(function)
@@ -258,19 +258,19 @@ def _key_value_call(request: _Request) -> Call | None:
         if len(values) - count not in (0, 1):
             return None
         key, values = (values[0], values[1:]) if len(values) > count else (None, values)
-        return Call(function, key, _argument(values))
+        return ModelCall(function, key, _argument(values))
     key = _argument(one_of(fields, _KEY_FIELDS))
     if count == 0:
-        return Call(function, key, None)
+        return ModelCall(function, key, None)
     if count == 2 and (pair := cas_pair(fields)):
-        return Call(function, key, pair)
+        return ModelCall(function, key, pair)
     value = one_of(fields, _VALUE_FIELDS)
     if not value or (count == 2 and not _is_pair(value[0])):
         return None
-    return Call(function, key, tuple(value[0]) if count == 2 else value[0])
+    return ModelCall(function, key, tuple(value[0]) if count == 2 else value[0])
 
 
-def _custom_call(request: _Request, keys: Sequence[Any]) -> Call:
+def _custom_call(request: _Request, keys: Sequence[Any]) -> ModelCall:
     """Parse a request to a custom model.
 
     Its first value is a key if it is a string and the other requests have string keys.
@@ -279,11 +279,11 @@ def _custom_call(request: _Request, keys: Sequence[Any]) -> Call:
     if request.fields is None:
         has_key = bool(keys and values) and isinstance(values[0], str) and isinstance(keys[0], str)
         key, values = (values[0], values[1:]) if has_key else (None, values)
-        return Call(function, key, _argument(values))
+        return ModelCall(function, key, _argument(values))
     key = _argument(one_of(request.fields, _KEY_FIELDS))
     others = [name for name in request.fields if name not in (*_KEY_FIELDS, *_VALUE_FIELDS)]
     if (value := one_of(request.fields, _VALUE_FIELDS)) and all(map(_REQUEST_ID.fullmatch, others)):
-        return Call(function, key, value[0])
+        return ModelCall(function, key, value[0])
     names = request.message if isinstance(request.message, Mapping) else {}
     spelt = {words_of(name): name for name in names}
     rest = {
@@ -291,7 +291,7 @@ def _custom_call(request: _Request, keys: Sequence[Any]) -> Call:
         for name, value in request.fields.items()
         if name not in (*_KEY_FIELDS, "msg id", "request id")
     }
-    return Call(function, key, rest if len(rest) > 1 else _argument(list(rest.values())))
+    return ModelCall(function, key, rest if len(rest) > 1 else _argument(list(rest.values())))
 
 
 def _argument(values: Sequence[Any]) -> Any:
@@ -302,7 +302,7 @@ def _is_pair(value: Any) -> bool:
     return isinstance(value, tuple | list) and len(value) == 2
 
 
-def _check_keys(requests: Sequence[_Request], calls: Sequence[Call]) -> None:
+def _check_keys(requests: Sequence[_Request], calls: Sequence[ModelCall]) -> None:
     by_kind = {call.key is None: each for each, call in zip(requests, calls, strict=True)}
     if len(by_kind) > 1:
         raise InvalidConfig(

@@ -13,12 +13,12 @@ from agentflow._util.text import short_repr
 from agentflow.check.histories.history_fields import words_of
 from agentflow.check.jepsen.calls import field_of
 from agentflow.user_files.grids import Grid
-from agentflow.user_files.header import Layout
+from agentflow.user_files.header import TableLayout
 from agentflow.user_files.numbers import inferred, readings
 from agentflow.user_files.tables import read_table
 from agentflow.user_files.text import trimmed
 
-EVENT_LAYOUT: Final = Layout(
+EVENT_LAYOUT: Final = TableLayout(
     what="the history",
     field="history",
     name_of=field_of,

@@ -18,7 +18,7 @@ from agentflow.core.scheduling.handles import item_ids
 from agentflow.errors import AgentflowError
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.submission.arguments import Wrapper
-from agentflow.execution.submission.batches import JOINED_SUFFIX, InBatches, Outcome, outcomes_in
+from agentflow.execution.submission.batches import JOINED_SUFFIX, InBatches, ItemResult, outcomes_in
 from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.ids import TaskId
 from agentflow.objects.base import UNREAD
@@ -135,11 +135,11 @@ class _RowReader:
             values[row], errors[row] = self._outcome_at(positions[row])
         return values, errors
 
-    def _outcome(self, task: TaskId) -> Outcome:
+    def _outcome(self, task: TaskId) -> ItemResult:
         (value,), (error,) = self._outcomes([task])
         return value, error
 
-    def _outcome_at(self, at: int) -> Outcome:
+    def _outcome_at(self, at: int) -> ItemResult:
         run = self._run
         with run.changed:  # an update sets the state of a task before its error
             state, failure = run.states[at], run.errors.get(at)
@@ -153,7 +153,7 @@ class _RowReader:
             is_being_recomputed = run.states[at] not in SETTLED
             return None, None if is_being_recomputed else _text_of(error)
 
-    def _outcomes_of_chunk(self, task: TaskId, size: int) -> list[Outcome]:
+    def _outcomes_of_chunk(self, task: TaskId, size: int) -> list[ItemResult]:
         at = self._run.position[task]
         values, error = self._outcome(task)
         if values is not None:

@@ -62,7 +62,7 @@ class _Caller(NamedTuple):
     context: contextvars.Context
 
 
-class _Call(NamedTuple):
+class _Submitted(NamedTuple):
     future: Future[Any]
     fn: Callable[..., Any]
     args: tuple[Any, ...]
@@ -70,7 +70,7 @@ class _Call(NamedTuple):
     caller: _Caller
 
 
-_Admitted: TypeAlias = tuple[_Call, WindowEntry]
+_Admitted: TypeAlias = tuple[_Submitted, WindowEntry]
 
 
 class ClusterExecutor(Executor):
@@ -96,7 +96,7 @@ class ClusterExecutor(Executor):
         self._fork_guard = ForkGuard("an executor", "call as_executor() of a cluster that was opened there")
         self._feeder: Feeder[_Admitted] = Feeder(runs, "an executor", slots=1)
         self._condition, self._window = self._feeder.changed, self._feeder.window
-        self._waiting: deque[_Call] = deque()
+        self._waiting: deque[_Submitted] = deque()
         self._admitted: list[_Admitted] = []
         self._counted_at = 0.0
         self._count_slots()
@@ -158,7 +158,7 @@ class ClusterExecutor(Executor):
                 thread.start()
                 self._thread = thread
             self._cell = contextvars.copy_context()
-            call = _Call(future, fn, args, kwargs, caller)
+            call = _Submitted(future, fn, args, kwargs, caller)
             if not self._waiting:
                 self._condition.notify_all()
             # Earlier calls are left to the thread: an interrupt here would lose the one that was being moved.
@@ -259,7 +259,7 @@ class ClusterExecutor(Executor):
                 window.reset()
         return bool(self._admitted)
 
-    def _enter_window(self, call: _Call) -> None:
+    def _enter_window(self, call: _Submitted) -> None:
         if call.future.set_running_or_notify_cancel():
             function = name_of(call.fn), id(getattr(call.fn, "__code__", None))
             self._admitted.append((call, self._window.enter(self._backend.clock(), function=function)))

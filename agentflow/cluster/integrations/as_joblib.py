@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from agentflow._util.numeric import whole
 from agentflow._util.system.forks import ForkGuard
-from agentflow.cluster.integrations.joblib_runs import RUN_TASKS, Outcome, ParallelCall, Plan
+from agentflow.cluster.integrations.joblib_runs import RUN_TASKS, BatchResult, ParallelCall, Plan
 from agentflow.cluster.runs.run_manager import RunManager
 from agentflow.cluster.streams.feeder import common_settings, retried_after_a_crash
 from agentflow.cluster.submitting.slot_shortage import count_slots
@@ -142,7 +142,7 @@ class ClusterBackend(ParallelBackendBase):  # type: ignore[misc]
         """Return the number of calls for the next batch."""
         return 1 if self._call is None else self._call.batch_size
 
-    def submit(self, func: Any, callback: Callable[[Outcome], None]) -> None:
+    def submit(self, func: Any, callback: Callable[[BatchResult], None]) -> None:
         """Queue a batch."""
         if self._call is not None:  # else the call was aborted while another thread read its input
             self._call.add(func.items, callback)
@@ -158,7 +158,7 @@ class ClusterBackend(ParallelBackendBase):  # type: ignore[misc]
             context.push(lambda kind, error, trace: call.restore_traceback(error))
         return context
 
-    def retrieve_result_callback(self, out: Outcome) -> list[Any]:
+    def retrieve_result_callback(self, out: BatchResult) -> list[Any]:
         """Return the results of a batch, or raise its exception."""
         if isinstance(out, BaseException):
             raise out

@@ -53,7 +53,7 @@ GROWTH: Final = 4
 LARGE_BYTES: Final = 1 << 20
 """A result of this size is deleted from the store once joblib has it, so that it is not in memory twice."""
 
-Outcome: TypeAlias = list[Any] | BaseException
+BatchResult: TypeAlias = list[Any] | BaseException
 """The results of a batch, or the exception that ends the whole call."""
 
 
@@ -110,7 +110,7 @@ class _JoblibBatch:
 
     __slots__ = ("left", "notify", "results")
 
-    def __init__(self, size: int, notify: Callable[[Outcome], None]) -> None:
+    def __init__(self, size: int, notify: Callable[[BatchResult], None]) -> None:
         self.results: list[Any] = [None] * size
         self.left = size
         self.notify = notify
@@ -169,7 +169,7 @@ class ParallelCall:
         """The largest batch so far: a few short calls say little about the next ones."""
         return GROWTH * self._completed / self._plan.jobs
 
-    def add(self, calls: Sequence[Delayed], notify: Callable[[Outcome], None]) -> None:
+    def add(self, calls: Sequence[Delayed], notify: Callable[[BatchResult], None]) -> None:
         """Queue a batch. `notify` receives its outcome."""
         batch, first = _JoblibBatch(len(calls), notify), self._added
         unwrapped, settings = unwrap(with_maps_by_name(calls))

@@ -67,7 +67,7 @@ class _Turn:
 
 
 @dataclasses.dataclass(eq=False)
-class _Call:
+class _Arrival:
     code: RunCode
     arrived_at: float
 
@@ -81,8 +81,8 @@ class _Turns:
         self._resting: _Turn | None = None
         """The turn to return to when no call runs, if the present one hides the engine's modules."""
         self._earlier: collections.deque[_Turn] = collections.deque(maxlen=KEPT_TURNS)
-        self._running: list[_Call] = []
-        self._waiting: list[_Call] = []
+        self._running: list[_Arrival] = []
+        self._waiting: list[_Arrival] = []
         self._patience_secs = PATIENCE_SECS
         self._opened_at = 0.0
         """The calls that arrived before this time join the present turn without holding back."""
@@ -91,7 +91,7 @@ class _Turns:
     @contextlib.contextmanager
     def importing_from(self, code: bytes) -> Iterator[None]:
         """Offer the modules of a packed `RunCode` for the duration of a call, which may have to wait for its turn."""
-        call = _Call(unpack_code(code), time.monotonic())
+        call = _Arrival(unpack_code(code), time.monotonic())
         try:
             with self._changed:
                 if may_begin := not self._waiting and (not self._running or self._may_join(call.code)):
@@ -103,7 +103,7 @@ class _Turns:
         finally:
             self._end(call)
 
-    def _await_turn(self, call: _Call) -> None:
+    def _await_turn(self, call: _Arrival) -> None:
         with self._changed:
             self._waiting.append(call)
             while not self._may_begin(call):
@@ -112,7 +112,7 @@ class _Turns:
             self._begin(call)
             self._changed.notify_all()
 
-    def _may_begin(self, call: _Call) -> bool:
+    def _may_begin(self, call: _Arrival) -> bool:
         code, ahead = call.code, self._waiting[: self._waiting.index(call)]
         if not self._running:
             return not ahead
@@ -149,7 +149,7 @@ class _Turns:
                 "the nested calls retries="
             )
 
-    def _begin(self, call: _Call) -> None:
+    def _begin(self, call: _Arrival) -> None:
         code = call.code
         if not self._running and not self._may_join(code):
             self._switch(code)
@@ -202,7 +202,7 @@ class _Turns:
         IMPORTER.restore(turn.modules)
         turn.modules = {}
 
-    def _end(self, call: _Call) -> None:
+    def _end(self, call: _Arrival) -> None:
         with self._changed:
             for calls in (self._running, self._waiting):
                 if call in calls:

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeAlias
 
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.introspection.code_reading import read_only_parameters, reading_of
-from agentflow.objects.bulk_copies import Layout
+from agentflow.objects.bulk_copies import CopyLayout
 from agentflow.objects.copying import IMMUTABLE, CopyContext
 
 LAZY_FROM_ITEMS: Final = 1000
@@ -74,12 +74,12 @@ def _copy_lazily(context: CopyContext, fn: Any, args: tuple[Any, ...], kwargs: d
     return fn, tuple(lent[: len(args)]), dict(zip(kwargs, lent[len(args) :], strict=True))
 
 
-def _layout_if_lazy(context: CopyContext, value: Any) -> Layout | None:
+def _layout_if_lazy(context: CopyContext, value: Any) -> CopyLayout | None:
     """Return the layout of stored plain data, unless an ordinary copy is likely to be faster."""
     if type(value) is list and type(value[0]) in IMMUTABLE:
         return None
     layout = context.hint_for(value)
-    return layout if isinstance(layout, Layout) and not layout.is_read_widely else None
+    return layout if isinstance(layout, CopyLayout) and not layout.is_read_widely else None
 
 
 def _is_only_read(fn: Any, place: int | str) -> bool:
@@ -112,7 +112,7 @@ class LazyCopy:
     # runs no Python code of ours.
     __slots__ = (*_LOOKUPS, "__weakref__", "_rows")
 
-    def __init__(self, context: CopyContext, lock: threading.RLock, stored: Any, layout: Layout) -> None:
+    def __init__(self, context: CopyContext, lock: threading.RLock, stored: Any, layout: CopyLayout) -> None:
         self._rows = _Rows(context, lock, stored, layout, weakref.ref(self))
         _forward(self, self._rows, type(stored))
 
@@ -146,7 +146,7 @@ class _Rows:
         context: CopyContext,
         lock: threading.RLock,
         stored: Any,
-        layout: Layout,
+        layout: CopyLayout,
         lazy: weakref.ref[LazyCopy],
     ) -> None:
         self._context = context

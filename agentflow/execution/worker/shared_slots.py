@@ -18,7 +18,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
 from agentflow.execution.worker.call_runner import BatchLost, OrderReturned
 from agentflow.executors import ProcessRunner, Runner, ThreadRunner
-from agentflow.executors.base import Call, CallOutcome, Clock, Done
+from agentflow.executors.base import BoundCall, CallOutcome, Clock, Done
 from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.shared_loop import ProcessLoop, SharedLoop
 from agentflow.executors.timeouts import Alarms
@@ -88,7 +88,7 @@ class SharedSlots:
         self._holding: dict[int, _Slot] = {}
         """The loop of each call."""
 
-    def start(self, key: int, call: Call, done: Done) -> None:
+    def start(self, key: int, call: BoundCall, done: Done) -> None:
         """Run `call()` on the loop of its slot, then `done(key, outcome)`."""
         runner = self._runner
         if not isinstance(runner, ThreadRunner | ProcessRunner) and not getattr(runner, "in_threads", False):

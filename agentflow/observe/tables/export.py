@@ -31,7 +31,7 @@ from agentflow.errors.tracebacks import level_of_caller
 from agentflow.observe.tables import schemas
 from agentflow.observe.tables.cell_text import fitting, guarded, is_formula, printable, unescaped, unguarded
 from agentflow.user_files.grids import grid_of
-from agentflow.user_files.header import TITLE_ROWS_MAX, Layout, find_separator
+from agentflow.user_files.header import TITLE_ROWS_MAX, TableLayout, find_separator
 from agentflow.user_files.tables import read_table
 from agentflow.user_files.text import decode
 
@@ -411,9 +411,9 @@ def restored(frame: pd.DataFrame, schema: Schema) -> pd.DataFrame:
     return _typed(pd.DataFrame(read_table(grid, _layout_of(schema)).columns, dtype=object), schema)
 
 
-def _layout_of(schema: Schema) -> Layout:
+def _layout_of(schema: Schema) -> TableLayout:
     names = {name.lower(): name for name in schema.names}
-    return Layout(
+    return TableLayout(
         what=f"the table {schema.name!r}",
         field="directory",
         name_of=lambda heading: names.get(heading.lower()),

@@ -33,7 +33,7 @@ from agentflow.core.scheduling.tasks import Backoff, TaskNode
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
 from agentflow.user_files.grids import grid_of, grid_of_records
-from agentflow.user_files.header import Layout
+from agentflow.user_files.header import TableLayout
 from agentflow.user_files.tables import Fit, Table, read_table
 from agentflow.user_files.text import folded
 
@@ -378,7 +378,7 @@ def field_of(word: Any) -> str | None:
     return word if word in FIELDS or word in CALL or word == "call" else None
 
 
-_LAYOUT: Final = Layout(
+_LAYOUT: Final = TableLayout(
     what="the table of tasks",
     field="tasks",
     name_of=field_of,
@@ -513,7 +513,7 @@ def _plain(name: str) -> str:
     return whole[1] if whole else name
 
 
-def check_task_table(table: Table, layout: Layout) -> None:
+def check_task_table(table: Table, layout: TableLayout) -> None:
     """Reject a table with missing or corrupted ids, or with a row that is probably not a task."""
     if "id" not in table.columns:
         if table.labels or (table.columns and not any(map(layout.name_of, table.columns))):
@@ -538,7 +538,7 @@ def check_task_table(table: Table, layout: Layout) -> None:
             )
 
 
-def _check_floats(table: Table, layout: Layout) -> None:
+def _check_floats(table: Table, layout: TableLayout) -> None:
     """Reject ids that collided or were rounded when they were parsed as floats."""
     advice = "because ids were read as numbers; read the file with dtype=str"
     ids = Counter(cell for cell in table.columns["id"] if isinstance(cell, float))
