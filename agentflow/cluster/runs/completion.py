@@ -153,11 +153,10 @@ class _FinishedRuns(SuggestsNames, Iterator[Run[T]]):
     def add(self, run: Run[T]) -> None:
         """Add a run, from any thread."""
         if not isinstance(run, Run):
-            advice = (
-                "write concurrent.futures.as_completed(futures)"
-                if isinstance(run, Future)
-                else "write af.as_completed([cluster.submit(function, item) for item in items])"
-            )
+            if isinstance(run, Future):
+                advice = "write concurrent.futures.as_completed(futures)"
+            else:
+                advice = "write af.as_completed([cluster.submit(function, item) for item in items])"
             raise InvalidConfig(f"as_completed takes runs, not {a_kind(run)}; {advice}", field="runs")
         progress = progress_of(run)
         progress.is_followed = True

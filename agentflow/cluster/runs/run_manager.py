@@ -264,12 +264,14 @@ class RunManager:
                 )
         if isinstance(keep, Iterator):  # it is read twice
             keep = list(keep)
-        marks, definitions, hints = self._examine(flow, is_thorough=reuse is not None, observes=observes)
+
+        # Find the results that exist already: in the reused run, in the cache, and in the runs whose outputs it takes.
+        marks, definitions, hints = self._read_code(flow, is_thorough=reuse is not None, observes=observes)
         taken, items, freed = Reusable()
         if reuse is not None and hints is not None:
             taken, items, freed = self._reusable(flow, marks, hints, reuse, plan, keep, timeout)
         hits = {} if plan is None else plan.hits
-        cached = _numbered(hits) if hits else {}
+        cached = _new_attempts(hits) if hits else {}
         sources = self._sources_of(flow)
         for source, _ in sources.values():
             source.caller.has_passed_on = True
@@ -278,6 +280,7 @@ class RunManager:
         for source_id in {source.id for source, at in sources.values() if at in source.released}:
             self.wait_for_tables(source_id)
         taken = {**taken, **cached, **restore_sources(sources)}
+
         command, table = compile_flow(
             flow,
             key=key,
@@ -304,7 +307,7 @@ class RunManager:
             command = msgspec.structs.replace(command, presumed_stored=presumed_stored)
         table.about, table.traceparent = (flow, marks), traceparent
         table.hints = hints if hints and hints.needs_observation else None
-        command = self._completed(command, flow, tick)
+        command = self._finalize(command, flow, tick)
         if flow.asks_for_cache and self.cache is None and reuse is None:
             warn_of_no_cache()
         check_handles(self.backend, command, table)
@@ -347,6 +350,7 @@ class RunManager:
         except Refused as error:
             if not hasattr(error, "freed"):
                 raise
+            # An input was freed meanwhile. Once this process knows that, the next submission restores it.
             source, at = sources[error.freed]
             wait_for(source, functools.partial(_is_freed_or_final, source, at), timeout, "its update")
             return self._submit(flow, key, timeout, keep, reuse, settings, tick, plan, observes, traceparent)
@@ -355,7 +359,7 @@ class RunManager:
         self._check_same_work(submission.earlier, table)
         return submission.earlier
 
-    def _examine(
+    def _read_code(
         self, flow: Workflow, *, is_thorough: bool, observes: bool
     ) -> tuple[CodeMarks, Definitions, RunHints | None]:
         """Read a workflow's code. It gets hints if it has to be observed, or if `reuse=` has to know whether it reads a clock."""
@@ -389,26 +393,17 @@ class RunManager:
         timeout: float | None,
     ) -> Reusable:
         if not isinstance(run, Run) or run.id not in self.registry:
-            hint = (
-                f"; write reuse=cluster.attach({run!r})" if isinstance(run, str) and run in self.all() else ""
-            )
+            is_run_id = isinstance(run, str) and run in self.all()
+            hint = f"; write reuse=cluster.attach({run!r})" if is_run_id else ""
             raise InvalidConfig(f"reuse={run!r} is not a run of this cluster{hint}", field="reuse")
         progress_of(run).note_outcome_read()
         kept = {task: made for task, made in run.values_made().items() if not self.is_freed(run.id, made)}
         tables = self._read_current(run.id, lambda: tables_of(self.backend.plane().runs.get(run.id)), timeout)
-        return reusable(
-            flow,
-            marks,
-            hints,
-            progress_of(run),
-            kept,
-            tables,
-            None if plan is None else plan.hits,
-            keep,
-            self.settings_for_tasks(),
-        )
+        hits = None if plan is None else plan.hits
+        settings = self.settings_for_tasks()
+        return reusable(flow, marks, hints, progress_of(run), kept, tables, hits, keep, settings)
 
-    def _completed(self, command: SubmitRun, flow: Workflow, tick: Tick | None) -> SubmitRun:
+    def _finalize(self, command: SubmitRun, flow: Workflow, tick: Tick | None) -> SubmitRun:
         """Add the nesting level and the tick to a command, and check that the cluster can accept it."""
         if level := level_here():
             if level > MAX_NESTING:
@@ -573,15 +568,12 @@ class RunManager:
         progress = progress_of(run)
         self._check_can_run_again(progress)
         note_retry(progress.marks, progress.flow)
-        self._revise(
-            progress,
-            RetryRun(run.id, tasks, everything),
-            has_work=bool(tasks) or everything or not progress.ok,
-        )
+        has_work = bool(tasks) or everything or not progress.ok
+        self._revise(progress, RetryRun(run.id, tasks, everything), has_work=has_work)
         # The output of the submitting cell is gone if the user has corrected the function there.
         progress.context = contextvars.copy_context()
         progress.caller.note_retry()
-        # Whoever recomputes stale results expects their dependents to run too.
+        # A user who recomputes stale results expects their dependents to run too.
         is_recomputing = bool(tasks) and set(tasks).issubset(stale_ids(progress))
         command = RetryRun(run.id, with_failed_dependents(progress, tasks), everything)
         count = self._send_retry(progress, command, reports_repeats=not is_recomputing)
@@ -844,9 +836,8 @@ class _Submission:
                 self.delete_stored()
             return
         progress.id = run_id
-        sources = map(
-            manager.registry.progress, dict.fromkeys(output.run for output in progress.flow.sources.values())
-        )
+        source_ids = dict.fromkeys(output.run for output in progress.flow.sources.values())
+        sources = map(manager.registry.progress, source_ids)
         progress.output.begin(run_id, [source.output for source in sources if source is not None])
         self._run = None
         manager.register(run, is_followed=is_followed)
@@ -873,7 +864,7 @@ def _is_freed_or_final(run: RunProgress, at: int) -> bool:
         return run.done or at in run.released
 
 
-def _numbered(tasks: Collection[TaskId]) -> dict[TaskId, AttemptId]:
+def _new_attempts(tasks: Collection[TaskId]) -> dict[TaskId, AttemptId]:
     """Give tasks attempt ids of their own. They start at random, because programs that share a cluster each choose some."""
     return {task: at for at, task in enumerate(tasks, FIRST_CACHED + secrets.randbits(61))}
 

@@ -58,7 +58,9 @@ class Runs(Protocol):
 def report_dropped(runs: Iterable[RunProgress]) -> None:
     """Warn of the calls that closing a cluster drops. A thread that waits for a result gets `Closed` instead."""
     dropped = [
-        run for run in runs if run.caller.expects_all_calls and run.left and not (run.done or run.attentive)
+        run
+        for run in runs
+        if run.caller.expects_all_calls and run.left and not (run.done or run.task_waiters)
     ]
     if dropped:
         _log.warning(
@@ -94,12 +96,8 @@ def report_unread(runs: Iterable[RunProgress]) -> None:
 
 def _has_unread_failure(run: RunProgress) -> bool:
     caller = run.caller
-    if (
-        not (caller.is_owner and run.errors)
-        or caller.has_seen_failure
-        or caller.has_cancelled
-        or caller.has_passed_on
-    ):
+    is_handled = caller.has_seen_failure or caller.has_cancelled or caller.has_passed_on
+    if is_handled or not (caller.is_owner and run.errors):
         return False
     # A failure that does not reach a final task was handled by the workflow, as with `when="all_done"`.
     return any(run.states[run.roots.get(at, at)] == StateCode.FAILED for at in final_tasks(run))

@@ -199,7 +199,7 @@ def _inputs_of(flow: Workflow, task: TaskId) -> list[TaskId]:
     is_seeded = flow.tasks[task].task_seed is not None
     if source is None or is_seeded or source.id in ids_of(find_handles((call.args[1:], call.kwargs))):
         return list(flow.tasks[task].dependencies)
-    return [each for each in flow.tasks[task].dependencies if each != source.id]
+    return [name for name in flow.tasks[task].dependencies if name != source.id]
 
 
 class _Results:

@@ -68,7 +68,8 @@ def revise(
     if run.definitions is not None:  # otherwise another program submitted it, whose names are not ours
         now, earlier = definitions_in(code), run.earlier_definitions
         is_edited = edited_names(run.definitions, now)
-        if is_edited or replacer.has_replaced or earlier or run.revision.held:
+        was_revised = earlier or run.revision.held
+        if is_edited or replacer.has_replaced or was_revised:
             tables, flow = _revised_tables(run, replacer, code, returned())
             attempts, calls, planners = run.backend.read(
                 lambda: read_attempts(run.backend.plane(), run, command, tables)

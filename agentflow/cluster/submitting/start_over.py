@@ -68,11 +68,11 @@ def report_start_over(flow: Workflow, plan: Plan) -> None:
     for tasks in maps.values():
         if len(tasks) < TRAIL_ITEMS and tasks[0] not in seeds:
             continue
-        each = _Map(flow, plan, tasks)
+        planned = _Map(flow, plan, tasks)
         if tasks[0] in seeds:
-            entries += each.report_moves(seeds[tasks[0]])
+            entries += planned.report_moves(seeds[tasks[0]])
         if len(tasks) >= TRAIL_ITEMS:
-            trails |= each.report()
+            trails |= planned.report()
     entries += [
         (Entry(key, step.key, created=time.time()), [msgspec.msgpack.encode(step)])
         for key, step in trails.items()

@@ -99,7 +99,8 @@ def choose(costs: Costs, job: Job, *, has_processes: bool) -> Choice:
     send_secs = costs.sent_bytes / (costs.calls or 1) / SENT_BYTES_PER_SEC
     if costs.calls and call_secs < (ITEM_SECS if job.is_batched else SINGLE_SECS) + 2 * send_secs:
         return Choice.SHORT
-    if (job.shared_bytes >= LARGE_BYTES or send_secs > call_secs / 10) and costs.gil_trials < 3:
+    has_large_data = job.shared_bytes >= LARGE_BYTES or send_secs > call_secs / 10
+    if has_large_data and costs.gil_trials < 3:
         return Choice.LARGE
     spent_secs = costs.spent_secs + job.running_secs
     work_secs = job.calls * call_secs - job.shared_bytes / SENT_BYTES_PER_SEC

@@ -114,9 +114,8 @@ class Contents:
 
         # An instance of the user's class would bring along the variables of its methods.
         data = [value for value in reach(self.objects, links_of) if not is_local(type(value).__module__)]
-        return sorted(
-            [value for value in data if size_bytes(value) >= _LARGE_BYTES], key=size_bytes, reverse=True
-        )
+        large = [value for value in data if size_bytes(value) >= _LARGE_BYTES]
+        return sorted(large, key=size_bytes, reverse=True)
 
     def add_calls(self, calls: Sequence[Call]) -> None:
         """Find the functions of some calls, and search their arguments."""

@@ -17,23 +17,22 @@ def loading_call(places: Sequence[Place]) -> Callable[[], str]:
     """Return the call for the process."""
     snapshots = [snapshot.around(None) for place in places if (snapshot := place.snapshot)]
     imports = [name for place in places for name in place.imports]
-    return functools.partial(
-        _load, snapshots, imports, ambient_of(each for place in places for each in place.modules)
-    )
+    variables = (variable for place in places for variable in place.modules)
+    return functools.partial(_load, snapshots, imports, ambient_of(variables))
 
 
 def _load(_unpickled: Any, imports: Sequence[str], modules: Sequence[Ambient]) -> str:
     """Return the name of a module that differs from the program's, or ""."""
     prepare_process()
-    for name in (*imports, *(each.module for each in modules)):
+    for name in (*imports, *(ambient.module for ambient in modules)):
         importlib.import_module(name)
-    return next((each.module for each in modules if doubt_here([each])), "")
+    return next((ambient.module for ambient in modules if doubt_here([ambient])), "")
 
 
 def why_not_loaded(outcome: CallOutcome) -> str:
     """Return the reason to stay on threads, or ""."""
     if outcome.error is not None:
         return f"a process could not load them ({type(outcome.error).__name__}: {outcome.error})"
-    return (
-        f"a process would have other variables or code in the module {outcome.value}" if outcome.value else ""
-    )
+    if outcome.value:
+        return f"a process would have other variables or code in the module {outcome.value}"
+    return ""

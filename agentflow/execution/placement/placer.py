@@ -24,7 +24,7 @@ from agentflow.execution.placement.sharing import SharedState, namespaces_in
 from agentflow.execution.placement.snapshot import Snapshot
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.batches import JOINED_SUFFIX
-from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.compile import CallTable, options_at
 from agentflow.execution.submission.definitions import functions_in
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.executors.choose import stays_in_process, stays_on_machine
@@ -62,7 +62,7 @@ class Placer:
         classes: dict[int, type] = {}
         own = [
             self._new_place(run, table, positions, classes)
-            for positions in _alike(run, table)
+            for positions in _group_calls(run, table)
             # The user knows of no task that joins the chunks of a map.
             if table.calls[positions[0]] is not None and not run.ids[positions[0]].endswith(JOINED_SUFFIX)
         ]
@@ -91,7 +91,7 @@ class Placer:
         self, run: SubmitRun | Grown, table: CallTable, positions: Sequence[int], classes: dict[int, type]
     ) -> Place:
         first = positions[0]
-        call, options = table.calls[first], run.options[run.option_of[first] if run.option_of else 0]
+        call, options = table.calls[first], options_at(run, first)
         assert call is not None, "the caller has checked"
         name = run.function_names[run.functions[first] if run.functions else 0]
         executors = self._executors_for(options)
@@ -99,27 +99,29 @@ class Placer:
             _check_option(name, asked, options, executors)
         elif "auto" in executors:
             asked = "auto"
-        sent = [executor for executor in ([asked] if asked else executors) if not stays_in_process(executor)]
+        candidates = [asked] if asked else executors
+        sending = [executor for executor in candidates if not stays_in_process(executor)]
         # Steps that each need the one before leave no work for a second process.
         is_chain = len(positions) > 1 and positions[-2] in run.dependencies[positions[-1]]
         is_serial = is_chain or (options.cap and options.cap.count == 1)
         is_batched = not (options.cap or options.resources) and len(table.calls) > 1
         fn = unwrapped(call.fn)
+        has_threads = len(sending) < len(executors) or not sending
         place = Place(
-            name,
-            (name_of(fn), getattr(fn, "__code__", None)),
-            positions,
-            asked,
-            asked,
-            Job(1 if is_serial else len(positions), is_batched=is_batched),
-            may_copy=bool(sent),
-            may_share=asked == "threads" if asked else len(sent) < len(executors) or not sent,
-            is_captured=any(map(stays_on_machine, sent)),
+            name=name,
+            function=(name_of(fn), getattr(fn, "__code__", None)),
+            positions=positions,
+            asked=asked,
+            executor=asked,
+            job=Job(1 if is_serial else len(positions), is_batched=is_batched),
+            may_copy=bool(sending),
+            may_share=asked == "threads" if asked else has_threads,
+            is_captured=any(map(stays_on_machine, sending)),
         )
         if place.is_captured and (contents := self._capture(place, table, classes)) is not None:
             if asked:
                 self._examine(place, contents, table, options)
-            place.is_as_submitted = not place.may_share and all(map(stays_on_machine, sent))
+            place.is_as_submitted = not place.may_share and all(map(stays_on_machine, sending))
         if asked == "auto" and place.may_copy and all(executor == "processes" for executor in executors):
             place.settle("processes", "their workers have only processes")
         return place
@@ -129,9 +131,8 @@ class Placer:
 
         `classes` collects those of a workflow's functions, because later ones may get their instances as results.
         """
-        calls: Any = (
-            table.calls if len(place.positions) == len(table.calls) else table.calls_at([*place.positions])
-        )
+        has_all_calls = len(place.positions) == len(table.calls)
+        calls: Any = table.calls if has_all_calls else table.calls_at([*place.positions])
         is_auto = place.asked == "auto"
         contents = Contents(is_strict=is_auto)
         place.snapshot = None
@@ -149,7 +150,7 @@ class Placer:
                 snapshot.check()
         except Exception as error:  # a class's own `__reduce__` may raise anything
             if is_auto:
-                _share(place, f"{_culprit(calls[0], error)} cannot be sent to a process")
+                _share_variables(place, f"{_culprit(calls[0], error)} cannot be sent to a process")
             elif place.asked:
                 culprit = _culprit(calls[0], error)
                 raise Unpicklable(
@@ -159,11 +160,11 @@ class Placer:
                 ) from None
             return None  # without an option, each call that goes to a process reports it
         classes |= {key: code for key, code in contents.code.items() if _has_copied_methods(code)}
-        self._latest_files = (snapshot and snapshot.files) or self._latest_files
+        if snapshot and snapshot.files:
+            self._latest_files = snapshot.files
         place.snapshot, place.argument_bytes = snapshot, contents.argument_bytes / len(calls)
-        place.job = place.job._replace(
-            shared_bytes=contents.argument_bytes + (snapshot.size_bytes if snapshot else 0)
-        )
+        snapshot_bytes = snapshot.size_bytes if snapshot else 0
+        place.job = place.job._replace(shared_bytes=contents.argument_bytes + snapshot_bytes)
         return contents
 
     def _examine(self, place: Place, contents: Contents, table: CallTable, options: TaskOptions) -> None:
@@ -179,24 +180,28 @@ class Placer:
             ]
             shared = "the variables of the initializer" if initializer else state.beyond_copies()
             if initializer and not is_picklable(initializer):
-                _share(place, "the initializer cannot be sent to a process")
+                _share_variables(place, "the initializer cannot be sent to a process")
             elif in_module := next(filter(written.get, written), ""):
-                _share(place, f"they write to `{in_module}` of an imported module")
+                _share_variables(place, f"they write to `{in_module}` of an imported module")
             elif shared and options.share:
-                _share(place, "they are coroutines on one event loop")
+                _share_variables(place, "they are coroutines on one event loop")
             elif shared:
                 place.settle("processes", f"threads cannot have their own copy of {shared}")
             elif why := self._why_threads(code, options):
                 place.settle("threads", why)
-        for name in written if place.may_copy and not initializer else ():
+        if initializer or not place.may_copy:
+            return
+        for name in written:
             self._warn(
                 f"{place.name} writes to `{name}`, but with executor={place.asked!r} the calls have copies of it, so "
                 "yours will not change; return the value instead, or write executor='threads'"
             )
 
     def _why_threads(self, code: Sequence[Any], options: TaskOptions) -> str:
-        if self._cores == 1 or not has_gil():
-            return "there is only one core" if self._cores == 1 else "this Python has no GIL"
+        if self._cores == 1:
+            return "there is only one core"
+        if not has_gil():
+            return "this Python has no GIL"
         if options.locks or options.rate or options.share:
             return "they have a lock, a rate limit or a shared event loop"
         loader = next((fn for fn in code if type(fn) is OncePerProcess), None)
@@ -208,19 +213,9 @@ class Placer:
             self._warned.add(text)
 
 
-def _alike(run: SubmitRun | Grown, table: CallTable) -> Collection[Sequence[int]]:
+def _group_calls(run: SubmitRun | Grown, table: CallTable) -> Collection[Sequence[int]]:
     """Group the positions of the calls that have the same function, and the same options for where it runs."""
-    kinds = [
-        (
-            option.group,
-            option.requires,
-            option.cap,
-            option.share,
-            bool(option.locks or option.rate),
-            *dict(option.resources),
-        )
-        for option in run.options
-    ]
+    kinds = list(map(_placement_key, run.options))
     options = list(map(kinds.__getitem__, run.option_of))
     columns = [column for column in (run.functions, options, table.executors) if len(set(column)) > 1]
     if not columns:
@@ -229,6 +224,11 @@ def _alike(run: SubmitRun | Grown, table: CallTable) -> Collection[Sequence[int]
     for at, key in enumerate(zip(*columns, strict=True)):
         groups.setdefault(key, []).append(at)
     return groups.values()
+
+
+def _placement_key(options: TaskOptions) -> tuple[object, ...]:
+    is_limited = bool(options.locks or options.rate)
+    return options.group, options.requires, options.cap, options.share, is_limited, *dict(options.resources)
 
 
 def _check_option(name: str, asked: str, options: TaskOptions, executors: Collection[Any]) -> None:
@@ -240,7 +240,8 @@ def _check_option(name: str, asked: str, options: TaskOptions, executors: Collec
                 "workers with threads",
                 field="executor",
             )
-        if asked == "processes" != executor and options.share and not options.share.is_implied:
+        needs_pool = asked == "processes" and executor != "processes"
+        if needs_pool and options.share and not options.share.is_implied:
             raise InvalidConfig(
                 f"{refusal} concurrency= needs a process that belongs to the worker; leave out one of the two, or use "
                 'af.Cluster(executor="processes")',
@@ -257,7 +258,7 @@ def fixed_executor(asked: str) -> InvalidConfig:
     )
 
 
-def _share(place: Place, why: str) -> None:
+def _share_variables(place: Place, why: str) -> None:
     """Run all calls on threads, with the program's own variables."""
     place.settle("threads", why)
     place.snapshot, place.is_captured, place.may_copy, place.may_share = None, False, False, True

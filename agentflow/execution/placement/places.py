@@ -49,7 +49,7 @@ class Place:
     """The calls that have ended, while `executor` was "auto"."""
 
     @property
-    def way(self) -> tuple[object, ...]:
+    def batch_key(self) -> tuple[object, ...]:
         """What the calls of one batch must have in common."""
         return self.asked, self.executor, self.may_share
 
@@ -86,15 +86,13 @@ class Places:
         """Return the distinct places of a batch."""
         if orders[0].kind not in CALLS:
             return []
-        return (
-            list(filter(None, dict.fromkeys(map(self.at, calls_of(orders)))))
-            if self.by_position
-            else self.own
-        )
+        if not self.by_position:
+            return self.own
+        return list(filter(None, dict.fromkeys(map(self.at, calls_of(orders)))))
 
     def rules_for(self, run: SubmitRun) -> Rules:
         """Return the rules by which the masters should batch the calls."""
-        if len({place.way for place in self.own}) > 1:
+        if len({place.batch_key for place in self.own}) > 1:
             return replace(run.rules, mixes_functions=False)
         if self.own[0].executor in ("auto", "processes") and not any(run.dependencies):
             # The pool has fewer processes than the workers have slots, and a batch costs more there than on a thread.
@@ -105,8 +103,8 @@ class Places:
         """Return how many of the first orders of a batch can run together."""
         if not (self.by_position and any(place.asked for place in self.of(orders))):
             return len(orders)
-        ways = [place and place.way for place in map(self.at, calls_of(orders))]
-        return next((at for at, way in enumerate(ways) if way != ways[0]), len(ways))
+        keys = [place and place.batch_key for place in map(self.at, calls_of(orders))]
+        return next((at for at, key in enumerate(keys) if key != keys[0]), len(keys))
 
     def close(self) -> None:
         """Free the snapshots, because the run has ended."""

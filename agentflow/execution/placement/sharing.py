@@ -40,8 +40,8 @@ class SharedState:
         """Describe something of the program that the calls would use on a thread in spite of a snapshot, or return ""."""
         copied = list(filter(is_sent_by_value, self._code))
         for cls in copied:
-            for name in (*self._attributes_of(cls), *_variables_of(cls)) if isinstance(cls, type) else ():
-                return f"`{name}` of the class {cls.__name__}"
+            if isinstance(cls, type) and (names := [*self._attributes_of(cls), *_variables_of(cls)]):
+                return f"`{names[0]}` of the class {cls.__name__}"
         # Pickle refuses a function that is not the one which its module has under that name.
         if sum(type(code) is FunctionType for code in copied) > 1:
             for _, use, value in self._uses:
@@ -51,10 +51,12 @@ class SharedState:
 
     def _attributes_of(self, cls: type) -> Iterator[str]:
         """Yield the data attributes of a class that the calls may read."""
+        if issubclass(cls, enum.Enum):
+            return
         on_class = {use.path[0] for _, use, value in self._uses if value is cls and use.path}
         # Every instance has its own value of a field, and a library's base class adds attributes for itself.
         fields, is_plain = getattr(cls, "__dataclass_fields__", ()), cls.__bases__ == (object,)
-        for name, value in () if issubclass(cls, enum.Enum) else vars(cls).items():
+        for name, value in vars(cls).items():
             may_be_read = name in on_class or (name not in fields and (is_plain or name in self._names))
             if may_be_read and not name.endswith("__") and _is_data(value):
                 yield name
@@ -87,15 +89,14 @@ class SharedState:
             members, path = members_along(variable, use.path or ()), use.path or ()
             name, value = (path[len(members) - 1], members[-1][1]) if members else (use.name, variable)
             is_write = use.is_store or not _WRITERS.isdisjoint(path[len(members) :][:1])
-            if is_write and (
-                isinstance(value, (*CONTAINERS, int, float)) or (use.is_store and _is_array(value))
-            ):
+            is_array_store = use.is_store and _is_array(value)
+            if is_array_store or (is_write and isinstance(value, (*CONTAINERS, int, float))):
                 is_imported = bool(members) or not is_sent_by_value(fn)
                 if is_imported or is_named(fn, self._names):  # the calls need not use every method of a class
                     writes[name] = is_imported
             else:
                 reads.add(name)
-        return (write for write in writes.items() if write[0] not in reads)
+        return ((name, is_imported) for name, is_imported in writes.items() if name not in reads)
 
 
 def namespaces_in(code: Sequence[Any]) -> set[type]:
@@ -117,12 +118,8 @@ def _variables_of(cls: type) -> Iterator[str]:
         # A dataclass keeps its defaults in the closures of the methods that it generates.
         is_generated = fn.__code__.co_qualname.startswith("__create_fn__")
         is_variable = use.scope == "closure" or use.name in fn.__globals__
-        if (
-            is_variable
-            and not is_generated
-            and not use.name.endswith("__")
-            and (_is_data(value) or _is_namespace(value))
-        ):
+        is_users_variable = is_variable and not is_generated and not use.name.endswith("__")
+        if is_users_variable and (_is_data(value) or _is_namespace(value)):
             yield use.name
 
 

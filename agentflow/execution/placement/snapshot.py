@@ -87,7 +87,8 @@ class Snapshot:
         pickles = (file.getbuffer()[start:end] for start, end in itertools.pairwise(ends))
         self.private_bytes, self.size_bytes = ends[-1], ends[-1] + sum(map(len, buffers))
         self._parts = _Pickles(
-            *([self._own(blobs.add(data)) for data in part] for part in (pickles, buffers))
+            pickles=[self._own(blobs.add(data)) for data in pickles],
+            buffers=[self._own(blobs.add(data)) for data in buffers],
         )
         self._blobs, self._is_kept = blobs, is_kept or bool(self.files)
 

@@ -4,5 +4,5 @@
   calls of joblib and scikit-learn into tasks.
 - `stored_flow` and `shared_values` store a run for other processes. `definitions` finds redefined functions, for a retry.
 - Three modules warn of results that would differ from a loop's: `copied_generators`, `lost_writes`, and `shared_globals`
-  with `program_seeds`.
+  with `program_seeds` and `settings_dicts`.
 """

@@ -182,11 +182,12 @@ class CallTable:
         if type(self.calls) is CallColumns:
             return 0
         if self._reader_counts is None:
-            late = {task for name, task in self.position.items() if name.endswith(ITEMS_SUFFIX)}
+            expanders = {task for name, task in self.position.items() if name.endswith(ITEMS_SUFFIX)}
             readers: Counter[int] = Counter()
             for reader in range(len(self.calls)):
-                count = MANY_READERS + 1 if reader in late else 1
-                readers.update(dict.fromkeys(self.taken_by(reader, is_item=reader in late).values(), count))
+                is_map = reader in expanders
+                count = MANY_READERS + 1 if is_map else 1
+                readers.update(dict.fromkeys(self.taken_by(reader, is_item=is_map).values(), count))
             self._reader_counts = readers
         return self._reader_counts[at]
 
@@ -225,11 +226,9 @@ class CallTable:
     def calls_at(self, positions: list[int]) -> Sequence[Call | None]:
         """Return the calls at these positions, of which there is at least one."""
         start, stop = positions[0], positions[0] + len(positions)
-        return (
-            self.calls[start:stop]
-            if positions == list(range(start, stop))
-            else [self.calls[at] for at in positions]
-        )
+        if positions == list(range(start, stop)):
+            return self.calls[start:stop]
+        return [self.calls[at] for at in positions]
 
     def name_at(self, at: int) -> TaskId:
         """Return the id of the task at a position."""
@@ -240,11 +239,9 @@ class CallTable:
     def hints_at(self, at: int) -> tuple[Hints, ...]:
         """Return the hints of the call at a position, in a table that has `hints`."""
         assert self.hints is not None, "the caller has checked"
-        return (
-            self.hints.of(self.name_at(at).removesuffix(ITEMS_SUFFIX))
-            if self.hints.others
-            else self.hints.usual
-        )
+        if not self.hints.others:
+            return self.hints.usual
+        return self.hints.of(self.name_at(at).removesuffix(ITEMS_SUFFIX))
 
     def __deepcopy__(self, memo: object) -> CallTable:
         return self
@@ -262,15 +259,10 @@ class CallTable:
         rest = (self.traceparent, self.settings, *lookups)
         if self.code:
             return _read_table_with_code, (self.code, *parts, *rest)
-        has_levels = self.settings.log_levels != CallerSettings().log_levels
-        if (
-            self.settings.values
-            or self.settings.rc_params
-            or self.settings.initializer
-            or self.settings.seeds
-            or has_levels
-            or lookups
-        ):
+        settings = self.settings
+        has_levels = settings.log_levels != CallerSettings().log_levels
+        has_settings = settings.values or settings.rc_params or settings.initializer or settings.seeds
+        if has_settings or has_levels or lookups:
             return _read_table, (*parts, *rest)
         # Omit trailing arguments that have their defaults, since earlier releases do not accept them.
         return _read_table, (*parts, self.traceparent) if self.traceparent else parts
@@ -302,36 +294,20 @@ def _read_table(
     return table
 
 
-class Parts(msgspec.Struct, frozen=True):
-    """A workflow's graph and task options, with tasks identified by position."""
+def _ranks(graph: Grown) -> tuple[int, ...]:
+    """Return each task's rank in an execution order that keeps few results in memory.
 
-    ids: tuple[TaskId, ...]
-    dependencies: tuple[tuple[int, ...], ...]
-    options: tuple[TaskOptions, ...]
-    option_of: tuple[int, ...]
-    expands: tuple[tuple[int, int], ...]
-    ends: tuple[int, ...]
-    functions: tuple[int, ...]
-    streams: tuple[tuple[int, int], ...]
-    function_names: tuple[str, ...]
-    uncached: tuple[int, ...]
-    """The tasks with `cache=False`. A map over another task's result is represented by its expander."""
-
-    def order(self) -> tuple[int, ...]:
-        """Return each task's rank in an execution order that keeps few results in memory.
-
-        The result is empty if the user gave durations, in which case the masters start the critical path
-        first.
-        """
-        if any(options.duration != DEFAULT_DURATION_SECS for options in self.options):
-            return ()
-        places = [0] * len(self.ids)
-        for place, task in enumerate(memory_order(self.dependencies), 1):
-            places[task] = place
-        return tuple(places)
+    The result is empty if the user gave durations, in which case the masters start the critical path first.
+    """
+    if any(options.duration != DEFAULT_DURATION_SECS for options in graph.options):
+        return ()
+    ranks = [0] * len(graph.ids)
+    for rank, task in enumerate(memory_order(graph.dependencies), 1):
+        ranks[task] = rank
+    return tuple(ranks)
 
 
-_PLAIN = TaskOptions(duration=DEFAULT_DURATION_SECS)
+_DEFAULTS = TaskOptions(duration=DEFAULT_DURATION_SECS)
 
 _settings_of = operator.attrgetter(
     *{*TaskNode.__struct_fields__} - {"id", "name", "dependencies", "metadata"}
@@ -340,34 +316,26 @@ _settings_of = operator.attrgetter(
 
 def options_of(task: TaskId, node: TaskNode, call: Call | None) -> TaskOptions:
     """Return the task's settings that the control plane needs."""
-    backoff = node.backoff
-    if (
-        node.priority == _PLAIN.priority
+    has_needs = node.resources or node.requires or node.locks or node.group is not None
+    has_limits = node.rate_limit or node.concurrency or node.max_running or node.timeout_secs is not None
+    has_retries = node.retries or node.backoff is not None
+    has_default_order = (
+        node.priority == _DEFAULTS.priority
         and node.estimated_duration_secs == DEFAULT_DURATION_SECS
-        and node.when == _PLAIN.when
-        and node.timeout_secs is None
-        and node.group is None
-        and backoff is None
-        and not (
-            node.retries
-            or node.resources
-            or node.requires
-            or node.locks
-            or node.rate_limit
-            or node.concurrency
-            or node.max_running
-        )
-    ):
-        return _PLAIN
+        and node.when == _DEFAULTS.when
+    )
+    if has_default_order and not (has_needs or has_limits or has_retries):
+        return _DEFAULTS
+    delay = RetryDelay()
+    if (backoff := node.backoff) is not None:
+        delay = RetryDelay(backoff.base_secs, backoff.factor, backoff.max_secs, backoff.jitter)
     rate, share, cap = _call_limits(node, call)
     return TaskOptions(
         priority=int(node.priority),
         group=node.group,
         retries=node.retries,
         timeout=node.timeout_secs,
-        backoff=RetryDelay()
-        if backoff is None
-        else RetryDelay(backoff.base_secs, backoff.factor, backoff.max_secs, backoff.jitter),
+        backoff=delay,
         when=str(node.when),
         duration=node.estimated_duration_secs,
         resources=tuple(sorted(node.resources.items())),
@@ -389,10 +357,14 @@ def _call_limits(node: TaskNode, call: Call | None) -> tuple[Rate | None, Share 
     function = function_name(call.fn)
     rate = None if node.rate_limit is None else Rate(function, *parse_rate(node.rate_limit))
     cap = None if node.max_running is None else Cap(function, node.max_running)
-    if node.concurrency is None:
-        return rate, Share(function, cap.count, is_implied=True) if cap and is_waiting(call.fn) else None, cap
-    check_async(call.fn)
-    return rate, Share(function, node.concurrency) if node.concurrency > 1 else None, cap
+    share = None
+    if node.concurrency is not None:
+        check_async(call.fn)
+        if node.concurrency > 1:
+            share = Share(function, node.concurrency)
+    elif cap and is_waiting(call.fn):
+        share = Share(function, cap.count, is_implied=True)
+    return rate, share, cap
 
 
 def is_worth_retrying(wanted: RetryOn | None, error: BaseException) -> bool:
@@ -420,12 +392,8 @@ def _tasks_of(
         return names, waits, columns, with_settings
     if not flow.expansions:
         is_aligned = names == list(flow.calls)
-        return (
-            names,
-            waits,
-            list(flow.calls.values() if is_aligned else map(flow.calls.get, names)),
-            with_settings,
-        )
+        in_order = flow.calls.values() if is_aligned else map(flow.calls.get, names)
+        return names, waits, list(in_order), with_settings
     ids: list[TaskId] = []
     dependencies: list[tuple[TaskId, ...]] = []
     calls: list[Call | None] = []
@@ -451,19 +419,19 @@ def _tasks_of(
     return ids, dependencies, calls, nodes
 
 
-def split_workflow(flow: Workflow) -> tuple[Parts, CallTable]:
-    """Validate a workflow, and split it into its graph and its table of calls."""
+def split_workflow(flow: Workflow) -> tuple[Grown, CallTable]:
+    """Validate a workflow, and split it into its graph, which has no `order` yet, and its table of calls."""
     ids, dependencies, calls, nodes = _tasks_of(flow)
     position = (
         ItemPositions(ids) if type(calls) is CallColumns else dict(zip(ids, range(len(ids)), strict=True))
     )
-    options, option_of = _share(ids, nodes, calls)
+    options, option_of = _distinct_options(ids, nodes, calls)
     ends: dict[TaskId, TaskId | list[TaskId]] = {
         task_id_of(end): list(item_ids(end)) if isinstance(end, MapHandle) else end for end in flow.ends()
     }
     last = list(chain.from_iterable(end if isinstance(end, list) else [end] for end in ends.values()))
     functions = function_numbers(calls)
-    parts = Parts(
+    graph = Grown(
         ids=tuple(ids),
         dependencies=tuple([tuple([position[d] for d in needs]) if needs else () for needs in dependencies]),
         options=options,
@@ -473,18 +441,19 @@ def split_workflow(flow: Workflow) -> tuple[Parts, CallTable]:
         functions=functions,
         function_names=_function_names(calls, functions),
         streams=tuple((position[source], position[task + ITEMS_SUFFIX]) for source, task in _streams(flow)),
+        # A map over another task's result is represented by its expander.
         uncached=tuple(at for at, node in nodes.items() if not node.cache and ids[at] not in flow.expansions),
     )
     retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
-    again = {i for i, node in nodes.items() if node.retries}
+    retried = {i for i, node in nodes.items() if node.retries}
     began = THREAD_TIME()
-    kept, lent = snapshot_calls(calls, ids, again, flow.expansions)
+    kept, lent = snapshot_calls(calls, ids, retried, flow.expansions)
     table = CallTable(kept, position, retry_on, ends, lent)
     if asked := {at: node.executor for at, node in nodes.items() if node.executor}:
         table.executors = list(map(asked.get, range(len(ids))))
     if len(calls) == 1 and lent:
         table.snapshot_secs = THREAD_TIME() - began
-    return parts, table
+    return graph, table
 
 
 def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
@@ -506,6 +475,11 @@ def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
         code = getattr(getattr(fn, "__func__", fn), "__code__", None)
         by_id[key] = numbers.setdefault((type(fn), id(code), name_of(fn)), len(numbers))
     return tuple(map(by_id.__getitem__, map(id, functions))) if len(numbers) > 1 else ()
+
+
+def options_at(run: SubmitRun | Grown, at: int) -> TaskOptions:
+    """Return the options of the task at a position."""
+    return run.options[run.option_of[at] if run.option_of else 0]
 
 
 def two_of_each(run: SubmitRun) -> Iterable[list[int]]:
@@ -531,7 +505,7 @@ def _streams(flow: Workflow) -> Iterator[tuple[TaskId, TaskId]]:
         if isinstance(source, MapHandle) and not waits_for_whole_source(flow, task):
             call = flow.calls[task]
             is_taken_whole = source in find_handles((call.args[1:], call.kwargs))
-            if not is_taken_whole and flow.tasks[task].when == _PLAIN.when:
+            if not is_taken_whole and flow.tasks[task].when == _DEFAULTS.when:
                 yield source.id, task
 
 
@@ -564,34 +538,34 @@ def compile_flow(
     memory_bytes : float
         The memory of the machine, which limits the allowance.
     """
-    parts, table = split_workflow(flow)
+    graph, table = split_workflow(flow)
     table.settings = _with_seeds(CallerSettings.capture() if settings is None else settings, flow, table)
-    kept, budget = _kept(table.position, parts, keep, memory_bytes)
-    passes_values = any(parts.dependencies) and any(
+    kept, budget = _retention(table.position, graph, keep, memory_bytes)
+    passes_values = any(graph.dependencies) and any(
         call is not None and call.has_handles for call in table.calls
     )
-    is_one_map = type(calls_in(flow)) is CallColumns and len(parts.ends) == len(parts.ids)
+    is_one_map = type(calls_in(flow)) is CallColumns and len(graph.ends) == len(graph.ids)
     submission = SubmitRun(
         key=key,
         name=flow.name,
-        ids=parts.ids,
-        dependencies=parts.dependencies,
-        options=parts.options,
-        option_of=parts.option_of,
+        ids=graph.ids,
+        dependencies=graph.dependencies,
+        options=graph.options,
+        option_of=graph.option_of,
         payload=payload,
-        expands=parts.expands,
+        expands=graph.expands,
         keep=kept,
         budget=budget,
         taken=tuple((table.position[task], attempt) for task, attempt in (taken or {}).items()),
         sources=tuple((table.position[task], out.run, out.task) for task, out in flow.sources.items()),
         origin=flow.origin,
-        order=parts.order() if passes_values else (),
-        functions=parts.functions,
-        streams=parts.streams,
-        function_names=parts.function_names,
+        order=_ranks(graph) if passes_values else (),
+        functions=graph.functions,
+        streams=graph.streams,
+        function_names=graph.function_names,
         rules=RULES,
-        uncached=parts.uncached,
-        stem=parts.ids[0].removesuffix("[0]") if is_one_map else "",
+        uncached=graph.uncached,
+        stem=graph.ids[0].removesuffix("[0]") if is_one_map else "",
     )
     return submission, table
 
@@ -602,23 +576,10 @@ def compile_growth(flow: Workflow, settings: CallerSettings) -> tuple[Grown, Cal
         raise InvalidConfig(
             f"{flow.name!r} takes values of another run, which only a submitted workflow can", field="flow"
         )
-    parts, table = split_workflow(flow)
+    graph, table = split_workflow(flow)
     # These two know tasks by their positions in the other workflow.
     table.settings = _with_seeds(settings._replace(seeds=None, watch=None), flow, table)
-    grown = Grown(
-        parts.ids,
-        parts.dependencies,
-        parts.options,
-        parts.option_of,
-        parts.expands,
-        parts.ends,
-        parts.order(),
-        parts.functions,
-        parts.streams,
-        parts.function_names,
-        parts.uncached,
-    )
-    return grown, table
+    return msgspec.structs.replace(graph, order=_ranks(graph)), table
 
 
 def _with_seeds(settings: CallerSettings, flow: Workflow, table: CallTable) -> CallerSettings:
@@ -629,19 +590,19 @@ def _with_seeds(settings: CallerSettings, flow: Workflow, table: CallTable) -> C
     return settings._replace(seeds=TaskSeeds(seeds)) if seeds else settings
 
 
-def _kept(
-    position: Mapping[TaskId, int], parts: Parts, keep: Keep, memory_bytes: float
+def _retention(
+    position: Mapping[TaskId, int], graph: Grown, keep: Keep, memory_bytes: float
 ) -> tuple[tuple[int, ...], int]:
     """Return the positions of the results that are always retained, and the budget in bytes for the others."""
     if keep is None:
         # The chunks of a final map are results to the user, although one more task joins them.
-        ends = parts.ends if any(parts.dependencies) else ()
-        joins = [end for end in ends if parts.dependencies[end] and parts.ids[end].endswith(JOINED_SUFFIX)]
-        chunks = tuple(chunk for end in joins for chunk in parts.dependencies[end])
-        return parts.ends + chunks, max(1, int(min(ALLOWANCE_BYTES, ALLOWANCE_SHARE * memory_bytes)))
+        ends = graph.ends if any(graph.dependencies) else ()
+        joins = [end for end in ends if graph.dependencies[end] and graph.ids[end].endswith(JOINED_SUFFIX)]
+        chunks = tuple(chunk for end in joins for chunk in graph.dependencies[end])
+        return graph.ends + chunks, max(1, int(min(ALLOWANCE_BYTES, ALLOWANCE_SHARE * memory_bytes)))
     if isinstance(keep, bool):
-        return parts.ends, (-1 if keep else 0)
-    kept = dict.fromkeys(parts.ends)
+        return graph.ends, (-1 if keep else 0)
+    kept = dict.fromkeys(graph.ends)
     for name in kept_tasks(keep):
         if name not in position:
             raise NoSuchTask(f"keep names {name!r}, which is not a task of the workflow", task=name)
@@ -671,7 +632,7 @@ def task_ids_of(tasks: str | TaskHandle | MapHandle | Iterable[Any]) -> list[Tas
     return names
 
 
-def _share(
+def _distinct_options(
     ids: Sequence[TaskId], nodes: Mapping[int, TaskNode], calls: Sequence[Call | None]
 ) -> tuple[tuple[TaskOptions, ...], tuple[int, ...]]:
     """Deduplicate the task options.
@@ -679,7 +640,7 @@ def _share(
     Return the distinct sets and each task's index; a task without a node has the defaults.
     """
     if not nodes:
-        return (_PLAIN,), ()
+        return (_DEFAULTS,), ()
     if type(calls) is CallColumns and operator.countOf(nodes.values(), nodes.get(0)) == len(calls):
         return (options_of(ids[0], nodes[0], calls[0]),), ()
     seen: dict[TaskOptions, int] = {}
@@ -688,12 +649,11 @@ def _share(
     for at, call in enumerate(calls):
         node = nodes.get(at)
         # The tasks of a map are alike, and comparing two nodes is much faster than converting one.
-        before, settings = settings, () if node is None else _settings_of(node)
-        other, fn = fn, None if call is None else call.fn
-        if settings != before or fn is not other:
-            number = seen.setdefault(
-                _PLAIN if node is None else options_of(ids[at].removesuffix(ITEMS_SUFFIX), node, call),
-                len(seen),
-            )
+        previous_settings, previous_fn = settings, fn
+        settings = () if node is None else _settings_of(node)
+        fn = None if call is None else call.fn
+        if settings != previous_settings or fn is not previous_fn:
+            task = ids[at].removesuffix(ITEMS_SUFFIX)
+            number = seen.setdefault(_DEFAULTS if node is None else options_of(task, node, call), len(seen))
         option_of.append(number)
     return tuple(seen), tuple(option_of) if len(seen) > 1 else ()

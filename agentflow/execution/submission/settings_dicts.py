@@ -43,7 +43,9 @@ def keys_overwritten(fn: FunctionType, name: str) -> set[Any]:
     if not (first.is_unconditional and _is_write(first) and is_small_dict(value)):
         return set()
     is_counter = _may_contain(fn, rf"\b{name}\[.*\]\s*{_OPERATOR}+=")
-    return set() if is_counter else {*reading_of(fn.__code__).strings, *(() if first.is_store else value)}
+    if is_counter:
+        return set()
+    return {*reading_of(fn.__code__).strings, *(() if first.is_store else value)}
 
 
 def may_write(functions: Sequence[FunctionType], name: str, key: Any) -> bool:

@@ -22,7 +22,7 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors.suspect_results import SuspectResults
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
-from agentflow.execution.submission.compile import CallTable, two_of_each
+from agentflow.execution.submission.compile import CallTable, options_at, two_of_each
 from agentflow.execution.submission.definitions import (
     definitions_in,
     functions_called,
@@ -138,7 +138,7 @@ class SharedGlobals:
         number = watch.number_of(at)
         if code.variables:
             watch.variables[number] = _Variables(code, warn)
-        options = run.options[run.option_of[at] if run.option_of else 0]
+        options = options_at(run, at)
         is_serial = not is_concurrent or options.locks or (options.cap and options.cap.count == 1)
         if is_serial:
             return
@@ -162,19 +162,21 @@ class SharedGlobals:
     def _warn(self, code: _Code, template: str, name: str) -> None:
         """Warn at the function's definition. Whatever the filters are, this fails no call."""
         text, fn, token = template.format(fn=name_of(code.fn), name=name), code.functions[0], object()
-        if self._warned.setdefault(_DRAWN + fn.__qualname__ if template is _DRAWN else text, token) is token:
+        key = _DRAWN + fn.__qualname__ if template is _DRAWN else text
+        is_first = self._warned.setdefault(key, token) is token
+        if is_first:
             place = fn.__code__.co_filename, fn.__code__.co_firstlineno
             show_filtered(text, SuspectResults, *place, str(fn.__module__), {})
 
 
 def _first_calls(run: SubmitRun) -> Iterator[tuple[int, bool]]:
     """Yield the position of each function's first call, and whether the next can run at the same time."""
-    late = dict(run.expands)
+    expanders = dict(run.expands)
     for first, *others in two_of_each(run):
         is_parallel = any(
             run.ids[at].endswith("[1]") or run.dependencies[at] == run.dependencies[first] for at in others
         )
-        yield first, is_parallel or first in late
+        yield first, is_parallel or first in expanders
 
 
 class GlobalsWatch:
@@ -197,14 +199,16 @@ class GlobalsWatch:
         """Warn if a call is about to read another value than at its submission."""
         if variables := self.variables.get(self.number_of(at)):
             variables.check()
-        for suspect in self.suspects.get(self.number_of(at), ()) if self.suspects else ():
-            if suspect.is_early:
-                suspect.check()
+        if self.suspects:
+            for suspect in self.suspects.get(self.number_of(at), ()):
+                if suspect.is_early:
+                    suspect.check()
 
     def after(self, at: int) -> None:
         """Warn if a call has changed a model, a dict or a generator."""
-        for suspect in self.suspects.get(self.number_of(at), ()) if self.suspects else ():
-            suspect.check()
+        if self.suspects:
+            for suspect in self.suspects.get(self.number_of(at), ()):
+                suspect.check()
 
     def close(self) -> None:
         """End with the run. That frees the old values, and a retry is meant to see corrected ones."""
@@ -272,10 +276,9 @@ class _Code:
                     settings = fn.__globals__.get(name, {})
                     if keys := keys & keys_read(self.functions, name, settings):
                         found[name] = partial(_values_at, settings, keys)
-        return {} if found and self._takes_turns() else found
+        return {} if found and self._uses_lock() else found
 
-    def _takes_turns(self) -> bool:
-        """Return whether the calls use a lock."""
+    def _uses_lock(self) -> bool:
         return any(
             hasattr(type(value_of(use, fn, cells_of(fn))), "acquire")
             for fn in self.functions
@@ -300,7 +303,7 @@ class _Code:
                 elif is_fitted or (names & _FITS and names.isdisjoint(("clone", "deepcopy"))):
                     # One call or the program may fit it, which is seen once during the fit and once after it.
                     found.setdefault(use.name, _Model(value, 3))
-        return {} if found and self._takes_turns() else found
+        return {} if found and self._uses_lock() else found
 
 
 def _helpers_always_used(fn: FunctionType) -> Iterator[FunctionType]:
@@ -403,7 +406,8 @@ class _Suspect:
 
     def check(self) -> None:
         self._calls += 1
-        if self._changes > 0 and (self._calls < CHECKED_CALLS or not self._calls % CHECKED_CALLS):
+        is_sampled = self._calls < CHECKED_CALLS or not self._calls % CHECKED_CALLS
+        if is_sampled and self._changes > 0:
             with self._lock:
                 before, self._state = self._state, self._read()
                 self._changes -= not self._is_same(before, self._state)

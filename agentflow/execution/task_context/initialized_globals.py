@@ -114,20 +114,20 @@ def _definitions_among_parts(root: object) -> Iterator[Definition]:
     """Search a wrapper, an instance or a container."""
     waiting, room = deque([root]), SEARCHED_OBJECTS
     while waiting:
-        each, parts = waiting.popleft(), list[Any]()
-        if isinstance(each, type):
-            if is_copy(each):
-                yield each
-        elif isinstance(each, FunctionType):
-            if each.__globals__ is getattr(sys.modules.get(_module_of(each)), "__dict__", None):
-                parts = [*(each.__closure__ or ()), *vars(each).values()]  # a library's wrapper
+        value, parts = waiting.popleft(), list[Any]()
+        if isinstance(value, type):
+            if is_copy(value):
+                yield value
+        elif isinstance(value, FunctionType):
+            if value.__globals__ is getattr(sys.modules.get(_module_of(value)), "__dict__", None):
+                parts = [*(value.__closure__ or ()), *vars(value).values()]  # a library's wrapper
             else:
-                yield each
-        elif type(each) in (dict, list, set, tuple):
-            items: Any = each.values() if type(each) is dict else each
+                yield value
+        elif type(value) in (dict, list, set, tuple):
+            items: Any = value.values() if type(value) is dict else value
             parts = list(itertools.islice(items, room))
-        elif room and not isinstance(each, ModuleType):
-            parts = gc.get_referents(each)
+        elif room and not isinstance(value, ModuleType):
+            parts = gc.get_referents(value)
         waiting += parts[:room]
         room = max(0, room - len(parts))
 

@@ -156,11 +156,9 @@ def _attributes(value: Any, names: Names) -> Iterator[Any]:
 def _mentioned(fn: Any) -> Names:
     fn = fn.__func__ if type(fn) is MethodType else fn
     fn = inspect.unwrap(fn) if type(fn) is FunctionType else fn
-    return (
-        mentioned_and_stored(fn.__code__)[0]
-        if type(fn) is FunctionType and is_users(fn.__code__.co_filename)
-        else Names()
-    )
+    if type(fn) is FunctionType and is_users(fn.__code__.co_filename):
+        return mentioned_and_stored(fn.__code__)[0]
+    return Names()
 
 
 def _is_async_class(kind: type) -> bool:

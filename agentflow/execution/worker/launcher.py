@@ -165,9 +165,9 @@ class RunnerLauncher:
     def troubles(self) -> dict[NodeId, str]:
         """The workers whose executors are currently unusable, with the reasons."""
         workers = self._workers.copy() if self._has_left_calls else {}
-        return {node: HELD_UP for node, (_, worker) in workers.items() if worker.is_held_up} | {
-            node: text for node, runner in self.runners.items() if (text := getattr(runner, "trouble", ""))
-        }
+        held_up = {node: HELD_UP for node, (_, worker) in workers.items() if worker.is_held_up}
+        troubles = {node: getattr(runner, "trouble", "") for node, runner in self.runners.items()}
+        return held_up | {node: text for node, text in troubles.items() if text}
 
     @property
     def asking(self) -> dict[AttemptId, tuple[str, ...]]:
@@ -203,7 +203,7 @@ class RunnerLauncher:
         """Return where an attempt is. This may wait for another process, so do not call it on the loop."""
         if self._guests and (found := self._guests.stack(node_id, attempt)):
             return found
-        worker_runner = self._holding(node_id, attempt)
+        worker_runner = self._owner_of(node_id, attempt)
         return OUTSIDE_CALL if worker_runner is None else worker_runner.stack(attempt)
 
     def pool_pids(self) -> dict[int, NodeId]:
@@ -220,13 +220,11 @@ class RunnerLauncher:
     def _current(self) -> list[WorkerRunner]:
         return [worker for _, worker in list(self._workers.values())] + list(self._on_threads.values())
 
-    def _holding(self, node_id: NodeId, attempt: AttemptId) -> WorkerRunner | None:
+    def _owner_of(self, node_id: NodeId, attempt: AttemptId) -> WorkerRunner | None:
         on_threads = self._on_threads.get(node_id)
-        return (
-            on_threads
-            if on_threads and attempt in on_threads.orders
-            else self._workers.get(node_id, _NO_WORKER)[1]
-        )
+        if on_threads and attempt in on_threads.orders:
+            return on_threads
+        return self._workers.get(node_id, _NO_WORKER)[1]
 
     def _is_idle(self) -> bool:
         return all(worker.is_idle for worker in self._current())
@@ -247,12 +245,12 @@ class RunnerLauncher:
         current, worker_runner = self._workers.get(node_id, _NO_WORKER)
         if worker_runner is None or current != incarnation:
             self.retire(node_id)
-            worker_runner = self._begin(node_id, *self._make(node_id), done)
+            worker_runner = self._new_worker_runner(node_id, *self._make(node_id), done)
             self._workers[node_id] = (incarnation, worker_runner)
         if not isinstance(worker_runner.runner, ThreadRunner) and self._needs_threads(work):
             if node_id not in self._on_threads:
                 threads = ThreadRunner(f"{node_id}/threads", sys.maxsize, clock=self._calls.clock)
-                self._on_threads[node_id] = self._begin(node_id, threads, True, done)
+                self._on_threads[node_id] = self._new_worker_runner(node_id, threads, True, done)
             worker_runner = self._on_threads[node_id]
         if isinstance(work, Order) and work.is_capped and not work.slot:
             self._on_capped()
@@ -269,7 +267,9 @@ class RunnerLauncher:
 
     def expect_calls(self) -> None:
         """Patch on the submitting thread after a pause. The loop would swap the generators while that thread draws."""
-        for worker_runner in () if self.is_closing or self in FOR_TASKS.holders else self._current():
+        if self.is_closing or self in FOR_TASKS.holders:
+            return
+        for worker_runner in self._current():
             self._patch_for(worker_runner)
 
     def _patch_for(self, worker_runner: WorkerRunner) -> None:
@@ -288,7 +288,7 @@ class RunnerLauncher:
         """Withdraw an attempt if it is queued; otherwise stop it if possible, and discard its result."""
         if self._guests and self._guests.abandon(node_id, incarnation, attempt):
             return
-        current, worker_runner = self._workers.get(node_id, _NO_WORKER)[0], self._holding(node_id, attempt)
+        current, worker_runner = self._workers.get(node_id, _NO_WORKER)[0], self._owner_of(node_id, attempt)
         if not self.is_closing and worker_runner is not None and current == incarnation:
             worker_runner.abandon(attempt)
 
@@ -296,7 +296,7 @@ class RunnerLauncher:
         """Return to the masters what has not started of an order or a batch."""
         if self._guests:
             self._guests.recall(node_id, incarnation, attempt)
-        current, worker_runner = self._workers.get(node_id, _NO_WORKER)[0], self._holding(node_id, attempt)
+        current, worker_runner = self._workers.get(node_id, _NO_WORKER)[0], self._owner_of(node_id, attempt)
         if not self.is_closing and worker_runner is not None and current == incarnation:
             worker_runner.recall(attempt)
 
@@ -316,11 +316,14 @@ class RunnerLauncher:
         is_first = self._warned.setdefault(order.run, order.attempt) == order.attempt
         level = logging.WARNING if is_first else logging.DEBUG
         _log.log(level, fact, order.id, order.run, place, extra={"node": node_id, "attempt": order.attempt})
-        for run in list(self._warned) if is_first else ():
-            if not self.overdue_of(run):
-                self._warned.pop(run, None)
+        if is_first:
+            for run in list(self._warned):
+                if not self.overdue_of(run):
+                    self._warned.pop(run, None)
 
-    def _begin(self, node_id: NodeId, runner: Runner, owned: bool, done: ReportEnds) -> WorkerRunner:
+    def _new_worker_runner(
+        self, node_id: NodeId, runner: Runner, owned: bool, done: ReportEnds
+    ) -> WorkerRunner:
         notify = None if self._notify is None else functools.partial(self._notify, node_id)
         return WorkerRunner(
             runner,

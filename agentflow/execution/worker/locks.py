@@ -340,8 +340,8 @@ class LockedWork:
             if isinstance(event, CallOutcome):
                 return event
             if event == "forsaken":
-                for each in held.values():
-                    each.forsake()
+                for lock in held.values():
+                    lock.forsake()
                 return None
             if event == "withdrawn":
                 return None

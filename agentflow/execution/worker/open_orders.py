@@ -46,7 +46,8 @@ class OpenOrders(Mapping[AttemptId, Order]):
         with self._lock:
             for ended in ends:
                 if isinstance(ended, Completion):
-                    taken += [ended] if self.remove(ended.attempt) else []
+                    if self.remove(ended.attempt):
+                        taken.append(ended)
                 elif self._batches.absent(ended.attempts):
                     taken += self.take(ended.records())
                 else:

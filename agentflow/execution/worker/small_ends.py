@@ -35,13 +35,13 @@ class SmallEnds(NamedTuple):
     def outcomes(self) -> list[CallOutcome]:
         """Return an outcome for each attempt."""
         measures = self.started, self.finished, self.cpu_secs, self.peak_bytes
+        values = [
+            Observed(value, findings) if findings else value
+            for value, findings in zip(values_of(self.snapshots), self.findings, strict=True)
+        ]
         return [
-            CallOutcome(
-                Observed(value, found) if found else value, None, started, finished, cpu, peak_bytes=peak
-            )
-            for value, found, started, finished, cpu, peak in zip(
-                values_of(self.snapshots), self.findings, *measures, strict=True
-            )
+            CallOutcome(value, None, started, finished, cpu, peak_bytes=peak)
+            for value, started, finished, cpu, peak in zip(values, *measures, strict=True)
         ]
 
     def completions(self, sizes: Sequence[int]) -> list[Ended]:

@@ -84,7 +84,7 @@ lab, go = af.Cluster(max_workers=1, name="lab"), threading.Event()
 
 def write(n):
     if n == 0:
-        while not any(run.attentive for run in lab._runs.registry.all_progress()):
+        while not any(run.task_waiters for run in lab._runs.registry.all_progress()):
             time.sleep(0.01)
         time.sleep(0.7)  # the progress line must not keep the run alive
         os.kill(os.getpid(), signal.SIGINT)
