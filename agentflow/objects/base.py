@@ -45,13 +45,10 @@ class Reference:
 
 
 class StoreStats(msgspec.Struct, frozen=True):
-    """The contents of a store, and counts of its reads."""
+    """The contents of a store."""
 
     count: int = 0
     bytes: int = 0
-    gets: int = 0
-    lost: int = 0
-    """The number of reads that found a value missing or damaged."""
 
 
 @runtime_checkable

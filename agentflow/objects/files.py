@@ -98,7 +98,7 @@ class FileStore(ObjectStore):
         self.scratch = Scratch()
         self._lock = free_in_children(threading.Lock())
         self._known: dict[Key, tuple[int, int]] = {}
-        self._bytes = self._gets = self._lost = 0
+        self._bytes = 0
 
     def __repr__(self) -> str:
         return f"<FileStore {self.url}: {len(self._known)} values, {self._bytes:,} bytes>"
@@ -118,24 +118,18 @@ class FileStore(ObjectStore):
     def get(self, key: Key) -> Any:
         """Read a value, or raise `ObjectLost` if its file is missing or has changed."""
         try:
-            value = _read_checked(self._files, self._path(key), key, *self._known.get(key, (-1, 0)))
+            return _read_checked(self._files, self._path(key), key, *self._known.get(key, (-1, 0)))
         except ObjectLost:
             self.forget(key)
             raise
-        with self._lock:
-            self._gets += 1
-        return value
 
     def kept(self, key: Key) -> StoredValue:
         """Read a value as `get` does. The caller is its only user."""
         return StoredValue(self.get(key))
 
-    take = kept
-
     def forget(self, key: Key) -> None:
         """Mark a value as lost after a reader failed to read its file."""
         with self._lock:
-            self._lost += 1
             self._bytes -= self._known.pop(key, (0, 0))[0]
 
     def reference(self, key: Key) -> Reference | None:
@@ -166,12 +160,7 @@ class FileStore(ObjectStore):
     def stats(self) -> StoreStats:
         """Return counts and sizes."""
         with self._lock:
-            return StoreStats(
-                count=len(self._known),
-                bytes=self._bytes,
-                gets=self._gets,
-                lost=self._lost,
-            )
+            return StoreStats(count=len(self._known), bytes=self._bytes)
 
     def close(self) -> None:
         """Remove the folder and its contents. If the service is unavailable, log a warning with the path."""
@@ -316,8 +305,6 @@ class RemoteFiles(ObjectStore):
         self._dumps = dumps
         self.scratch = Scratch()
         self._cache: ReadCache[Key, tuple[StoredValue, object]] = ReadCache(CACHE_BYTES)
-        self._lock = free_in_children(threading.Lock())
-        self._counts = {"gets": 0, "lost": 0}
 
     def __repr__(self) -> str:
         return f"<RemoteFiles {self.url}>"
@@ -366,7 +353,6 @@ class RemoteFiles(ObjectStore):
             value, size = self._read(key)
             known = (value, version)
             self._cache.add(key, known, size)
-        self._count("gets")
         return known[0]
 
     def reference(self, key: Key) -> Reference | None:
@@ -378,7 +364,6 @@ class RemoteFiles(ObjectStore):
     def forget(self, key: Key) -> None:
         """Mark a value as lost after a reader found it missing or damaged."""
         self._cache.forget(key)
-        self._count("lost")
 
     def forget_values(self) -> None:
         """Remove all results from the cache, because their classes may have been redefined."""
@@ -429,14 +414,11 @@ class RemoteFiles(ObjectStore):
         self._files.retry(upload)
 
     def stats(self) -> StoreStats:
-        """Return the contents of the store, and this process's counts of reads."""
+        """Return the contents of the store."""
         files = self._files
         listed = files.retry(functools.partial(files.fs.find, files.root, detail=True))
         found = [each for path, each in listed.items() if not path.endswith(GITIGNORE)]
-        with self._lock:
-            return StoreStats(
-                count=len(found), bytes=sum(int(each["size"] or 0) for each in found), **self._counts
-            )
+        return StoreStats(count=len(found), bytes=sum(int(each["size"] or 0) for each in found))
 
     def close(self) -> None:
         """Stop waiting for an unavailable service. The values are kept, and so is `scratch`, for running tasks."""
@@ -452,10 +434,6 @@ class RemoteFiles(ObjectStore):
         made = keep(value, size)
         del pages
         return made, size
-
-    def _count(self, what: str) -> None:
-        with self._lock:
-            self._counts[what] += 1
 
     def _path(self, key: Key) -> str:
         return f"{self._files.root}/{file_name(key)}"

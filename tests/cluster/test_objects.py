@@ -11,6 +11,7 @@ from fsspec.implementations.memory import MemoryFileSystem
 from polling import SOON
 
 import agentflow as af
+from agentflow.objects.files import FileStore
 
 
 def chain():
@@ -46,15 +47,18 @@ def test_every_kind_of_task_takes_and_gives_values_in_files(url, tmp_path, execu
     assert files(tmp_path) == []
 
 
-def test_processes_read_their_inputs_without_this_one(tmp_path):
+def test_processes_read_their_inputs_without_this_one(tmp_path, monkeypatch):
+    read_here, get = [], FileStore.get
+    monkeypatch.setattr(FileStore, "get", lambda store, key: read_here.append(key) or get(store, key))
     with af.Cluster(masters=1, workers=1, executor="processes", objects=str(tmp_path)) as cluster:
         flow = af.Workflow("far")
         data = flow.add(bytes, 1_000_000, id="data")
         flow.add(lambda data, more: (os.getpid(), len(data), len(more[0])), data, [data], id="length")
         run = cluster.submit(flow)
         assert run.wait(SOON).ok
-        assert cluster._backend.calls.objects.stats().gets == 0
+        assert not read_here
         pid, *lengths = run.result("length")
+        assert read_here
         assert pid != os.getpid()
         assert lengths == [1_000_000, 1_000_000]
 

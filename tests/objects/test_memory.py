@@ -109,7 +109,7 @@ def test_a_series_is_protected_and_its_data_are_not_copied(store):
 
 @given(st.lists(st.tuples(st.sampled_from("pdg"), st.sampled_from("abc"), st.integers(0, 100))))
 def test_the_counts_are_those_of_a_dict(steps):
-    store, model, seen = MemoryStore(), {}, {"g": 0, "lost": 0}
+    store, model = MemoryStore(), {}
     for verb, key, size in steps:
         if verb == "p":
             store.put(key, size, size=size)
@@ -118,12 +118,10 @@ def test_the_counts_are_those_of_a_dict(steps):
             assert store.delete(key) == (model.pop(key, None) is not None)
         elif key in model:
             assert store.get(key) == model[key]
-            seen["g"] += 1
         else:
             with pytest.raises(ObjectLost):
                 store.get(key)
-            seen["lost"] += 1
-    expected = StoreStats(len(model), sum(model.values()), seen["g"], seen["lost"])
+    expected = StoreStats(len(model), sum(model.values()))
     assert store.stats() == expected
     assert len(store) == len(model)
 
@@ -148,5 +146,4 @@ def test_many_threads_leave_the_sums_right(store):
     finally:
         sys.setswitchinterval(old)
     stats = store.stats()
-    assert stats.gets == 2000
     assert stats.bytes == sum(store.size((n, i)) for n in range(4) for i in range(7) if (n, i) in store)

@@ -120,7 +120,7 @@ def test_reads_and_writes_wait_for_the_end_of_an_outage(service, url, kind, how,
     assert through_outage(service, lambda: store.get(KEY)) == [1, 2]
     sent = pickle.dumps(store.reference(KEY))
     assert through_outage(service, lambda: pickle.loads(sent)) == [1, 2]
-    assert store.stats().lost == 0
+    assert KEY in store
 
 
 def test_the_first_submission_of_a_connection_waits_too(service, url):
