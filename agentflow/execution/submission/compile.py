@@ -422,9 +422,11 @@ def _tasks_of(
 def split_workflow(flow: Workflow) -> tuple[Grown, CallTable]:
     """Validate a workflow, and split it into its graph, which has no `order` yet, and its table of calls."""
     ids, dependencies, calls, nodes = _tasks_of(flow)
-    position = (
-        ItemPositions(ids) if type(calls) is CallColumns else dict(zip(ids, range(len(ids)), strict=True))
-    )
+    position: Mapping[TaskId, int]
+    if type(calls) is CallColumns:
+        position = ItemPositions(ids)
+    else:
+        position = dict(zip(ids, range(len(ids)), strict=True))
     options, option_of = _distinct_options(ids, nodes, calls)
     ends: dict[TaskId, TaskId | list[TaskId]] = {
         task_id_of(end): list(item_ids(end)) if isinstance(end, MapHandle) else end for end in flow.ends()
