@@ -33,9 +33,9 @@ from agentflow.cluster.runs.run import Cancelled, Run, progress_of
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.submitting.handle_checks import check_handles
 from agentflow.cluster.submitting.reuse import Reusable, reusable, some_of, tables_of
-from agentflow.cluster.submitting.revision import revise, with_failed_dependents
+from agentflow.cluster.submitting.revision import revise
 from agentflow.cluster.submitting.slot_shortage import SlotShortage, count_slots
-from agentflow.cluster.submitting.stale_inputs import earlier_runs, stale_inputs
+from agentflow.cluster.submitting.stale_tasks import earlier_runs, stale_inputs, with_failed_dependents
 from agentflow.cluster.submitting.start_over import report_start_over
 from agentflow.cluster.submitting.submit import map_flow
 from agentflow.core.control.commands import (
@@ -74,7 +74,8 @@ from agentflow.execution.cache.run_facts import RunHints, hints_of_flow, needs_o
 from agentflow.execution.cache.unchanged import CodeMarks, differing_part, marks_of, note_retry
 from agentflow.execution.cache.unstored import warn_of_no_cache
 from agentflow.execution.cache.values import is_evicted, loaded, put_hit
-from agentflow.execution.engines.future_arguments import future_types, mark_futures
+from agentflow.execution.engines.future_arguments import future_types
+from agentflow.execution.engines.table_futures import mark_futures
 from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep, compile_flow
 from agentflow.execution.submission.copied_generators import warn_of_copied_generators
 from agentflow.execution.submission.definitions import Definitions, definitions_in
@@ -263,12 +264,14 @@ class RunManager:
                 )
         if isinstance(keep, Iterator):  # it is read twice
             keep = list(keep)
-        marks, definitions, hints = self._examine(flow, is_thorough=reuse is not None, observes=observes)
+
+        # Find the results that exist already: in the reused run, in the cache, and in the runs whose outputs it takes.
+        marks, definitions, hints = self._read_code(flow, is_thorough=reuse is not None, observes=observes)
         taken, items, freed = Reusable()
         if reuse is not None and hints is not None:
             taken, items, freed = self._reusable(flow, marks, hints, reuse, plan, keep, timeout)
         hits = {} if plan is None else plan.hits
-        cached = _numbered(hits) if hits else {}
+        cached = _new_attempts(hits) if hits else {}
         sources = self._sources_of(flow)
         for source, _ in sources.values():
             source.caller.has_passed_on = True
@@ -277,6 +280,7 @@ class RunManager:
         for source_id in {source.id for source, at in sources.values() if at in source.released}:
             self.wait_for_tables(source_id)
         taken = {**taken, **cached, **restore_sources(sources)}
+
         command, table = compile_flow(
             flow,
             key=key,
@@ -303,7 +307,7 @@ class RunManager:
             command = msgspec.structs.replace(command, presumed_stored=presumed_stored)
         table.about, table.traceparent = (flow, marks), traceparent
         table.hints = hints if hints and hints.needs_observation else None
-        command = self._completed(command, flow, tick)
+        command = self._finalize(command, flow, tick)
         if flow.asks_for_cache and self.cache is None and reuse is None:
             warn_of_no_cache()
         check_handles(self.backend, command, table)
@@ -346,6 +350,7 @@ class RunManager:
         except Refused as error:
             if not hasattr(error, "freed"):
                 raise
+            # An input was freed meanwhile. Once this process knows that, the next submission restores it.
             source, at = sources[error.freed]
             wait_for(source, functools.partial(_is_freed_or_final, source, at), timeout, "its update")
             return self._submit(flow, key, timeout, keep, reuse, settings, tick, plan, observes, traceparent)
@@ -354,7 +359,7 @@ class RunManager:
         self._check_same_work(submission.earlier, table)
         return submission.earlier
 
-    def _examine(
+    def _read_code(
         self, flow: Workflow, *, is_thorough: bool, observes: bool
     ) -> tuple[CodeMarks, Definitions, RunHints | None]:
         """Read a workflow's code. It gets hints if it has to be observed, or if `reuse=` has to know whether it reads a clock."""
@@ -388,26 +393,17 @@ class RunManager:
         timeout: float | None,
     ) -> Reusable:
         if not isinstance(run, Run) or run.id not in self.registry:
-            hint = (
-                f"; write reuse=cluster.attach({run!r})" if isinstance(run, str) and run in self.all() else ""
-            )
+            is_run_id = isinstance(run, str) and run in self.all()
+            hint = f"; write reuse=cluster.attach({run!r})" if is_run_id else ""
             raise InvalidConfig(f"reuse={run!r} is not a run of this cluster{hint}", field="reuse")
         progress_of(run).note_outcome_read()
-        kept = {task: each for task, each in run.values_made().items() if not self.is_freed(run.id, each)}
+        kept = {task: made for task, made in run.values_made().items() if not self.is_freed(run.id, made)}
         tables = self._read_current(run.id, lambda: tables_of(self.backend.plane().runs.get(run.id)), timeout)
-        return reusable(
-            flow,
-            marks,
-            hints,
-            progress_of(run),
-            kept,
-            tables,
-            None if plan is None else plan.hits,
-            keep,
-            self.settings_for_tasks(),
-        )
+        hits = None if plan is None else plan.hits
+        settings = self.settings_for_tasks()
+        return reusable(flow, marks, hints, progress_of(run), kept, tables, hits, keep, settings)
 
-    def _completed(self, command: SubmitRun, flow: Workflow, tick: Tick | None) -> SubmitRun:
+    def _finalize(self, command: SubmitRun, flow: Workflow, tick: Tick | None) -> SubmitRun:
         """Add the nesting level and the tick to a command, and check that the cluster can accept it."""
         if level := level_here():
             if level > MAX_NESTING:
@@ -498,7 +494,7 @@ class RunManager:
     def all(self) -> dict[RunId, Run]:
         """Return all runs by id."""
         # The loop may remove a run between the listing and the lookup.
-        return {each: run for each in self.registry if (run := self.registry.get(each)) is not None}
+        return {run_id: run for run_id in self.registry if (run := self.registry.get(run_id)) is not None}
 
     def count(self) -> int:
         """Return the number of runs, without contacting any node."""
@@ -572,21 +568,18 @@ class RunManager:
         progress = progress_of(run)
         self._check_can_run_again(progress)
         note_retry(progress.marks, progress.flow)
-        self._revise(
-            progress,
-            RetryRun(run.id, tasks, everything),
-            has_work=bool(tasks) or everything or not progress.ok,
-        )
+        has_work = bool(tasks) or everything or not progress.ok
+        self._revise(progress, RetryRun(run.id, tasks, everything), has_work=has_work)
         # The output of the submitting cell is gone if the user has corrected the function there.
         progress.context = contextvars.copy_context()
         progress.caller.note_retry()
-        # Whoever recomputes stale results expects their dependents to run too.
+        # A user who recomputes stale results expects their dependents to run too.
         is_recomputing = bool(tasks) and set(tasks).issubset(stale_ids(progress))
         command = RetryRun(run.id, with_failed_dependents(progress, tasks), everything)
         count = self._send_retry(progress, command, reports_repeats=not is_recomputing)
         earlier = earlier_runs(progress)
-        for each in earlier:
-            self._revise(each, RetryRun(each.id), has_work=False)
+        for source in earlier:
+            self._revise(source, RetryRun(source.id), has_work=False)
         progress.revision = progress.revision._replace(inputs=stale_inputs(progress, earlier))
         for advice in filter(None, (stale_advice(progress), progress.revision.inputs)):
             _log.warning("the retry of %s kept %s", run.id, advice)
@@ -644,7 +637,7 @@ class RunManager:
         lost = {task: attempt for task, attempt in values.items() if self._is_lost(attempt)}
         if not lost or not self._has_calls(run.key):
             return ()
-        if run.done and run.places and any(each.is_captured for each in run.places.of_run):
+        if run.done and run.places and any(place.is_captured for place in run.places.of_run):
             self._renew_places(run)
         self._run_again(run, lost)
         return lost
@@ -666,7 +659,7 @@ class RunManager:
         self._check_can_run_again(run)
         self.wait_for_tables(run.id)
         order = backend.read(lambda: order_again(backend.plane(), run.id, at))
-        restored = restore(run, [order.base + each for each, _ in order.inputs])
+        restored = restore(run, [order.base + task for task, _ in order.inputs])
         for task, attempt in order.inputs:
             if (cause := restored.get(attempt)) is not None:
                 raise freed_error(run, order.base + task, cause)
@@ -843,10 +836,9 @@ class _Submission:
                 self.delete_stored()
             return
         progress.id = run_id
-        sources = map(
-            manager.registry.progress, dict.fromkeys(each.run for each in progress.flow.sources.values())
-        )
-        progress.output.begin(run_id, [each.output for each in sources if each is not None])
+        source_ids = dict.fromkeys(output.run for output in progress.flow.sources.values())
+        sources = map(manager.registry.progress, source_ids)
+        progress.output.begin(run_id, [source.output for source in sources if source is not None])
         self._run = None
         manager.register(run, is_followed=is_followed)
         reuse, self._reuse = self._reuse, None
@@ -872,7 +864,7 @@ def _is_freed_or_final(run: RunProgress, at: int) -> bool:
         return run.done or at in run.released
 
 
-def _numbered(tasks: Collection[TaskId]) -> dict[TaskId, AttemptId]:
+def _new_attempts(tasks: Collection[TaskId]) -> dict[TaskId, AttemptId]:
     """Give tasks attempt ids of their own. They start at random, because programs that share a cluster each choose some."""
     return {task: at for at, task in enumerate(tasks, FIRST_CACHED + secrets.randbits(61))}
 

@@ -58,7 +58,9 @@ class Runs(Protocol):
 def report_dropped(runs: Iterable[RunProgress]) -> None:
     """Warn of the calls that closing a cluster drops. A thread that waits for a result gets `Closed` instead."""
     dropped = [
-        run for run in runs if run.caller.expects_all_calls and run.left and not (run.done or run.attentive)
+        run
+        for run in runs
+        if run.caller.expects_all_calls and run.left and not (run.done or run.task_waiters)
     ]
     if dropped:
         _log.warning(
@@ -94,12 +96,8 @@ def report_unread(runs: Iterable[RunProgress]) -> None:
 
 def _has_unread_failure(run: RunProgress) -> bool:
     caller = run.caller
-    if (
-        not (caller.is_owner and run.errors)
-        or caller.has_seen_failure
-        or caller.has_cancelled
-        or caller.has_passed_on
-    ):
+    is_handled = caller.has_seen_failure or caller.has_cancelled or caller.has_passed_on
+    if is_handled or not (caller.is_owner and run.errors):
         return False
     # A failure that does not reach a final task was handled by the workflow, as with `when="all_done"`.
     return any(run.states[run.roots.get(at, at)] == StateCode.FAILED for at in final_tasks(run))
@@ -180,8 +178,8 @@ def _on_drop(runs: Runs, run: RunProgress, notes: list[str], at: int, still_runn
 
 def _is_unwanted(runs: Runs, run: RunProgress) -> bool:
     others = runs.registry.all_progress() if run.caller.has_passed_on else []
-    readers = [each for each in others if not (each.done or each.caller.has_cancelled)]
-    return _ends_with_its_handle(run) and not any(run.id in _sources_of(each) for each in readers)
+    readers = [other for other in others if not (other.done or other.caller.has_cancelled)]
+    return _ends_with_its_handle(run) and not any(run.id in _sources_of(reader) for reader in readers)
 
 
 def _sources_of(run: RunProgress) -> set[RunId]:

@@ -30,26 +30,20 @@ class SharedState:
 
     def __init__(self, code: Sequence[Any]) -> None:
         self._code = [
-            each for each in code if isinstance(each, FunctionType | type) and is_local(each.__module__)
+            obj for obj in code if isinstance(obj, FunctionType | type) and is_local(obj.__module__)
         ]
         functions = functions_in(code)
         self._uses = list(_uses_in(functions))
         self._names = {name for fn in functions for name in reading_of(fn.__code__).names}
 
-    def namespaces(self) -> set[type]:
-        """Return the classes that only hold settings, and that the code uses only as in `Config.rate`."""
-        uses = [(value, use.path) for _, use, value in self._uses if type(value) is type]
-        found = {cls for cls, path in uses if path} - {cls for cls, path in uses if not path}
-        return set(filter(_is_namespace, found))
-
     def beyond_copies(self) -> str:
         """Describe something of the program that the calls would use on a thread in spite of a snapshot, or return ""."""
         copied = list(filter(is_sent_by_value, self._code))
         for cls in copied:
-            for name in (*self._attributes_of(cls), *_variables_of(cls)) if isinstance(cls, type) else ():
-                return f"`{name}` of the class {cls.__name__}"
+            if isinstance(cls, type) and (names := [*self._attributes_of(cls), *_variables_of(cls)]):
+                return f"`{names[0]}` of the class {cls.__name__}"
         # Pickle refuses a function that is not the one which its module has under that name.
-        if sum(type(each) is FunctionType for each in copied) > 1:
+        if sum(type(code) is FunctionType for code in copied) > 1:
             for _, use, value in self._uses:
                 if type(value) is ModuleType and f"{value.__name__}.{'.'.join(use.path or ())}" in _PICKLERS:
                     return f"the functions that {value.__name__} saves"
@@ -57,10 +51,12 @@ class SharedState:
 
     def _attributes_of(self, cls: type) -> Iterator[str]:
         """Yield the data attributes of a class that the calls may read."""
+        if issubclass(cls, enum.Enum):
+            return
         on_class = {use.path[0] for _, use, value in self._uses if value is cls and use.path}
         # Every instance has its own value of a field, and a library's base class adds attributes for itself.
         fields, is_plain = getattr(cls, "__dataclass_fields__", ()), cls.__bases__ == (object,)
-        for name, value in () if issubclass(cls, enum.Enum) else vars(cls).items():
+        for name, value in vars(cls).items():
             may_be_read = name in on_class or (name not in fields and (is_plain or name in self._names))
             if may_be_read and not name.endswith("__") and _is_data(value):
                 yield name
@@ -68,9 +64,9 @@ class SharedState:
     def of_modules(self) -> list[tuple[str, str]]:
         """List what the calls use of the user's imported modules, as the names of a module and of its variable."""
         found = [
-            (each.__module__, each.__qualname__.partition(".")[0])
-            for each in self._code
-            if not is_sent_by_value(each)
+            (code.__module__, code.__qualname__.partition(".")[0])
+            for code in self._code
+            if not is_sent_by_value(code)
         ]
         for _, use, value in self._uses:
             members = zip(members_along(value, use.path or ()), use.path or (), strict=False)
@@ -93,15 +89,21 @@ class SharedState:
             members, path = members_along(variable, use.path or ()), use.path or ()
             name, value = (path[len(members) - 1], members[-1][1]) if members else (use.name, variable)
             is_write = use.is_store or not _WRITERS.isdisjoint(path[len(members) :][:1])
-            if is_write and (
-                isinstance(value, (*CONTAINERS, int, float)) or (use.is_store and _is_array(value))
-            ):
+            is_array_store = use.is_store and _is_array(value)
+            if is_array_store or (is_write and isinstance(value, (*CONTAINERS, int, float))):
                 is_imported = bool(members) or not is_sent_by_value(fn)
                 if is_imported or is_named(fn, self._names):  # the calls need not use every method of a class
                     writes[name] = is_imported
             else:
                 reads.add(name)
-        return (each for each in writes.items() if each[0] not in reads)
+        return ((name, is_imported) for name, is_imported in writes.items() if name not in reads)
+
+
+def namespaces_in(code: Sequence[Any]) -> set[type]:
+    """Return the classes that only hold settings, and that some code uses only as in `Config.rate`."""
+    uses = [(value, use.path) for _, use, value in _uses_in(functions_in(code)) if type(value) is type]
+    found = {cls for cls, path in uses if path} - {cls for cls, path in uses if not path}
+    return set(filter(_is_namespace, found))
 
 
 def _uses_in(functions: Iterable[FunctionType]) -> Iterator[tuple[FunctionType, Use, Any]]:
@@ -116,12 +118,8 @@ def _variables_of(cls: type) -> Iterator[str]:
         # A dataclass keeps its defaults in the closures of the methods that it generates.
         is_generated = fn.__code__.co_qualname.startswith("__create_fn__")
         is_variable = use.scope == "closure" or use.name in fn.__globals__
-        if (
-            is_variable
-            and not is_generated
-            and not use.name.endswith("__")
-            and (_is_data(value) or _is_namespace(value))
-        ):
+        is_users_variable = is_variable and not is_generated and not use.name.endswith("__")
+        if is_users_variable and (_is_data(value) or _is_namespace(value)):
             yield use.name
 
 
@@ -129,7 +127,7 @@ def _is_namespace(value: Any) -> bool:
     """Return whether a value is a class of the program that has data, and no methods, bases or subclasses."""
     if type(value) is not type or value.__bases__ != (object,) or value.__subclasses__():
         return False
-    own = [each for name, each in vars(value).items() if not name.endswith("__")]
+    own = [member for name, member in vars(value).items() if not name.endswith("__")]
     return bool(own) and all(map(_is_data, own)) and "__init__" not in vars(value) and is_sent_by_value(value)
 
 

@@ -49,10 +49,10 @@ class InitializedGlobals:
         self._values: dict[_Variable, Any] = {}
         # An assignment counts even if it changes nothing, as in `count = 0`.
         self._changed = {
-            _Variable(_module_of(each), "", name)
-            for each in self._own
-            if isinstance(each, FunctionType)
-            for name in assigned_globals(each.__code__, nested=False)
+            _Variable(_module_of(fn), "", name)
+            for fn in self._own
+            if isinstance(fn, FunctionType)
+            for name in assigned_globals(fn.__code__, nested=False)
         }
 
     def collect(self) -> None:
@@ -77,7 +77,7 @@ class InitializedGlobals:
                 return
             if self._latest and isinstance(earlier := self._latest[0], FunctionType):
                 current = _values_of([earlier])  # a task may have assigned a global again
-                self._values.update({each: current[each] for each in self._values.keys() & current.keys()})
+                self._values.update({key: current[key] for key in self._values.keys() & current.keys()})
             self._latest = [first, *found]
             for definition in self._latest:
                 self._assign(definition)
@@ -96,49 +96,49 @@ def _definitions_in(call: functools.partial[Any]) -> Iterator[Definition]:
     """Yield the functions and classes that were pickled by value and that a call can reach, nearest first."""
     roots, seen = deque([call.func, *call.args, *call.keywords.values()]), set[int]()
     while roots:
-        for each in _definitions_among_parts(roots.popleft()):
-            if id(each) in seen:
+        for definition in _definitions_among_parts(roots.popleft()):
+            if id(definition) in seen:
                 continue
-            seen.add(id(each))
-            if isinstance(each, type):
-                keep_attributes(each)  # another thread may be unpickling it again
-                roots += each.__bases__
-            yield each
-            roots += vars(each).values()
-            if isinstance(each, FunctionType):
-                roots += each.__closure__ or ()
-                roots += _public(each.__globals__).values()
+            seen.add(id(definition))
+            if isinstance(definition, type):
+                keep_attributes(definition)  # another thread may be unpickling it again
+                roots += definition.__bases__
+            yield definition
+            roots += vars(definition).values()
+            if isinstance(definition, FunctionType):
+                roots += definition.__closure__ or ()
+                roots += _public(definition.__globals__).values()
 
 
 def _definitions_among_parts(root: object) -> Iterator[Definition]:
     """Search a wrapper, an instance or a container."""
     waiting, room = deque([root]), SEARCHED_OBJECTS
     while waiting:
-        each, parts = waiting.popleft(), list[Any]()
-        if isinstance(each, type):
-            if is_copy(each):
-                yield each
-        elif isinstance(each, FunctionType):
-            if each.__globals__ is getattr(sys.modules.get(_module_of(each)), "__dict__", None):
-                parts = [*(each.__closure__ or ()), *vars(each).values()]  # a library's wrapper
+        value, parts = waiting.popleft(), list[Any]()
+        if isinstance(value, type):
+            if is_copy(value):
+                yield value
+        elif isinstance(value, FunctionType):
+            if value.__globals__ is getattr(sys.modules.get(_module_of(value)), "__dict__", None):
+                parts = [*(value.__closure__ or ()), *vars(value).values()]  # a library's wrapper
             else:
-                yield each
-        elif type(each) in (dict, list, set, tuple):
-            items: Any = each.values() if type(each) is dict else each
+                yield value
+        elif type(value) in (dict, list, set, tuple):
+            items: Any = value.values() if type(value) is dict else value
             parts = list(itertools.islice(items, room))
-        elif room and not isinstance(each, ModuleType):
-            parts = gc.get_referents(each)
+        elif room and not isinstance(value, ModuleType):
+            parts = gc.get_referents(value)
         waiting += parts[:room]
         room = max(0, room - len(parts))
 
 
 def _values_of(definitions: list[Definition]) -> dict[_Variable, Any]:
     values = {}
-    for each in definitions:
-        scopes = {each.__qualname__: vars(each), "": getattr(each, "__globals__", {})}
+    for code in definitions:
+        scopes = {code.__qualname__: vars(code), "": getattr(code, "__globals__", {})}
         for owner, scope in scopes.items():
             values.update(
-                {_Variable(_module_of(each), owner, name): value for name, value in _public(scope).items()}
+                {_Variable(_module_of(code), owner, name): value for name, value in _public(scope).items()}
             )
     return values
 

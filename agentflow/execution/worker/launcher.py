@@ -21,7 +21,7 @@ from agentflow.core.nodes.worker import Notice
 from agentflow.execution.admission.gate import AdmissionGate
 from agentflow.execution.global_state.calls import running_calls
 from agentflow.execution.global_state.hooks import follow_global_state
-from agentflow.execution.task_context.current_task import follow_libraries
+from agentflow.execution.task_context.output_hooks import follow_libraries
 from agentflow.execution.telemetry.losses import Losses, LossTable
 from agentflow.execution.telemetry.stacks import OUTSIDE_CALL, Stack
 from agentflow.execution.worker.call_runner import CallRunner
@@ -150,7 +150,7 @@ class RunnerLauncher:
     @property
     def overdue(self) -> dict[AttemptId, str]:
         """Descriptions of the attempts that were abandoned but are still running, since threads cannot be killed."""
-        return {attempt: text for each in self._current() for attempt, text in each.overdue.copy().items()}
+        return {key: text for worker in self._current() for key, text in worker.overdue.copy().items()}
 
     def overdue_of(self, run: RunId) -> list[str]:
         """Return descriptions of one run's attempts that were abandoned but are still running."""
@@ -165,15 +165,15 @@ class RunnerLauncher:
     def troubles(self) -> dict[NodeId, str]:
         """The workers whose executors are currently unusable, with the reasons."""
         workers = self._workers.copy() if self._has_left_calls else {}
-        return {node: HELD_UP for node, (_, each) in workers.items() if each.is_held_up} | {
-            node: text for node, runner in self.runners.items() if (text := getattr(runner, "trouble", ""))
-        }
+        held_up = {node: HELD_UP for node, (_, worker) in workers.items() if worker.is_held_up}
+        troubles = {node: getattr(runner, "trouble", "") for node, runner in self.runners.items()}
+        return held_up | {node: text for node, text in troubles.items() if text}
 
     @property
     def asking(self) -> dict[AttemptId, tuple[str, ...]]:
         """The attempts that are waiting for locks, with the keys of those locks."""
-        works = [work for each in self._current() for work in list(each.locked.values())]
-        return {each.order.attempt: each.order.locks for each in works if not each.has_begun}
+        works = [work for worker in self._current() for work in list(worker.locked.values())]
+        return {work.order.attempt: work.order.locks for work in works if not work.has_begun}
 
     @property
     def waits(self) -> dict[AttemptId, tuple[RunId, bool]]:
@@ -188,7 +188,7 @@ class RunnerLauncher:
     @property
     def queued(self) -> frozenset[AttemptId]:
         """The first attempts of the batches that wait for admission, a thread, a process, or in a pool's queue."""
-        return frozenset[AttemptId]().union(*[each.queued for each in self._current()])
+        return frozenset[AttemptId]().union(*[worker.queued for worker in self._current()])
 
     @property
     def held(self) -> dict[RunId, str]:
@@ -197,13 +197,13 @@ class RunnerLauncher:
 
     def began_at(self, key: AttemptId) -> float:
         """Return when a running batch or single attempt got its thread, or 0."""
-        return max((each.began_at(key) for each in self._current()), default=0.0)
+        return max((worker.began_at(key) for worker in self._current()), default=0.0)
 
     def stack(self, node_id: NodeId, attempt: AttemptId) -> Stack:
         """Return where an attempt is. This may wait for another process, so do not call it on the loop."""
         if self._guests and (found := self._guests.stack(node_id, attempt)):
             return found
-        worker_runner = self._holding(node_id, attempt)
+        worker_runner = self._owner_of(node_id, attempt)
         return OUTSIDE_CALL if worker_runner is None else worker_runner.stack(attempt)
 
     def pool_pids(self) -> dict[int, NodeId]:
@@ -213,23 +213,21 @@ class RunnerLauncher:
     def activity(self) -> Activity:
         """Return what the attempts are waiting for, including those in helper processes."""
         found = Activity(self.asking, self.overdue, self.waits, self.queued, self.losses.by_run(), self.held)
-        for each in self._guests.activities() if self._guests else ():
-            found = Activity._make(map(operator.or_, found, each))
+        for activity in self._guests.activities() if self._guests else ():
+            found = Activity._make(map(operator.or_, found, activity))
         return found
 
     def _current(self) -> list[WorkerRunner]:
-        return [each for _, each in list(self._workers.values())] + list(self._on_threads.values())
+        return [worker for _, worker in list(self._workers.values())] + list(self._on_threads.values())
 
-    def _holding(self, node_id: NodeId, attempt: AttemptId) -> WorkerRunner | None:
+    def _owner_of(self, node_id: NodeId, attempt: AttemptId) -> WorkerRunner | None:
         on_threads = self._on_threads.get(node_id)
-        return (
-            on_threads
-            if on_threads and attempt in on_threads.orders
-            else self._workers.get(node_id, _NO_WORKER)[1]
-        )
+        if on_threads and attempt in on_threads.orders:
+            return on_threads
+        return self._workers.get(node_id, _NO_WORKER)[1]
 
     def _is_idle(self) -> bool:
-        return all(each.is_idle for each in self._current())
+        return all(worker.is_idle for worker in self._current())
 
     def launch(
         self,
@@ -247,12 +245,12 @@ class RunnerLauncher:
         current, worker_runner = self._workers.get(node_id, _NO_WORKER)
         if worker_runner is None or current != incarnation:
             self.retire(node_id)
-            worker_runner = self._begin(node_id, *self._make(node_id), done)
+            worker_runner = self._new_worker_runner(node_id, *self._make(node_id), done)
             self._workers[node_id] = (incarnation, worker_runner)
         if not isinstance(worker_runner.runner, ThreadRunner) and self._needs_threads(work):
             if node_id not in self._on_threads:
                 threads = ThreadRunner(f"{node_id}/threads", sys.maxsize, clock=self._calls.clock)
-                self._on_threads[node_id] = self._begin(node_id, threads, True, done)
+                self._on_threads[node_id] = self._new_worker_runner(node_id, threads, True, done)
             worker_runner = self._on_threads[node_id]
         if isinstance(work, Order) and work.is_capped and not work.slot:
             self._on_capped()
@@ -265,11 +263,13 @@ class RunnerLauncher:
 
     def _needs_threads(self, work: Order | Sequence[Order]) -> bool:
         first = work if isinstance(work, Order) else work[0]
-        return any(each.executor == "threads" for each in self._calls.places_of([first]))
+        return any(place.executor == "threads" for place in self._calls.places_of([first]))
 
     def expect_calls(self) -> None:
         """Patch on the submitting thread after a pause. The loop would swap the generators while that thread draws."""
-        for worker_runner in () if self.is_closing or self in FOR_TASKS.holders else self._current():
+        if self.is_closing or self in FOR_TASKS.holders:
+            return
+        for worker_runner in self._current():
             self._patch_for(worker_runner)
 
     def _patch_for(self, worker_runner: WorkerRunner) -> None:
@@ -288,7 +288,7 @@ class RunnerLauncher:
         """Withdraw an attempt if it is queued; otherwise stop it if possible, and discard its result."""
         if self._guests and self._guests.abandon(node_id, incarnation, attempt):
             return
-        current, worker_runner = self._workers.get(node_id, _NO_WORKER)[0], self._holding(node_id, attempt)
+        current, worker_runner = self._workers.get(node_id, _NO_WORKER)[0], self._owner_of(node_id, attempt)
         if not self.is_closing and worker_runner is not None and current == incarnation:
             worker_runner.abandon(attempt)
 
@@ -296,7 +296,7 @@ class RunnerLauncher:
         """Return to the masters what has not started of an order or a batch."""
         if self._guests:
             self._guests.recall(node_id, incarnation, attempt)
-        current, worker_runner = self._workers.get(node_id, _NO_WORKER)[0], self._holding(node_id, attempt)
+        current, worker_runner = self._workers.get(node_id, _NO_WORKER)[0], self._owner_of(node_id, attempt)
         if not self.is_closing and worker_runner is not None and current == incarnation:
             worker_runner.recall(attempt)
 
@@ -316,11 +316,14 @@ class RunnerLauncher:
         is_first = self._warned.setdefault(order.run, order.attempt) == order.attempt
         level = logging.WARNING if is_first else logging.DEBUG
         _log.log(level, fact, order.id, order.run, place, extra={"node": node_id, "attempt": order.attempt})
-        for run in list(self._warned) if is_first else ():
-            if not self.overdue_of(run):
-                self._warned.pop(run, None)
+        if is_first:
+            for run in list(self._warned):
+                if not self.overdue_of(run):
+                    self._warned.pop(run, None)
 
-    def _begin(self, node_id: NodeId, runner: Runner, owned: bool, done: ReportEnds) -> WorkerRunner:
+    def _new_worker_runner(
+        self, node_id: NodeId, runner: Runner, owned: bool, done: ReportEnds
+    ) -> WorkerRunner:
         notify = None if self._notify is None else functools.partial(self._notify, node_id)
         return WorkerRunner(
             runner,
@@ -338,9 +341,9 @@ class RunnerLauncher:
 
     def retire(self, node_id: NodeId) -> None:
         """Close the runner of a worker that has stopped, without waiting for its running tasks."""
-        for each in (self._workers.pop(node_id, _NO_WORKER)[1], self._on_threads.pop(node_id, None)):
-            if each is not None:
-                self._retire(node_id, each)
+        for worker_runner in (self._workers.pop(node_id, _NO_WORKER)[1], self._on_threads.pop(node_id, None)):
+            if worker_runner is not None:
+                self._retire(node_id, worker_runner)
 
     def _retire(self, node_id: NodeId, worker_runner: WorkerRunner) -> None:
         worker_runner.forsake()

@@ -340,15 +340,15 @@ class LockedWork:
             if isinstance(event, CallOutcome):
                 return event
             if event == "forsaken":
-                for each in held.values():
-                    each.forsake()
+                for lock in held.values():
+                    lock.forsake()
                 return None
             if event == "withdrawn":
                 return None
             self._stop()
             try:
-                for each in held.values():
-                    each.ensure_held()
+                for lock in held.values():
+                    lock.ensure_held()
             except LockLost as lost:
                 self._notify(CallOutcome(None, lost, self._began, self._clock()))
 

@@ -35,13 +35,13 @@ class SmallEnds(NamedTuple):
     def outcomes(self) -> list[CallOutcome]:
         """Return an outcome for each attempt."""
         measures = self.started, self.finished, self.cpu_secs, self.peak_bytes
+        values = [
+            Observed(value, findings) if findings else value
+            for value, findings in zip(values_of(self.snapshots), self.findings, strict=True)
+        ]
         return [
-            CallOutcome(
-                Observed(value, found) if found else value, None, started, finished, cpu, peak_bytes=peak
-            )
-            for value, found, started, finished, cpu, peak in zip(
-                values_of(self.snapshots), self.findings, *measures, strict=True
-            )
+            CallOutcome(value, None, started, finished, cpu, peak_bytes=peak)
+            for value, started, finished, cpu, peak in zip(values, *measures, strict=True)
         ]
 
     def completions(self, sizes: Sequence[int]) -> list[Ended]:
@@ -50,9 +50,10 @@ class SmallEnds(NamedTuple):
         ends: list[Ended] = []
         start = 0
         for stop in (*compress(range(count), self.peak_bytes), count):  # a range cannot carry a peak
-            if MIN_RANGE <= stop - start == attempts[stop - 1] - attempts[start] + 1:
-                columns = [each[start:stop] for each in (self.started, self.finished, self.cpu_secs, sizes)]
-                ends.append(CompletedRange.of(attempts[start], *columns))
+            is_range = MIN_RANGE <= stop - start == attempts[stop - 1] - attempts[start] + 1
+            if is_range:
+                columns = self.started, self.finished, self.cpu_secs, sizes
+                ends.append(CompletedRange.of(attempts[start], *[column[start:stop] for column in columns]))
                 start = stop
             for at in range(start, min(stop + 1, count)):
                 measures = self.started[at], self.finished[at], self.cpu_secs[at], sizes[at]
