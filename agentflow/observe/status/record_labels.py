@@ -211,7 +211,7 @@ def _of_message(message: Message) -> list[tuple[str, str]]:
         (name, str(getattr(message, field))) for name, field in _RAFT_FIELDS.get(kind, (("term", "term"),))
     ]
     if message.entries:
-        shown = ", ".join(f"{entry.index} of term {entry.term}" for entry in message.entries[:4])
+        shown = ", ".join(f"{entry.term}/{entry.index}" for entry in message.entries[:4])
         more = f" and {len(message.entries) - 4} more" if len(message.entries) > 4 else ""
         found.append(("entries", shown + more))
     elif kind is Raft.APP:
