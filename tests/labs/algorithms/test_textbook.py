@@ -69,7 +69,7 @@ def test_what_is_missing_is_noticed(name, rule):
 
 @pytest.mark.parametrize("rule", [rule for rule, node in STORIES.items() if issubclass(node, raft.Midway)])
 def test_a_story_of_raft_ends_well_with_all_rules(rule):
-    lesson = algorithms.raft.without(rule)
+    lesson = copy.copy(algorithms.raft.without(rule))
     lesson.node = type("Whole", (raft.Midway,), {"story": lesson.node.story})
     found = lesson.explore(seconds=0.3, properties=safety_properties(lesson.properties))
     assert found, str(found)
