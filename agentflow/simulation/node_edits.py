@@ -15,6 +15,7 @@ from agentflow.check.node_contents import Contents
 from agentflow.check.property_monitor import EXTERNAL_EVENTS
 from agentflow.check.shared_state import SharedState
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
+from agentflow.core.custom_nodes.remote_nodes import remote_of
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.introspection.reach import ABSENT
@@ -53,7 +54,7 @@ class NodeEdits:
     def __init__(self, host: Host, factories: Mapping[NodeId, Callable[[], Any]]) -> None:
         self._host, self._factories = host, factories
         self._unrecorded: dict[str, tuple[int, str]] = {}
-        """The record number and description of the first "edit" outside `at`, and of the first "read" of a `defaultdict`."""
+        """The record number and description of the first "edit" outside `at`, and of the first "read" that changed a node."""
         self._actor: Actor = "scenario"
         self._lent: dict[NodeId, None] = {}
         """The nodes that the scenario may still refer to; the latest is last."""
@@ -128,6 +129,7 @@ class NodeEdits:
             if name in self._copies or not isinstance(machine, CallbackMachine):
                 continue
             copy = self._copies[name] = Contents(machine.node, self._shared_objects(), is_brief=is_brief)
+            _take_memoized(copy.node)  # earlier changes are in the copy
             if not is_brief:
                 self._spent[actor] += copy.cost
                 self._largest[actor] = max(self._largest[actor], copy.cost)
@@ -147,11 +149,14 @@ class NodeEdits:
         for node_id, copy in copies.items():
             before = copy.attributes
             after = Contents(copy.node, self._shared_objects(), is_brief=copy.is_brief).attributes
-            for name in () if before == after else before | after:
+            if before == after:
+                continue
+            memoized = _take_memoized(copy.node)
+            for name in before | after:
                 old, new = before.get(name, ABSENT), after.get(name, ABSENT)
                 if old == new:
                     continue
-                kind = "read" if copy.is_only_read(old, new) else "edit"
+                kind = "read" if name in memoized or copy.is_only_read(old, new) else "edit"
                 if self._actor in _UNRECORDED:
                     text = f"the scenario changed {name!r} of node {node_id!r} at t={self._host.driver.now:.6g} s"
                     self._unrecorded.setdefault(kind, (self._host.trace.next, text))
@@ -181,7 +186,23 @@ class NodeEdits:
         for kind, (record, text) in self._unrecorded.items():
             is_silent = seq is None and kind == "edit"
             if is_silent or (record <= differs_at < math.inf and replays_agree()):
-                raise UnrepeatableScenario(
-                    f"{text}, but checks and rewinds use a replay, which lacks that change. Make it in a function that "
-                    "the replay calls too, as in sim.at(5, lambda s: setattr(s.node('a'), 'parent', 'c'))"
-                )
+                raise _not_replayed(text)
+
+    def check_reads_harmless(self) -> None:
+        """Raise if a read has changed a node; call this when the replay has ended in another state."""
+        for _, text in self._unrecorded.values():
+            raise _not_replayed(text)
+
+
+def _not_replayed(change: str) -> UnrepeatableScenario:
+    return UnrepeatableScenario(
+        f"{change}, but checks and rewinds use a replay, which lacks that change. Make it in a function that "
+        "the replay calls too, as in sim.at(5, lambda s: setattr(s.node('a'), 'parent', 'c')). If a getter made it, "
+        "call that on copy.deepcopy(node)"
+    )
+
+
+def _take_memoized(node: Any) -> set[str]:
+    """Return the attributes that a node's getters have changed. Only the calls of a mirror can be seen."""
+    remote = remote_of(node)
+    return remote.take_memoized() if remote else set()

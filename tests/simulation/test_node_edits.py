@@ -1,6 +1,7 @@
 """A verdict is about what ran: corrupted nodes, deadlines after faults, and cut links."""
 
 import collections
+import copy
 import functools
 import math
 import random
@@ -299,3 +300,60 @@ def test_a_cut_link_does_not_refute_a_built_in_algorithm_that_needs_it():
     sim.cut("a", "b")
     sim.tell(*mutex.do[0])
     assert sim.run_for(60).check().outcome.value == "unknown"
+
+
+class Memoizes:
+    def on_start(self, ctx):
+        self.costs, self.is_ready = {}, False
+        ctx.set_timer("ready", 8)
+
+    def on_timer(self, name, ctx):
+        self.is_ready = True
+
+    def cost(self, to):
+        return self.costs.setdefault(to, 16)
+
+    def forget(self):
+        self.costs = {"forgotten": 0}
+
+
+def graded_memoizer(scenario, claim):
+    test = Test("t", lambda node, seed: scenario(af.Simulation(nodes={"a": node})), [claim], seeds=[0])
+    return Exercise(name="m", statement="", skeleton="class Memoizes: ...", tests=[test]).check(Memoizes)
+
+
+@pytest.mark.parametrize(
+    ("act", "restarts"),
+    [
+        (lambda node: node.cost("z"), False),
+        (lambda node: node.forget(), True),
+        (lambda node: (node.cost("z"), node.costs.update(y=0)), True),
+        (lambda node: (setattr(node, "costs", {"y": 0}), node.cost("z")), True),
+    ],
+)
+def test_a_graded_getter_that_memoizes_restarts_no_deadline_and_hides_no_corruption(act, restarts):
+    def scenario(sim):
+        sim.at(4, lambda s: act(s.node("a")))
+        return sim.run_for(20)
+
+    assert (
+        graded_memoizer(scenario, af.eventually(within=5)(lambda state: state["a"].is_ready)).passed[0]
+        == restarts
+    )
+
+
+def test_a_graded_getter_that_memoizes_is_refused_only_if_a_property_sees_the_difference():
+    def scenario(sim):
+        sim.at(1, lambda s: s.node("a").cost("y"))
+        assert sim.run_for(2).node("a").cost("z") == 16
+        return sim.run_for(10)
+
+    assert graded_memoizer(scenario, af.always(lambda state: state["a"].cost("y") == 16)).passed[0]
+    with pytest.raises(af.InvalidConfig, match="changed 'costs' of node 'a'"):
+        graded_memoizer(scenario, af.always(lambda state: "z" not in state["a"].costs))
+
+
+def test_a_getter_that_memoizes_can_be_called_on_a_copy():
+    sim = af.Simulation(nodes={"a": Memoizes}).run_for(2)
+    assert copy.deepcopy(sim.node("a")).cost("z") == 16
+    assert sim.check(af.always(lambda state: not state["a"].costs))

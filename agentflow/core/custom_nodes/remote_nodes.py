@@ -20,6 +20,10 @@ class RemoteNode(Protocol):
         """Return a machine that starts the node, which `make` has created, with options of `CallbackMachine.start`."""
         ...
 
+    def take_memoized(self) -> set[str]:
+        """Return the attributes that only getters, methods that returned a value, have changed since the last call."""
+        ...
+
     def search(self, problem: Any, local: Any) -> Any:
         """Return the model checker's `RemoteStates` for the nodes in this node's process."""
         ...

@@ -340,6 +340,7 @@ class Timeline(Generic[S]):
             differing = is_whole and original.edits.run("world", lambda: watcher.differing(self.owner.state))
             if not differing:
                 return verdicts
+            original.edits.check_reads_harmless()
             difference = f"{differing!r} is true at the end of only one of the run and its replay"
         if makers.has_changed():
             raise UnrepeatableScenario(

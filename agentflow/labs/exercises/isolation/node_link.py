@@ -183,6 +183,8 @@ class NodeLink:
         """The pickle of the mirror's attributes before the test could change them."""
         self._answers: dict[Any, Any] = {}
         """For a node in a search, whose state is fixed, the results of its methods."""
+        self._is_from_getters: dict[str, bool] = {}
+        """For each attribute that the test has changed, whether only methods that returned a value did."""
 
     def __deepcopy__(self, memo: dict[int, Any]) -> NodeLink:
         self._send_edits()
@@ -259,11 +261,18 @@ class NodeLink:
             number, steps = connection.new_number(), [*(before.history() if before else ()), *steps]
         self.checkpoint = _Checkpoint(number, connection, before, steps[-1])
         result, attributes, same = connection.request("advance", number, steps)
-        if attributes is not None and attributes != self.attributes:
+        earlier = self.attributes
+        if attributes is not None and attributes != earlier:
             self.attributes = attributes
             if node is not None:
                 self._show(node, same)
-        return self.links.result(result, (node, *self._known))
+        result = self.links.result(result, (node, *self._known))
+        is_by_test = step[0] != "turn" and node is not None and not self._known
+        if is_by_test and self.attributes is not earlier:
+            is_getter = step[0] == "use" and result[0] is not None
+            for name in self._changed(node, self.links.loads(earlier, (node,))):
+                self._is_from_getters[name] = is_getter and self._is_from_getters.get(name, True)
+        return result
 
     def _show(self, node: Any, same: Sequence[str]) -> None:
         """Update the mirror. The attributes in `same` are the objects that they were, and a test may hold on to them."""
@@ -283,12 +292,15 @@ class NodeLink:
         if node is None or self._known or (now := self.links.dumps(vars(node), (node,))) == self._shown:
             return
         self._shown, old = now, self.links.loads(self.attributes, (node,))
-        edited = {
+        self._run(("edit", self._changed(node, old), [name for name in old if name not in vars(node)]))
+
+    def _changed(self, node: Any, old: dict[str, Any]) -> dict[str, Any]:
+        """Return the attributes of the mirror that differ from those in `old`."""
+        return {
             name: each
             for name, each in vars(node).items()
             if name not in old or self.links.dumps(each, (node,)) != self.links.dumps(old[name], (node,))
         }
-        self._run(("edit", edited, [name for name in old if name not in vars(node)]))
 
     # --- core.remote_nodes.RemoteNode ---------------------------------------------------------------------
 
@@ -300,6 +312,13 @@ class NodeLink:
                 reachable = SharedState(make).objects
                 self.run("watch", [at for at in mutable if id(self.arguments[at]) in reachable])
         return _RemoteMachine(self, ctx, options)
+
+    def take_memoized(self) -> set[str]:
+        """Return the attributes that only getters have changed since the last call."""
+        if any(self._is_from_getters.values()):
+            self._send_edits()  # the test may have changed one of them in place too
+        changed, self._is_from_getters = self._is_from_getters, {}
+        return {name for name, is_from_getters in changed.items() if is_from_getters}
 
     def search(self, problem: Any, local: Any) -> RemoteSearch:
         """Begin a search in the node's process."""
