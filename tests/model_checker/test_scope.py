@@ -1,5 +1,6 @@
 """A result says what it covers; `sometimes` and `deadlock=True` catch proofs about nodes that do nothing."""
 
+import copy
 import math
 
 import pytest
@@ -86,7 +87,7 @@ def test_a_simulation_leaves_a_sometimes_unknown_until_it_has_been_true():
 
 
 def test_raft_without_its_rule_on_votes_does_not_hold_for_lack_of_candidates():
-    lesson = algorithms.raft.without("one vote a term")
+    lesson = copy.copy(algorithms.raft.without("one vote a term"))
     lesson.properties = lesson.properties[:1]
     assert lesson.explore(timeouts=1).explanation.startswith(
         "sometimes two candidates in a term: it is false"
