@@ -21,7 +21,7 @@ from agentflow.core.record import Record
 from agentflow.labs.exercises.isolation.connection import Limits
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
 from agentflow.labs.exercises.schedules import Counterexample
-from agentflow.simulation.simulation import Simulation
+from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.transport.network import Network
 
 LIMITS: Final = Limits(seconds=600)
@@ -142,7 +142,8 @@ class Testbed:
         records, self._seen = self.sim.trace.since(self._seen), self.sim.trace.next
         self.require(all(each.kind != "error" for each in records), "a node raised an exception")
         for name in dict.fromkeys(each.node for each in records if each.node):
-            node = self.sim.node(name)
+            # This only reads, so the node need not be copied to notice changes.
+            node = world_of(self.sim).edits.run("world", self.sim.node, name)
             wrong = self.raft.see(name, node, self.sim.now) or (node is not None and self._watch(name, node))
             self.require(not wrong, str(wrong))
         has_reply = False
