@@ -33,6 +33,7 @@ from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode
 from agentflow.core.nodes.master import Master
+from agentflow.core.raft.confchange import ChangeKind, ConfigChange, decode_change
 from agentflow.core.raft.messages import Entry, EntryKind, Stored
 from agentflow.core.record import Record
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId, in_order
@@ -348,24 +349,28 @@ def log_rows(source: Source, newest: int = 0) -> Iterator[tuple[Any, ...]]:
     """Yield the rows of the `log` table; with `newest`, only that many from the end of each log."""
     for node_id, master in source.masters_up().items():
         entries: Sequence[Entry] = ()
-        commit = applied = 0
+        commit = applied = base_term = 0
         if master is not None:
             log = master.raft.log
             entries, commit, applied = log.entries(log.first, log.last + 1), log.commit, log.applied
+            base_term = log.base_term
         elif (stored := source.stored(node_id)) is not None:
-            entries, commit = stored.entries, stored.hard_state.commit
-        for entry in entries[-newest:]:
-            index, (kind, summary) = entry.index, describe(entry)
+            entries, commit, base_term = stored.entries, stored.hard_state.commit, stored.snapshot.term
+        for position in range(len(entries))[-newest:]:
+            entry = entries[position]
+            previous_term = entries[position - 1].term if position else base_term
+            index, (kind, summary) = entry.index, describe(entry, previous_term)
             known = (index <= commit, index <= applied)
             yield (node_id, index, entry.term, kind, summary, *known, master is not None)
 
 
-def describe(entry: Entry) -> tuple[str, str]:
+def describe(entry: Entry, previous_term: int) -> tuple[str, str]:
     """Return a log entry's kind and a summary of its contents."""
     if entry.kind is not EntryKind.NORMAL:
-        return "configuration", "membership change"
+        return "configuration", _describe_change(decode_change(entry.data))
     if not entry.data:
-        return "no-op", "a term begins"
+        # Within a term, an empty entry is the seal of `raft.membership.seal_if_due`.
+        return "no-op", "a term begins" if entry.term > previous_term else "completes a membership change"
     parts: Counter[str] = Counter()
     for op in decode(entry.data).ops:
         if isinstance(op, Report):
@@ -383,6 +388,19 @@ def describe(entry: Entry) -> tuple[str, str]:
     return "batch", ", ".join(
         f"{name} ×{count}" if count > 1 else name for name, count in parts.items()
     ) or "time"
+
+
+def _describe_change(change: ConfigChange) -> str:
+    if change.leaves_joint:
+        return "leaves the joint configuration"
+    verbs = {
+        ChangeKind.VOTER: "becomes a voter",
+        ChangeKind.LEARNER: "becomes a learner",
+        ChangeKind.REMOVE: "leaves",
+        ChangeKind.UPDATE: "stays",
+    }
+    members = ", ".join(f"{each.node} {verbs[each.kind]}" for each in change.changes)
+    return f"enters a joint configuration: {members}" if change.enters_joint else members
 
 
 # --- rows of the trace ------------------------------------------------------------------------------------

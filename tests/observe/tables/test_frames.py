@@ -6,8 +6,10 @@ import pytest
 import agentflow as af
 from agentflow._util.rows import ANY, COUNT, FLAG, INSTANT, NUMBER, SECONDS, TEXT
 from agentflow.cluster.api import backend_of
+from agentflow.core.raft.confchange import ConfigChange, encode_change
+from agentflow.core.raft.messages import Entry, EntryKind
 from agentflow.observe.status import cluster_status
-from agentflow.observe.tables import schemas
+from agentflow.observe.tables import rows, schemas
 from agentflow.storage.memory import MemoryDisk
 
 PROMISED = {
@@ -228,6 +230,26 @@ def test_the_log_says_what_its_entries_hold(full):
     for word in ("submit", "completions", "register worker-2", "lost worker-1", "a term begins"):
         assert word in summary
     assert mine[mine.applied].committed.all()
+
+
+def test_the_log_says_who_joins_and_only_the_first_no_op_begins_a_term():
+    sim = af.Simulation(masters=3, seed=1).run_for(5)
+    sim.add_master()
+    sim.run_for(1).kill("master-1")
+    seal = "completes a membership change"
+    joint = ["enters a joint configuration: master-4 becomes a voter", "leaves the joint configuration"]
+    expected = ["a term begins", "master-4 becomes a learner", seal, *joint, seal]
+    assert sim.frames.log().query("kind != 'batch'").summary.tolist() == 4 * expected
+    assert [row[4] for row in rows.log_rows(sim, newest=1)] == 4 * [seal]
+
+
+def test_the_log_says_when_a_joint_configuration_is_entered_and_left():
+    for change, summary in {
+        ConfigChange.of(add=["d"], remove=["a"]): "enters a joint configuration: a leaves, d becomes a voter",
+        ConfigChange(): "leaves the joint configuration",
+    }.items():
+        entry = Entry(2, 1, encode_change(change), EntryKind.CONF_CHANGE_V2)
+        assert rows.describe(entry, 1) == ("configuration", summary)
 
 
 def test_the_log_of_a_master_that_is_down_is_read_from_its_disk():
