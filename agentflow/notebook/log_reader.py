@@ -7,6 +7,7 @@ from typing import Any
 from agentflow._util.text import short_repr
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
+from agentflow.core.raft.messages import Stored
 from agentflow.labs.exercises.raft_monitor import Replica, is_log
 from agentflow.notebook.pictures.logs import Cell, Log
 from agentflow.observe.tables.rows import log_rows
@@ -18,8 +19,10 @@ def logs_of(cluster: ClusterAPI, newest_of_master: int = 0) -> list[Log]:
     cells: dict[str, list[Cell]] = {}
     for node, index, term, kind, text, committed, *_ in log_rows(cluster, newest_of_master):
         cells.setdefault(node, []).append(Cell(index, term, committed, text, kind))
-    masters = cluster.masters_up().items()
-    logs = [Log(node, tuple(cells.get(node, ())), master is not None) for node, master in masters]
+    logs = []
+    for node, master in cluster.masters_up().items():
+        base = master.raft.log.base if master else (cluster.stored(node) or Stored()).snapshot.index
+        logs.append(Log(node, tuple(cells.get(node, ())), master is not None, base=base))
     deployment = backend_of(cluster).deployment
     replicas = {node: _replica(deployment.host, node) for node in deployment.custom.factories}
     for node, replica in replicas.items():

@@ -241,6 +241,12 @@ def test_the_seven_logs_of_figure_7_are_whole_and_fit_a_projector(sheet):
     expect(view.locator(".af-logs")).to_contain_text("crashed")
     expect(view.locator(".af-cells")).to_have_text(whole)
     assert_fits(view)
+    expect(view).not_to_contain_text("line: snapshot")
+
+
+def test_the_legend_explains_the_line_of_a_snapshot(sheet):
+    compacted = FIGURE_7.replace("term=7,", "term=7, base=2,")
+    expect(projected(sheet, compacted).at("af-player")).to_contain_text("line: snapshot")
 
 
 def test_a_follower_that_is_timed_out_in_vain_is_explained_within_sight(sheet):

@@ -296,7 +296,7 @@ class _Film:
     def _logs(self) -> tuple[str, float]:
         room = self.inner - self.side
         names = min(110.0, max([svg.measure(node, 12) + 12 for node in self.masters], default=0.0))
-        parts = [svg.caption(0, 0, "logs", "solid: committed · dashed: uncommitted", room)]
+        parts = [svg.caption(0, 0, "logs", "solid: known to be committed", room)]
         last = max((each.index for each in self.course.held), default=0)
         first = max(1, last - int((room - names) // CELL_PX) + 1)
         if first > 1:

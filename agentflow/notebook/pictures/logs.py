@@ -83,7 +83,7 @@ def log_table(logs: Sequence[Log], width: float) -> tuple[str, float]:
     if names + status < width / 3:  # a narrow picture needs the room for entries
         side += status
     shown, last = _window(logs, max(1, int((width - side) // CELL)))
-    note = "solid: committed · dashed: uncommitted"
+    note = "solid: known to be committed"
     if len(shown) < last:
         note = f"entries {shown.start:,} to {shown[-1]:,} of {last:,} · {note}"
     if any(log.base >= shown.start for log in logs):

@@ -157,7 +157,7 @@ def _arc(x: float, y: float, r: float, share: float) -> str:
 
 def logs(masters: Sequence[MasterStatus], width: float) -> tuple[str, float]:
     """Draw a row for each master: its last entries, solid if committed, and its commit and last index."""
-    parts = [svg.caption(0, 11, "replicated log", "solid: committed · dashed: uncommitted", width)]
+    parts = [svg.caption(0, 11, "replicated log", "solid: known to be committed", width)]
     shown = masters[:MAX_ROWS]
     names, numbers, cell = 118.0, 112.0, 25.0
     last = max((master.last for master in shown), default=0)

@@ -49,9 +49,14 @@ function logEntry(log, [index, t], [kind, text] = [], pitch) {
     pitch >= ENTRY_PX.labelled ? h("span", { key: "holds", class: "af-holds" }, special ? kind : text) : null);
 }
 
+/** Return the index of the first entry to draw. A snapshot has replaced those from `first` up to it. */
+function logStart(log, first) {
+  return log.tail.find(([index]) => index >= first)?.[0] ?? log.last + 1;
+}
+
 function logEntries(data, log, { first, pitch }) {
   if (log.state === "down" && !log.contents) return h("span", { key: "c", class: "af-soft" }, "its log is read from disk at restart");
-  const start = log.tail.find(([index]) => index >= first)?.[0] ?? log.last + 1;
+  const start = logStart(log, first);
   const compacted = start - first;
   return [
     first > 1 && log.last ? h("span", { key: "b", class: "af-before", title: "earlier entries" }, `+${brief(Math.min(start, first) - 1)}`) : null,
@@ -76,10 +81,11 @@ function logIndices({ first }, last) {
       Array.from({ length: last - first + 1 }, (_, i) => h("small", null, i % step ? "" : first + i))));
 }
 
-function logLegend({ contents }) {
-  if (!contents) return "solid: committed · dashed: uncommitted";
+function logLegend({ contents }, rows, { first }) {
+  if (!contents) return "solid: known to be committed";
   const has = (kind) => contents.some((each) => each[0] === kind);
-  return `number: term · solid: known to be committed${has("no-op") ? " · round: no-op" : ""}${has("configuration") ? " · underlined: configuration" : ""}`;
+  const compacted = rows.some((log) => logStart(log, first) > first);
+  return `number: term · solid: known to be committed${has("no-op") ? " · round: no-op" : ""}${has("configuration") ? " · underlined: configuration" : ""}${compacted ? " · line: snapshot" : ""}`;
 }
 
 /** Draw the logs of the masters, and of the custom nodes that have one. */
@@ -89,7 +95,7 @@ export function logs(state) {
   const last = Math.max(0, ...rows.map((each) => each.last));
   const columns = logColumns(state, last);
   return h("div", { key: "logs", class: "af-part" },
-    caption(data.contents ? "logs" : "replicated log", logLegend(data)),
+    caption(data.contents ? "logs" : "replicated log", logLegend(data, rows, columns)),
     h("div", { class: `af-logs${rows.length > LOGS ? " af-manylogs" : ""}`, style: `--af-entry:${columns.pitch - 3}px`, role: "table", "aria-label": "replicated log", tabindex: rows.length > LOGS ? 0 : null, ref: (table) => queueMicrotask(() => measureLogs(state, table)) },
       data.contents ? logIndices(columns, last) : null,
       rows.map((each) => {

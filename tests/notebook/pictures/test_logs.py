@@ -34,7 +34,7 @@ def test_logs_of_every_length_stay_inside(entries, width, read, hostile):
 
 def test_the_heading_of_short_logs_is_whole(read):
     seen = read(logs_svg([Log("master-1", (Cell(1, 1, True),))], 960))
-    assert "solid: committed · dashed: uncommitted" in [word for word, *_ in seen.texts]
+    assert "solid: known to be committed" in [word for word, *_ in seen.texts]
 
 
 def test_no_masters_have_no_logs(read):
@@ -111,3 +111,14 @@ def test_nodes_without_a_raft_log_are_told_what_is_drawn(stable):
             self.stable = dict(stable)
 
     assert "a list of (term, command).</text>" in af.Simulation(nodes={"a": Other}).plot.logs().svg()
+
+
+def test_the_snapshots_of_masters_are_marked_also_of_one_that_is_down():
+    sim = af.Simulation(masters=3, seed=1, compact_after=5).run_for(5)
+    assert "snapshot" not in sim.plot.logs().svg()
+    for value in range(12):
+        sim.client("c").set("x", value)
+    sim.run_for(1).kill("master-1")
+    drawn, first = sim.plot.logs().svg(), sim.frames.log().groupby("node")["index"].min()
+    assert re.findall(r"snapshot up to entry (\d+)", drawn) == [str(index - 1) for index in first]
+    assert "line: snapshot" in drawn

@@ -32,7 +32,7 @@ def encode_logs(sim: Simulation, masters: Sequence[dict[str, Any]]) -> dict[str,
         committed = max((each.index for each in log.cells if each.committed), default=log.base)
         rows[name] = row | {
             "commit": row.get("commit") or committed,
-            "last": cells[-1].index if cells else row.get("last", log.base),
+            "last": cells[-1].index if cells else log.base,
             "tail": [[each.index, each.term] for each in cells],
             "contents": [contents.setdefault((each.kind, short(each.text)), len(contents)) for each in cells],
         }
