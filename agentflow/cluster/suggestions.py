@@ -91,6 +91,13 @@ ARGUMENTS_OF_SIMULATION: Final = _COMMON_ARGUMENTS | suggestion_table(
     {"af.Cluster(cache=...): a simulation keeps nothing on disk, so that its seed alone repeats it": "cache"}
 )
 
+ARGUMENTS_OF_DELIVER: Final = suggestion_table(
+    {
+        "the type as the only argument, without type=": "type",
+        "a message's number; pending() lists them with their sources and destinations": "source destination",
+    }
+)
+
 ARGUMENTS_OF_CLUSTER: Final = _COMMON_ARGUMENTS | suggestion_table(
     {
         "cache='folder'": "cache_dir cachedir location",

@@ -21,7 +21,7 @@ from agentflow.cluster.membership import Membership
 from agentflow.core.agents.messages import MessageType as AgentType
 from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
-from agentflow.errors import InvalidConfig, Refused
+from agentflow.errors import InvalidConfig, NoSuchNode, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import NodeId
 from agentflow.introspection.bytecode import nested_code, string_literals
@@ -98,12 +98,15 @@ class ManualControl:
 
     def _pattern(self, source: Any, destination: Any, kind: str) -> tuple[str, ...]:
         types = [""] if kind == "" else sorted(checked_types(kind, self._backend.world))
-        node_id = self._membership.node_id
-        return (
-            node_id(source) if source != "" else "",
-            node_id(destination) if destination != "" else "",
-            *types,
-        )
+        return (self._endpoint(source), self._endpoint(destination), *types)
+
+    def _endpoint(self, node: Any) -> str:
+        try:
+            return self._membership.node_id(node) if node != "" else ""
+        except NoSuchNode as error:
+            if not isinstance(node, str):
+                raise
+            raise NoSuchNode(f"{error}; if it is a message type, write type={node!r}", node=node) from None
 
     def fix_draws(self, node: str, fractions: tuple[float, ...]) -> None:
         """Queue the next results of a custom node's `ctx.random`."""

@@ -27,7 +27,7 @@ from agentflow.cluster.api import ClusterAPI
 from agentflow.cluster.checking import STEPS, ViolationView
 from agentflow.cluster.handles import Request
 from agentflow.cluster.keyvalue import KeyValueClient
-from agentflow.cluster.suggestions import ARGUMENTS_OF_SIMULATION, OF_SIMULATION
+from agentflow.cluster.suggestions import ARGUMENTS_OF_DELIVER, ARGUMENTS_OF_SIMULATION, OF_SIMULATION
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
 from agentflow.core.custom_nodes.system_model import checked_system, listed_names
 from agentflow.core.custom_nodes.topology import checked_topology
@@ -566,6 +566,7 @@ class Simulation(ClusterAPI):
         """
         return self._manual.pending()
 
+    @suggests_arguments(ARGUMENTS_OF_DELIVER)
     def deliver(self, message: Any) -> None:
         """Deliver a message now, regardless of when it was due.
 
@@ -588,6 +589,7 @@ class Simulation(ClusterAPI):
         """
         self._manual.apply(World.deliver, message)
 
+    @suggests_arguments(ARGUMENTS_OF_DELIVER)
     def drop(self, message: Any) -> None:
         """Drop a message in flight. It is given as for `deliver`.
 
@@ -605,6 +607,7 @@ class Simulation(ClusterAPI):
         """
         self._manual.apply(World.drop, message)
 
+    @suggests_arguments(ARGUMENTS_OF_DELIVER)
     def duplicate(self, message: Any) -> None:
         """Duplicate a message in flight; both copies are due at the same time. It is given as for `deliver`.
 

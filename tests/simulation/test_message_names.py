@@ -107,3 +107,16 @@ def test_the_heartbeats_of_agents_that_are_added_later_are_held():
     sim.agent("b")
     sim.agent("a").send_to_agent(af.AgentMessage("heartbeat", to="b"))
     assert "heartbeat" in held(sim.run_for(0.1))
+
+
+@pytest.mark.parametrize("method", ["hold", "release"])
+def test_a_type_in_place_of_a_node_is_told_its_keyword(method):
+    with pytest.raises(af.NoSuchNode, match="write type='RequestVote'"):
+        getattr(masters(), method)("RequestVote")
+
+
+@pytest.mark.parametrize("method", ["drop", "deliver", "duplicate"])
+@pytest.mark.parametrize(("keyword", "advice"), [("type", "without type="), ("source", "pending")])
+def test_the_keywords_of_hold_are_told_what_to_write_instead(method, keyword, advice):
+    with pytest.raises(TypeError, match=advice):
+        getattr(masters(), method)(**{keyword: "a"})
