@@ -49,12 +49,12 @@ class Membership:
         self._backend.check_open()
         node_id = getattr(node, "id", node)
         if not isinstance(node_id, str):
-            # None is usually `cluster.leader` during an election.
-            hint = (
-                "; without a leader, wait until the masters have elected one"
-                if node is None
-                else naming_hint(node)
-            )
+            if node is not None:
+                hint = naming_hint(node)
+            elif self._backend.deployment.master_ids:  # None is usually `cluster.leader`
+                hint = "; without a leader, wait until the masters have elected one"
+            else:
+                hint = "; there are no masters, so `leader` is always None, even if custom nodes elect one"
             raise NoSuchNode(f"name a node by its id or its handle, not by {node!r}{hint}", node=node)
         return self._backend.deployment.check_node(node_id)
 

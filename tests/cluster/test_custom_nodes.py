@@ -257,3 +257,12 @@ def test_a_cluster_whose_messages_multiply_can_be_closed():
     before = next(heard)
     cluster.close()
     assert next(heard) - before < 25_000
+
+
+def test_without_masters_nobody_is_told_to_wait_for_their_leader():
+    class Idle:
+        def on_start(self, ctx): ...
+
+    sim = af.Simulation(nodes={"a": Idle})
+    with pytest.raises(af.NoSuchNode, match="there are no masters"):
+        sim.kill(sim.leader)
