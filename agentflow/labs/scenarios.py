@@ -142,7 +142,7 @@ def figure_8(seed: int = 7) -> Simulation:
     sim = _cluster(5, seed, **config, max_inflight_messages=1)
     _elect(sim, "master-1")
     sim.partition({"master-1", "master-2"}, {"master-3", "master-4", "master-5"})
-    sim.request("c", "set", "x", "of the first term")
+    sim.request("c", "set", "x", 1)
     _await(sim, lambda: _status(sim, "master-2").last_index == 2)
     sim.kill("master-1")
     sim.hold(source="master-5", type="MsgApp")

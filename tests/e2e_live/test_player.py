@@ -211,7 +211,7 @@ def test_a_class_sees_the_crashed_log_of_figure_8_and_nothing_of_the_future(shee
         expect(story).to_contain_text(f"step {step} of")
     expect(view.locator(".af-indices")).to_have_text("index123")
     expect(view.locator(".af-log", has_text="crashed").locator(".af-cell")).to_have_text(["1no-op", "2no-op"])
-    expect(view.get_by_title("entry 2 of term 1, not known to be committed: set x")).to_have_count(3)
+    expect(view.get_by_title("entry 2 of term 1, not known to be committed: set x = 1")).to_have_count(3)
     assert not re.search("term 4|crashes again", view.inner_html())
     book.page.keyboard.press("h")
     expect(story).to_contain_text("crashes again")

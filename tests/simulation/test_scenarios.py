@@ -90,3 +90,8 @@ def test_the_masters_have_the_roles_that_a_step_gives_them(seed):
     assert {each.status().role for each in masters.values()} == {"candidate"}
     masters = at_step(disruptive_server(seed), "hears from the leader again").masters
     assert masters["master-3"].status().role == "follower"
+
+
+def test_the_write_of_figure_8_is_short_enough_to_be_shown_whole():
+    sim = figure_8()
+    assert "set x = 1" in set(sim.as_of(sim.story[4].time).frames.log().summary)
