@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 from agentflow.check.verdict import Verdict, violated
+from agentflow.core.custom_nodes.callback_errors import mid_sentence
 from agentflow.core.record import Record
 
 RUNNING = "no node fails"
@@ -66,7 +67,7 @@ def _describe(record: Record) -> str:
     report: dict[str, Any] = record.payload
     when = f"{report['doing']} " if report.get("doing") else ""
     where = f", in {report['line']}" if report.get("line") else ""
-    return f"{record.node} raised {report['error']} {when}at t={record.time:.6g} s{where}"
+    return f"{record.node} raised {mid_sentence(report['error'])} {when}at t={record.time:.6g} s{where}"
 
 
 def judge_addresses(records: Iterable[Record], senders: Collection[str]) -> Verdict:

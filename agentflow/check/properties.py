@@ -22,6 +22,7 @@ from agentflow._util import numeric, validate
 from agentflow._util.numeric import to_builtin
 from agentflow.check.property_results import Ambiguous, asserts_a_tuple, interpret, is_asserting
 from agentflow.check.state import State, is_about_down_node
+from agentflow.core.custom_nodes.callback_errors import describe_error
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import without_ours
 
@@ -126,7 +127,7 @@ def complaint_of(given: Property, state: State) -> str | None:
             return None
         error.__traceback__ = without_ours(error.__traceback__)
         raise InvalidConfig(
-            f"the property {given.name!r} raised {type(error).__name__}: {error}", field="properties"
+            f"the property {given.name!r} raised {describe_error(error)}", field="properties"
         ) from error
     return "" if is_true is not (given.kind == "never") else reason.strip() or given._failed()
 

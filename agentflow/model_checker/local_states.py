@@ -136,7 +136,8 @@ class LocalStates:
             outcomes = self.run(state, given, now)
             moves = known[name] = tuple(self._move(each, branch) for branch, each in enumerate(outcomes))
             if not self._depth and self._loops_forever(moves[0].state, now):
-                violation = "sets timers of 0 seconds forever, so time cannot pass"
+                node = self.names[self.states[state].node]
+                violation = f"{node} sets timers of 0 seconds forever, so time cannot pass"
                 moves = known[name] = (moves[0]._replace(violation=violation), *moves[1:])
         return moves
 

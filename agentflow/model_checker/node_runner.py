@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from agentflow.core.custom_nodes.callback_errors import mid_sentence
 from agentflow.core.custom_nodes.callback_guard import Guard
 from agentflow.core.custom_nodes.callbacks import Build, CallbackMachine, callbacks
 from agentflow.core.custom_nodes.context import Context, state_of
@@ -427,7 +428,7 @@ class NodeRunner:
                             if effect.to in self.names
                             else "but no node has that name"
                         )
-                        violation = violation or f"sends a message to {effect.to!r}, {why}"
+                        violation = violation or f"{name} sends a message to {effect.to!r}, {why}"
                 elif type(effect) is Persist:
                     disk = freeze(machine.disk.kept)
                     self._disks.setdefault(disk, machine.disk)
@@ -440,7 +441,8 @@ class NodeRunner:
                 elif type(effect) is Note and effect.kind == "error":
                     failure = effect.payload
                     where = f", in {failure['line']}" if failure.get("line") else ""
-                    violation = violation or f"raises {failure['error']} {failure['doing']}{where}"
+                    raised = mid_sentence(failure["error"])
+                    violation = violation or f"{name} raises {raised} {failure['doing']}{where}"
         self.observer.check()
         self.kinds.add(type(machine.node))
         ctx: Any = machine.ctx

@@ -82,6 +82,18 @@ def attach_report(error: BaseException, call: Callable[..., Any] | None = None, 
     vars(error)["_node_report"] = report_error(error, "", call, signature)
 
 
+def describe_error(error: BaseException) -> str:
+    """Return an exception's type and message, and the line that raised it if that was in another process."""
+    summary = mid_sentence(f"{type(error).__name__}: {error}".removesuffix(": "))
+    line = vars(error).get("_node_report", {}).get("line")
+    return f"{summary}, in {line}" if line else summary
+
+
+def mid_sentence(summary: str) -> str:
+    """Quote an exception's text if it ends in punctuation, so that a sentence can continue after it."""
+    return f'"{summary}"' if summary.endswith(tuple(".?!…:;,")) else summary
+
+
 def _remove_internal_frames(formatted: traceback.TracebackException) -> None:
     formatted.stack = traceback.StackSummary.from_list(list(_user_frames(formatted.stack)))
     for other in (formatted.__cause__, formatted.__context__):

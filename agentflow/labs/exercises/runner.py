@@ -5,6 +5,7 @@ Every test ends in an `Outcome`, whatever the student's code does. A test that c
 
 from __future__ import annotations
 
+import re
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import TracebackType
@@ -13,6 +14,7 @@ from typing import Any, Self
 import msgspec
 
 from agentflow.check import judge_running
+from agentflow.core.custom_nodes.callback_errors import describe_error
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.labs.exercises.isolation.class_outline import has_callbacks
 from agentflow.labs.exercises.isolation.connection import Limits, Stalled, Stopped, Ungradable
@@ -24,7 +26,7 @@ from agentflow.labs.exercises.testbed import Testbed
 from agentflow.labs.workloads.result import WorkloadResult
 from agentflow.model_checker.counterexample import UNLESS_FIFO
 from agentflow.simulation.node_edits import UnrepeatableScenario
-from agentflow.simulation.simulation import Simulation
+from agentflow.simulation.simulation import Simulation, world_of
 
 
 class Test(msgspec.Struct, frozen=True):
@@ -179,7 +181,7 @@ class Grader:
             process.connection.printed.clear()
             failure = self._try(test, process, seed)
             if failure is not None:
-                message = failure.message
+                message = _for_student(failure.message)
                 end = "" if message.endswith((".", "?", "!")) else "."
                 advice = test.hint if failure.advice is None else failure.advice
                 hint = f"{message}{end} {advice}" if advice else message
@@ -247,6 +249,11 @@ def _failure_of(error: Exception) -> _Failure:
     raised = None if sim is None else judge_running(sim.trace, sim.trace.at)
     if raised is not None and raised.is_violated:  # the root cause of whatever the test noticed
         return _Failure(_first_line(raised.explanation), sim, raised.explanation, advice="")
+    if sim is not None and _is_about_unstarted_node(error, sim):
+        raise Ungradable(
+            "it uses sim.node(...) before the nodes have started, when that is None. Call sim.run_for(0) before "
+            "reading a node, and change one with sim.at(0, ...)"
+        ) from error
     for each in (error, error.__cause__):
         if isinstance(each, AttributeError) and is_mirror(each.obj):
             owner = (
@@ -259,8 +266,31 @@ def _failure_of(error: Exception) -> _Failure:
         message = _first_line(str(error)) or "an assertion of the test does not hold"
         return _Failure(_with_overtaking(message, str(error)), sim, str(error))
     # Either the class lacks something that the test expects, or the test has a bug.
-    text = f"the test could not continue: {type(error).__name__}: {error}"
+    text = f"the test could not continue: {describe_error(error)}"
     return _Failure(_first_line(text), sim, "".join(traceback.format_exception(error)))
+
+
+def _is_about_unstarted_node(error: Exception, sim: Simulation) -> bool:
+    """Return whether a scenario used None as an object before any node ran, so that no node is to blame."""
+    host = world_of(sim).host
+    # A failed assignment does not set `error.obj`.
+    is_about_none = isinstance(error, AttributeError) and str(error).startswith("'NoneType' object")
+    return is_about_none and not any(host.incarnation(name) for name in host.nodes)
+
+
+def _for_student(message: str) -> str:
+    """Reword a verdict's advice to continue the run, which only the teacher can follow. A sweep has only the text."""
+    advice = r" run for another (\S+ s) and check again"
+    if found := re.fullmatch(rf"(.*), and there is time left:{advice}", message):
+        claim, left = found.groups()
+        return f"{claim}, but the test ended {left} before the deadline. For the teacher: run the scenario longer"
+    if found := re.fullmatch(rf"(.* true yet), and (.*)\. Then{advice}", message):
+        claim, faults, left = found.groups()
+        return (
+            f"{claim}, but the test ended during a fault, when no deadline applies. "
+            f"For the teacher: {faults}. Then run the scenario for another {left}"
+        )
+    return message
 
 
 def _check_result(made: Any, test: Test) -> _Failure | None:
@@ -294,9 +324,8 @@ def _check_sweep(table: Any, test: Test) -> _Failure | None:
             "a finished sweep cannot be checked again; give properties= and decisions= to the sweep"
         )
     for row in table[table.verdict != "ok"].itertuples():
-        return _Failure(
-            f"with seed {row.seed} of the sweep, {_first_line(row.explanation)}", None, row.explanation
-        )
+        message = _first_line(row.explanation).removeprefix("InvalidConfig: ")
+        return _Failure(f"with seed {row.seed} of the sweep, {message}", None, row.explanation)
     return None
 
 

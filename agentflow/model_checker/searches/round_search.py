@@ -123,7 +123,7 @@ class RoundSearch:
         space = self._space
         for node, move in stage.moves:
             if move.violation:
-                return f"{space.names[node]} {move.violation}"
+                return move.violation
             if timers := space.locals.states[move.state].timers:
                 raise InvalidConfig(
                     f"{space.names[node]} sets the timer {timers[0].name!r}, and with rounds= the search has no timers; "

@@ -121,9 +121,13 @@ class StudentNode:
     ) -> tuple[Any, dict[int, Any]]:
         """Call a method that `kind` defines; without `args`, read a property."""
         bind = vars(kind)[name].__get__
-        member = bind(None, target) if isinstance(target, type) else bind(target, type(target))
-        before = self._machine and pending_in(self._machine.ctx)
-        result = (member, {}) if args is None else self._call(member, target, args, kwargs)
+        try:
+            member = bind(None, target) if isinstance(target, type) else bind(target, type(target))
+            before = self._machine and pending_in(self._machine.ctx)
+            result = (member, {}) if args is None else self._call(member, target, args, kwargs)
+        except Exception as error:
+            attach_report(error)
+            raise
         if self._machine and pending_in(self._machine.ctx) != before:
             self._ctx_uses["_ctx_uses"] += 1
         return result
