@@ -28,12 +28,19 @@ st.register_type_strategy(
     ),
 )
 # Hypothesis makes messages of their annotations, but nothing for `Any`, and it ignores msgspec's bounds.
+ranges = st.lists(st.tuples(st.integers(0, 2**63 - 1), st.integers(1, 1 << 20)), max_size=3).map(tuple)
 with_values = {
     Ask: st.builds(Ask, command=st.builds(KeySet, value=plain)),
     Tell: st.builds(Tell, result=plain),
     AgentMessage: st.builds(AgentMessage, content=plain),
     Message: st.builds(Message),
-    Pulse: st.builds(msgspec.structs.replace, st.from_type(Pulse), memory_load=st.floats(0, 1)),
+    Pulse: st.builds(
+        msgspec.structs.replace,
+        st.from_type(Pulse),
+        memory_load=st.floats(0, 1),
+        ranges=ranges,
+        finished_ranges=ranges,
+    ),
 }
 with_values[Asks] = st.builds(Asks, st.lists(with_values[Ask], max_size=3).map(tuple))
 with_values[Tells] = st.builds(Tells, st.lists(with_values[Tell], max_size=3).map(tuple))
