@@ -134,13 +134,14 @@ def test_small_items_and_results_of_any_type_are_private_to_each_call_and_reader
     assert "[0, 1]" in expected[0], "an object that two arguments share is one object in the call"
     options = {"home": tmp_path / "home"} if kind == "home" else {"executor": kind}
     with af.Cluster(masters=1, workers=1, max_tasks=1, **options) as cluster:
-        for run in (
+        runs = (
             cluster.map(change, items, lines=shared),
             cluster.map(change, items, [shared] * len(items)),
-        ):
-            shared.append("late")
-            first = run.result(timeout=SOON)
-            kept.append("late")
+        )
+        shared.append("late")
+        results = [run.result(timeout=SOON) for run in runs]
+        kept.append("late")  # only now, because on threads a call that is running would see it
+        for run, first in zip(runs, results, strict=True):
             assert list(map(repr, first)) == expected
             first[60][0]["lines"].clear()
             assert list(map(repr, run.result())) == expected
