@@ -25,7 +25,7 @@ from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.transport.network import Network
 
 LIMITS: Final = Limits(seconds=600)
-"""`MOST` ends a run long before this much real time has passed, so points do not depend on the machine."""
+"""`MOST` ends a run long before this much CPU time is used, so points do not depend on the machine."""
 
 MOST: Final = {"send": 20_000, "timer": 100_000}
 """The most messages and timer events in one run: several times what a solution needs."""
