@@ -9,7 +9,7 @@ from collections.abc import Callable, Container
 from enum import Enum
 from typing import Any, Final
 
-from agentflow.check.shared_state import own_attributes, signature_of
+from agentflow.check.object_state import descriptor_names, own_attributes, state_bytes
 from agentflow.core.custom_nodes.context import ATOMS, Context, state_of
 from agentflow.errors.user_code import is_library_module
 from agentflow.introspection.slots import slots_of
@@ -59,9 +59,9 @@ class Contents:
         seen[id(value)] = len(seen)
         base: Any = next((each for each in _CONTAINERS if issubclass(kind, each)), None)
         if base is None and _is_library_class(kind):
-            signature = b"" if self.is_brief else signature_of(value)
-            self.cost += 50 + len(signature) // 20
-            return signature
+            state = b"" if self.is_brief else state_bytes(value)
+            self.cost += 50 + len(state) // 20
+            return state
 
         def copies(parts: Any) -> tuple[Any, ...]:
             self.cost += 10 + len(parts := tuple(parts))
@@ -108,17 +108,14 @@ def pending_in(ctx: Context) -> tuple[Any, ...]:
 def _fields(owner: Any) -> dict[str, Any]:
     """Return an object's attributes, without those that a property caches when it is read."""
     kind: Any = type(owner)
-    cached, has_slots = _layout(kind)
-    fields = own_attributes(owner) if has_slots else getattr(owner, "__dict__", {})
+    cached = descriptor_names(kind, property, functools.cached_property)
+    fields = own_attributes(owner) if _has_slots(kind) else getattr(owner, "__dict__", {})
     return {name: each for name, each in fields.items() if name[:2] != "__" and name not in cached}
 
 
 @functools.lru_cache(maxsize=256)
-def _layout(kind: type) -> tuple[set[str], bool]:
-    """Return the names of a class's properties, and whether it has slots."""
-    members = (item for base in kind.__mro__ for item in vars(base).items())
-    names = {name for name, each in members if isinstance(each, property | functools.cached_property)}
-    return names, any(slots_of(kind))
+def _has_slots(kind: type) -> bool:
+    return any(slots_of(kind))
 
 
 @functools.lru_cache(maxsize=256)

@@ -6,24 +6,21 @@ Nodes must communicate only by messages, so everything that their code can reach
 from __future__ import annotations
 
 import collections
-import contextlib
 import enum
 import functools
 import operator
-import pickle
 import sys
 import types
-import warnings
 from collections.abc import Callable, Container, Iterable, Iterator
 from typing import Any, Final, NamedTuple, Self
 
+from agentflow.check.object_state import own_attributes, state_bytes
 from agentflow.check.verdict import Verdict, violated
 from agentflow.core.custom_nodes.context import ATOMS
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.errors.user_code import is_library_module
 from agentflow.introspection.global_names import assigned_globals, global_names
 from agentflow.introspection.reach import ABSENT, content_of, defaults_of
-from agentflow.introspection.slots import slot_values
 
 SHARING = "nodes share only messages"
 
@@ -150,7 +147,7 @@ class SharedState:
                 parts += [each for _, each in self._watch_attributes(name, value)]
                 parts.append(type(value))
         elif not hasattr(type(value), "__get__"):
-            self._add(name, lambda: [signature_of(value)], None)
+            self._add(name, lambda: [state_bytes(value)], None)
         yield from ((name, each) for each in parts)
 
     def _watch_attributes(self, name: str, owner: Any) -> Iterator[tuple[str, Any]]:
@@ -231,16 +228,6 @@ def warn_of_sharing(classes: Iterable[SharedState]) -> None:
         warn_of_results(verdict.explanation)
 
 
-def own_attributes(owner: Any) -> dict[str, Any]:
-    """Return the attributes that an object stores itself, including those in slots."""
-    found = dict(getattr(owner, "__dict__", ()))
-    if not isinstance(owner, type | types.ModuleType | types.FunctionType):
-        found |= slot_values(owner)
-    elif isinstance(owner, enum.EnumType):
-        found.pop("_value2member_map_", None)  # where a `Flag` caches the combinations of its members
-    return found
-
-
 def _pairs(keys_then_values: list[Any]) -> dict[Any, Any]:
     half = len(keys_then_values) // 2
     return dict(zip(keys_then_values[:half], keys_then_values[half:], strict=True))
@@ -281,29 +268,3 @@ def _write_global(namespace: dict[str, Any], name: str, first: list[Any]) -> Non
         del namespace[name]
     else:
         namespace[name] = first[0]
-
-
-@functools.lru_cache(maxsize=256)
-def _cached_properties(kind: type) -> set[str]:
-    members = (item for base in kind.__mro__ for item in vars(base).items())
-    return {name for name, each in members if isinstance(each, functools.cached_property)}
-
-
-def signature_of(value: Any) -> bytes:
-    """Summarize a library's object, such as an array, a counter or a generator, to see whether it changes."""
-    if isinstance(value, types.GeneratorType):
-        frame = value.gi_frame
-        return repr(frame and (frame.f_lasti, frame.f_locals)).encode()
-    if cached := _cached_properties(value.__class__):
-        # Such an object changes when it is only read, as a networkx graph does.
-        own = {
-            key: each for key, each in own_attributes(value).items() if key not in cached and key[:2] != "__"
-        }
-        value = own or value
-    # If it cannot be pickled, its repr is all that can be seen.
-    with (
-        warnings.catch_warnings(action="ignore", category=DeprecationWarning),
-        contextlib.suppress(Exception),
-    ):
-        return pickle.dumps(value)
-    return repr(value).encode()
