@@ -5,28 +5,19 @@ Every test ends in an `Outcome`, whatever the student's code does. A test that c
 
 from __future__ import annotations
 
-import re
-import traceback
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from types import TracebackType
 from typing import Any, Self
 
 import msgspec
 
-from agentflow.check import judge_running
-from agentflow.core.custom_nodes.callback_errors import describe_error
-from agentflow.errors import AgentflowError, InvalidConfig
-from agentflow.labs.exercises.isolation.class_outline import has_callbacks
+from agentflow.errors import InvalidConfig
+from agentflow.labs.exercises.failures import Failure, check_result, failure_of, for_student, raft_in, sim_in
 from agentflow.labs.exercises.isolation.connection import Limits, Stalled, Stopped, Ungradable
 from agentflow.labs.exercises.isolation.grader_side import StudentProcess
-from agentflow.labs.exercises.isolation.mirrors import is_mirror
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
-from agentflow.labs.exercises.schedules import Counterexample, Schedule
-from agentflow.labs.exercises.testbed import Testbed
 from agentflow.labs.workloads.result import WorkloadResult
-from agentflow.model_checker.counterexample import UNLESS_FIFO
 from agentflow.simulation.node_edits import UnrepeatableScenario
-from agentflow.simulation.simulation import Simulation, world_of
 
 
 class Test(msgspec.Struct, frozen=True):
@@ -105,15 +96,6 @@ class Outcome(msgspec.Struct, frozen=True):
         return not self.hint
 
 
-class _Failure(msgspec.Struct):
-    message: str
-    sim: Any = None
-    details: str = ""
-    overview: RaftMonitor | WorkloadResult | None = None
-    advice: str | None = None
-    """Replaces the test's advice if the failure is not the one that the test looks for."""
-
-
 class Grader:
     """Runs tests on one class in a student process, which it restarts after a crash or a timeout.
 
@@ -181,7 +163,7 @@ class Grader:
             process.connection.printed.clear()
             failure = self._try(test, process, seed)
             if failure is not None:
-                message = _for_student(failure.message)
+                message = for_student(failure.message)
                 end = "" if message.endswith((".", "?", "!")) else "."
                 advice = test.hint if failure.advice is None else failure.advice
                 hint = f"{message}{end} {advice}" if advice else message
@@ -189,13 +171,12 @@ class Grader:
                 return Outcome(
                     name,
                     test.points,
-                    0.0,
-                    seed,
-                    hint,
-                    failure.details,
-                    failure.sim,
-                    printed,
-                    failure.overview,
+                    seed=seed,
+                    hint=hint,
+                    details=failure.details,
+                    sim=failure.sim,
+                    printed=printed,
+                    overview=failure.overview,
                 )
         return Outcome(name, test.points, test.points)
 
@@ -205,7 +186,7 @@ class Grader:
         if isinstance(error, Stalled):
             raise InvalidConfig(f"the test {test.name!r} has no result: {error}", field="limits") from error
 
-    def _try(self, test: Test, process: StudentProcess, seed: int) -> _Failure | None:
+    def _try(self, test: Test, process: StudentProcess, seed: int) -> Failure | None:
         try:
             used_before = process.connection.stopwatch.used
             failure = self._run(test, process, seed)
@@ -219,11 +200,11 @@ class Grader:
                     return None
             if name:
                 text = f"all nodes share one {name!r}, which is impossible on separate machines: create it in on_start"
-                return _Failure(text, failure and failure.sim, failure.message if failure else "", advice="")
+                return Failure(text, failure and failure.sim, failure.message if failure else "", advice="")
             return failure
         except Stopped as error:
             self._after_stop(test, error)
-            return _Failure(str(error), _sim_in(error), overview=_raft_in(error), advice="")
+            return Failure(str(error), sim_in(error), overview=raft_in(error), advice="")
         except Ungradable as error:
             self._end()
             raise InvalidConfig(
@@ -231,132 +212,13 @@ class Grader:
             ) from error
 
     @staticmethod
-    def _run(test: Test, process: StudentProcess, seed: int) -> _Failure | None:
+    def _run(test: Test, process: StudentProcess, seed: int) -> Failure | None:
         try:
-            return _check_result(test.scenario(process.node, seed), test)
+            return check_result(test.scenario(process.node, seed), test.properties, test.decisions)
         except UnrepeatableScenario as error:
             raise Ungradable(str(error)) from error
         except Exception as error:
-            failure, raft = _failure_of(error), _raft_in(error)
+            failure, raft = failure_of(error), raft_in(error)
             if raft is not None and raft.advice:
                 failure.advice = raft.advice
             return msgspec.structs.replace(failure, overview=raft)
-
-
-def _failure_of(error: Exception) -> _Failure:
-    """Explain an exception that a scenario raised."""
-    sim = _sim_in(error)
-    raised = None if sim is None else judge_running(sim.trace, sim.trace.at)
-    if raised is not None and raised.is_violated:  # the root cause of whatever the test noticed
-        return _Failure(_first_line(raised.explanation), sim, raised.explanation, advice="")
-    if sim is not None and _is_about_unstarted_node(error, sim):
-        raise Ungradable(
-            "it uses sim.node(...) before the nodes have started, when that is None. Call sim.run_for(0) before "
-            "reading a node, and change one with sim.at(0, ...)"
-        ) from error
-    for each in (error, error.__cause__):
-        if isinstance(each, AttributeError) and is_mirror(each.obj):
-            owner = (
-                "the node"
-                if has_callbacks(type(each.obj))
-                else getattr(each.obj, "__name__", type(each.obj).__name__)
-            )
-            return _Failure(f"{owner} has no attribute {each.name!r}, and this test looks at it", sim)
-    if isinstance(error, AssertionError | AgentflowError):
-        message = _first_line(str(error)) or "an assertion of the test does not hold"
-        return _Failure(_with_overtaking(message, str(error)), sim, str(error))
-    # Either the class lacks something that the test expects, or the test has a bug.
-    text = f"the test could not continue: {describe_error(error)}"
-    return _Failure(_first_line(text), sim, "".join(traceback.format_exception(error)))
-
-
-def _is_about_unstarted_node(error: Exception, sim: Simulation) -> bool:
-    """Return whether a scenario used None as an object before any node ran, so that no node is to blame."""
-    host = world_of(sim).host
-    # A failed assignment does not set `error.obj`.
-    is_about_none = isinstance(error, AttributeError) and str(error).startswith("'NoneType' object")
-    return is_about_none and not any(host.incarnation(name) for name in host.nodes)
-
-
-def _for_student(message: str) -> str:
-    """Reword a verdict's advice to continue the run, which only the teacher can follow. A sweep has only the text."""
-    advice = r" run for another (\S+ s) and check again"
-    if found := re.fullmatch(rf"(.*), and there is time left:{advice}", message):
-        claim, left = found.groups()
-        return f"{claim}, but the test ended {left} before the deadline. For the teacher: run the scenario longer"
-    if found := re.fullmatch(rf"(.* true yet), and (.*)\. Then{advice}", message):
-        claim, faults, left = found.groups()
-        return (
-            f"{claim}, but the test ended during a fault, when no deadline applies. "
-            f"For the teacher: {faults}. Then run the scenario for another {left}"
-        )
-    return message
-
-
-def _check_result(made: Any, test: Test) -> _Failure | None:
-    """Check the simulation, exploration, sweep or workload that a scenario returned."""
-    if isinstance(made, Simulation):
-        verdict = made.check(*test.properties, decisions=test.decisions)
-        return None if verdict else _Failure(_first_line(verdict.explanation), made, verdict.explanation)
-    if hasattr(made, "columns"):
-        return _check_sweep(made, test)
-    if made is None or bool(made):
-        return None
-    if isinstance(made, WorkloadResult):  # its last messages are only the final reads, so they are not drawn
-        return _Failure(_first_line(made.explanation), overview=made)
-    message = _first_line(str(getattr(made, "explanation", made)))
-    return _Failure(_with_overtaking(message, str(made)), getattr(made, "sim", None), str(made))
-
-
-def _with_overtaking(message: str, details: str) -> str:
-    """Add a counterexample's note on overtaking. It is read from the text, which is all that an assertion has."""
-    notes = [line for line in details.splitlines()[1:] if line.endswith(UNLESS_FIFO)]
-    return f"{message.rstrip('.:')}. {notes[0]}" if notes else message
-
-
-def _check_sweep(table: Any, test: Test) -> _Failure | None:
-    if not {"seed", "verdict", "explanation"} <= set(table.columns):
-        raise Ungradable(
-            "it returns a table that is not a sweep's; return the whole sweep, or assert what must hold"
-        )
-    if test.properties or test.decisions is not None:
-        raise Ungradable(
-            "a finished sweep cannot be checked again; give properties= and decisions= to the sweep"
-        )
-    for row in table[table.verdict != "ok"].itertuples():
-        message = _first_line(row.explanation).removeprefix("InvalidConfig: ")
-        return _Failure(f"with seed {row.seed} of the sweep, {message}", None, row.explanation)
-    return None
-
-
-def _first_line(text: str) -> str:
-    return text.strip().partition("\n")[0]
-
-
-def _sim_in(error: BaseException) -> Any:
-    """Return the simulation that a scenario was running when it raised."""
-    if isinstance(error, Counterexample):
-        return error.sim
-    for value in _locals_in(error):
-        if isinstance(value, Simulation):
-            return value
-        if isinstance(value, Schedule | Testbed):
-            return value.sim
-    return None
-
-
-def _raft_in(error: BaseException) -> RaftMonitor | None:
-    """Return the terms and logs of the testbed that a scenario was running when it raised."""
-    bed = next((value for value in _locals_in(error) if isinstance(value, Testbed)), None)
-    return bed.raft if bed is not None and bed.raft.groups else None
-
-
-def _locals_in(error: BaseException) -> Iterator[Any]:
-    """Yield the local variables of a traceback, innermost first, because a scenario may have several runs."""
-    for frame, _ in reversed(list(traceback.walk_tb(error.__traceback__))):
-        # An object whose constructor has raised is not whole.
-        yield from (
-            each
-            for name, each in frame.f_locals.items()
-            if (name, frame.f_code.co_name) != ("self", "__init__")
-        )

@@ -1,0 +1,153 @@
+"""Explains to a student why a scenario failed, from what it returned or raised."""
+
+from __future__ import annotations
+
+import re
+import traceback
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from agentflow.check import judge_running
+from agentflow.core.custom_nodes.callback_errors import describe_error
+from agentflow.errors import AgentflowError
+from agentflow.labs.exercises.isolation.class_outline import has_callbacks
+from agentflow.labs.exercises.isolation.connection import Ungradable
+from agentflow.labs.exercises.isolation.mirrors import is_mirror
+from agentflow.labs.exercises.raft_monitor import RaftMonitor
+from agentflow.labs.exercises.schedules import Counterexample, Schedule
+from agentflow.labs.exercises.testbed import Testbed
+from agentflow.labs.workloads.result import WorkloadResult
+from agentflow.model_checker.counterexample import UNLESS_FIFO
+from agentflow.simulation.simulation import Simulation, world_of
+
+
+class Failure(msgspec.Struct):
+    """Why one run of a scenario failed."""
+
+    message: str
+    sim: Any = None
+    details: str = ""
+    overview: RaftMonitor | WorkloadResult | None = None
+    advice: str | None = None
+    """Replaces the test's advice if the failure is not the one that the test looks for."""
+
+
+def failure_of(error: Exception) -> Failure:
+    """Explain an exception that a scenario raised."""
+    sim = sim_in(error)
+    raised = None if sim is None else judge_running(sim.trace, sim.trace.at)
+    if raised is not None and raised.is_violated:  # the root cause of whatever the test noticed
+        return Failure(_first_line(raised.explanation), sim, raised.explanation, advice="")
+    if sim is not None and _is_about_unstarted_node(error, sim):
+        raise Ungradable(
+            "it uses sim.node(...) before the nodes have started, when that is None. Call sim.run_for(0) before "
+            "reading a node, and change one with sim.at(0, ...)"
+        ) from error
+    for each in (error, error.__cause__):
+        if isinstance(each, AttributeError) and is_mirror(each.obj):
+            owner = (
+                "the node"
+                if has_callbacks(type(each.obj))
+                else getattr(each.obj, "__name__", type(each.obj).__name__)
+            )
+            return Failure(f"{owner} has no attribute {each.name!r}, and this test looks at it", sim)
+    if isinstance(error, AssertionError | AgentflowError):
+        message = _first_line(str(error)) or "an assertion of the test does not hold"
+        return Failure(_with_overtaking(message, str(error)), sim, str(error))
+    # Either the class lacks something that the test expects, or the test has a bug.
+    text = f"the test could not continue: {describe_error(error)}"
+    return Failure(_first_line(text), sim, "".join(traceback.format_exception(error)))
+
+
+def _is_about_unstarted_node(error: Exception, sim: Simulation) -> bool:
+    """Return whether a scenario used None as an object before any node ran, so that no node is to blame."""
+    host = world_of(sim).host
+    # A failed assignment does not set `error.obj`.
+    is_about_none = isinstance(error, AttributeError) and str(error).startswith("'NoneType' object")
+    return is_about_none and not any(host.incarnation(name) for name in host.nodes)
+
+
+def for_student(message: str) -> str:
+    """Reword a verdict's advice to continue the run, which only the teacher can follow. A sweep has only the text."""
+    advice = r" run for another (\S+ s) and check again"
+    if found := re.fullmatch(rf"(.*), and there is time left:{advice}", message):
+        claim, left = found.groups()
+        return f"{claim}, but the test ended {left} before the deadline. For the teacher: run the scenario longer"
+    if found := re.fullmatch(rf"(.* true yet), and (.*)\. Then{advice}", message):
+        claim, faults, left = found.groups()
+        return (
+            f"{claim}, but the test ended during a fault, when no deadline applies. "
+            f"For the teacher: {faults}. Then run the scenario for another {left}"
+        )
+    return message
+
+
+def check_result(made: Any, properties: Sequence[Any], decisions: Sequence[str] | None) -> Failure | None:
+    """Check the simulation, exploration, sweep or workload that a scenario returned."""
+    if isinstance(made, Simulation):
+        verdict = made.check(*properties, decisions=decisions)
+        return None if verdict else Failure(_first_line(verdict.explanation), made, verdict.explanation)
+    if hasattr(made, "columns"):
+        return _check_sweep(made, has_own_checks=bool(properties) or decisions is not None)
+    if made is None or bool(made):
+        return None
+    if isinstance(made, WorkloadResult):  # its last messages are only the final reads, so they are not drawn
+        return Failure(_first_line(made.explanation), overview=made)
+    message = _first_line(str(getattr(made, "explanation", made)))
+    return Failure(_with_overtaking(message, str(made)), getattr(made, "sim", None), str(made))
+
+
+def _with_overtaking(message: str, details: str) -> str:
+    """Add a counterexample's note on overtaking. It is read from the text, which is all that an assertion has."""
+    notes = [line for line in details.splitlines()[1:] if line.endswith(UNLESS_FIFO)]
+    return f"{message.rstrip('.:')}. {notes[0]}" if notes else message
+
+
+def _check_sweep(table: Any, *, has_own_checks: bool) -> Failure | None:
+    if not {"seed", "verdict", "explanation"} <= set(table.columns):
+        raise Ungradable(
+            "it returns a table that is not a sweep's; return the whole sweep, or assert what must hold"
+        )
+    if has_own_checks:
+        raise Ungradable(
+            "a finished sweep cannot be checked again; give properties= and decisions= to the sweep"
+        )
+    for row in table[table.verdict != "ok"].itertuples():
+        message = _first_line(row.explanation).removeprefix("InvalidConfig: ")
+        return Failure(f"with seed {row.seed} of the sweep, {message}", None, row.explanation)
+    return None
+
+
+def _first_line(text: str) -> str:
+    return text.strip().partition("\n")[0]
+
+
+def sim_in(error: BaseException) -> Any:
+    """Return the simulation that a scenario was running when it raised."""
+    if isinstance(error, Counterexample):
+        return error.sim
+    for value in _locals_in(error):
+        if isinstance(value, Simulation):
+            return value
+        if isinstance(value, Schedule | Testbed):
+            return value.sim
+    return None
+
+
+def raft_in(error: BaseException) -> RaftMonitor | None:
+    """Return the terms and logs of the testbed that a scenario was running when it raised."""
+    bed = next((value for value in _locals_in(error) if isinstance(value, Testbed)), None)
+    return bed.raft if bed is not None and bed.raft.groups else None
+
+
+def _locals_in(error: BaseException) -> Iterator[Any]:
+    """Yield the local variables of a traceback, innermost first, because a scenario may have several runs."""
+    for frame, _ in reversed(list(traceback.walk_tb(error.__traceback__))):
+        # An object whose constructor has raised is not whole.
+        yield from (
+            each
+            for name, each in frame.f_locals.items()
+            if (name, frame.f_code.co_name) != ("self", "__init__")
+        )
