@@ -12,6 +12,12 @@ from agentflow.labs.exercises.raft_monitor import Replica, is_log
 from agentflow.notebook.pictures.logs import Cell, Log
 from agentflow.observe.tables.rows import log_rows
 from agentflow.runtime.host import Host
+from agentflow.simulation.simulation import Simulation, world_of
+
+
+def with_started_nodes(sim: Simulation) -> Simulation:
+    """Return the simulation, or a copy whose nodes have started, since they get their logs in `on_start`."""
+    return sim.branch().run_for(0) if world_of(sim).unstarted else sim
 
 
 def logs_of(cluster: ClusterAPI, newest_of_master: int = 0) -> list[Log]:

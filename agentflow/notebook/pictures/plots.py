@@ -27,7 +27,7 @@ from agentflow.locks.checks import checked_key
 from agentflow.notebook.as_of import as_of
 from agentflow.notebook.graph_runs import moment_of, run_of, title_of
 from agentflow.notebook.html import PHONE
-from agentflow.notebook.log_reader import logs_of
+from agentflow.notebook.log_reader import logs_of, with_started_nodes
 from agentflow.notebook.node_reader import Selector
 from agentflow.notebook.pictures import details, logs
 from agentflow.notebook.pictures import film as films
@@ -49,7 +49,7 @@ from agentflow.observe.status.message_labels import brief, short
 from agentflow.observe.status.narration import course
 from agentflow.observe.status.spacetime import MAX_HOPS, MAX_ORDERED_HOPS, SpaceTime, spacetime
 from agentflow.simulation.node_states import Recorded, changes
-from agentflow.simulation.simulation import Simulation, world_of
+from agentflow.simulation.simulation import Simulation
 
 MAX_FILM_HOPS: Final = 240
 """The maximum number of messages in a film, which keeps it short and the file small."""
@@ -106,9 +106,8 @@ class ClusterPlots:
         """
         _check(width)
         cluster = self._cluster
-        if isinstance(cluster, Simulation) and world_of(cluster).unstarted:
-            # The nodes get their logs when they start, and a picture must not change the simulation.
-            cluster = cluster.branch().run_for(0)
+        if isinstance(cluster, Simulation):
+            cluster = with_started_nodes(cluster)
         found = cluster.read(lambda: logs_of(cluster))
         return sized(partial(logs.logs_svg, found), logs.describe(found), width, as_of(self._cluster))
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from agentflow.cluster.api import backend_of
 from agentflow.labs.algorithms.textbook.raft import Raft
 from agentflow.notebook.live.scene import short
-from agentflow.notebook.log_reader import logs_of
+from agentflow.notebook.log_reader import logs_of, with_started_nodes
 from agentflow.simulation.simulation import Simulation, world_of
 
 MAX_ENTRIES: Final = 32
@@ -22,7 +22,7 @@ def encode_logs(sim: Simulation, masters: Sequence[dict[str, Any]]) -> dict[str,
     factories = backend_of(sim).deployment.custom.factories
     unstarted = (factories[node] for node in world_of(sim).unstarted)
     if any(isinstance(each, type) and issubclass(each, Raft) for each in unstarted):
-        sim = sim.branch().run_for(0)  # given logs are assigned in `on_start`
+        sim = with_started_nodes(sim)
     host = backend_of(sim).deployment.host
     contents: dict[tuple[str, str], int] = {}
     rows = {each["id"]: each for each in masters}
