@@ -92,9 +92,11 @@ def reusable(
     def call_of(task: TaskId) -> Call | None:
         return table.call_of(task) if task in table.position else None  # the workflow may have grown since
 
-    doubts: dict[TaskId, str] = {}
+    rerun_reasons: dict[TaskId, str] = {}
     maps: dict[TaskId, TaskId] = {}
-    same = unchanged(run.flow, flow, was=run.marks, now=marks, call_of=call_of, reasons=doubts, maps=maps)
+    same = unchanged(
+        run.flow, flow, was=run.marks, now=marks, call_of=call_of, reasons=rerun_reasons, maps=maps
+    )
     results = _Results(run, made, tables, is_observed=("facts", run.key) in objects)
 
     # No fingerprint covers the globals that an initializer sets in another process.
@@ -103,18 +105,18 @@ def reusable(
     def holds(task: TaskId, earlier: TaskId) -> bool:
         """Return whether an earlier result, perhaps that of an item, is still what a task would compute."""
         call = flow.calls[task]
-        doubt = (
+        reason = (
             USES_HANDLE if is_given_handle else clock_reason(call.fn, call.args, call.kwargs, hints.of(task))
         )
-        if not doubt:
+        if not reason:
             findings = results.findings(
                 earlier, may_use_files=any(hint.may_use_files for hint in hints.of(task))
             )
             if not findings.uncacheable_reason:
                 return not describe_change(findings.facts)
-            doubt = findings.uncacheable_reason
-        if not is_intended(doubt):
-            doubts[task] = doubt
+            reason = findings.uncacheable_reason
+        if not is_intended(reason):
+            rerun_reasons[task] = reason
         return False
 
     # A cache finds the items of dynamic maps by itself.
@@ -161,7 +163,9 @@ def reusable(
             dict.fromkeys([*found.tasks, *found.items], f"the earlier run had other settings ({kind})")
         )
         return Reusable()
-    warn_computed_again({task: reason for task, reason in doubts.items() if same.get(task, task) in made})
+    warn_computed_again(
+        {task: reason for task, reason in rerun_reasons.items() if same.get(task, task) in made}
+    )
     if again := [task for task in completed if task in repeated]:
         _log.warning(
             "%s has freed results that are needed. They are computed again, with everything derived from them: %s. "

@@ -43,7 +43,7 @@ def _user_of(settings: Any) -> RunningCall | None:
     return call_here() if settings is sys.modules["matplotlib"].rcParams else None
 
 
-def doubt_about_rc_params(submitted: Mapping[str, bytes]) -> str:
+def rc_params_mismatch(submitted: Mapping[str, bytes]) -> str:
     """Name a setting that the program in this process has changed since a submission, or return ""."""
     changed = {key for key, _ in submitted.items() ^ changed_rc_params().items()} - _set_by_calls
     return f"rcParams[{min(changed)!r}] changed after the task was submitted" if changed else ""

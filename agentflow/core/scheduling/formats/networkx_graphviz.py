@@ -104,21 +104,21 @@ def read_graph(flow: WorkflowLike, graph: Any, functions: Functions) -> None:
         if tasks.issuperset(each.get("items", [each["id"]]))
     }
     entries = []
-    doubts: dict[str, str] = {}
+    ambiguous: dict[str, str] = {}
     for node, task in ids.items():
         attributes = {str(key): value for key, value in graph.nodes[node].items()}
         if attached := _attached_to(attributes):
             attributes = attached | attributes
             del attributes[_CALL]
         elif _CALL in attributes and "fn" not in attributes:
-            doubts[_CALL] = (
+            ambiguous[_CALL] = (
                 "a saved graph has no functions, so its tasks call nothing; save flow.to_dict() instead"
             )
         if _MAPS in attributes:
             maps[task] = {**attributes.pop(_MAPS), "id": task}
         if _SOURCE in attributes:
             flow.sources[task] = attributes.pop(_SOURCE)
-        entry = _entry(task, attributes, tasks, lambda value: unpack(value, flow, functions), doubts)
+        entry = _entry(task, attributes, tasks, lambda value: unpack(value, flow, functions), ambiguous)
         before = [ids[other] for other in graph.predecessors(node) if other in ids]
         entry.node.dependencies = tuple(dict.fromkeys([*before, *entry.node.dependencies]))
         entries.append(entry)
@@ -129,7 +129,7 @@ def read_graph(flow: WorkflowLike, graph: Any, functions: Functions) -> None:
             "networkx.set_node_attributes(graph, {node: function, ...}, 'fn') sets it",
             stacklevel=level_of_caller(),
         )
-    for word, why in doubts.items():
+    for word, why in ambiguous.items():
         warnings.warn(
             f"the node attribute {word!r} is only kept as metadata: {why}", stacklevel=level_of_caller()
         )
@@ -173,9 +173,9 @@ def _id_of(node: Any) -> str:
 
 
 def _entry(
-    task: TaskId, attributes: Mapping[str, Any], tasks: set[TaskId], read: Read, doubts: dict[str, str]
+    task: TaskId, attributes: Mapping[str, Any], tasks: set[TaskId], read: Read, ambiguous: dict[str, str]
 ) -> TaskEntry:
-    """Read a node as `from_dict` reads a task. Add to `doubts` the metadata that may have been meant otherwise."""
+    """Read a node as `from_dict` reads a task. Add to `ambiguous` the metadata that may have been meant otherwise."""
     has_call = any(field_of(word) in ("fn", "call") and not is_blank(attributes[word]) for word in attributes)
     settings: dict[str, Any] = {}
     metadata: dict[str, Any] = {}
@@ -204,9 +204,9 @@ def _entry(
     entry.node.metadata = metadata
     for word, value in others.items():
         if callable(value) and not has_call:
-            doubts[word] = "to have it called, name it 'fn'"
+            ambiguous[word] = "to have it called, name it 'fn'"
         elif not is_blank(value) and (why := _apply_alias(entry.node, word, value, tasks, read)):
-            doubts[word] = why
+            ambiguous[word] = why
     return entry
 
 
