@@ -17,7 +17,7 @@ from agentflow.core.custom_nodes.remote_nodes import RemoteNode
 from agentflow.core.machine import Local, Received
 from agentflow.ids import NodeId
 from agentflow.model_checker.frozen import Frozen, Tag
-from agentflow.model_checker.node_runner import NodeRunner, NodeState, Outcome, RunsElsewhere
+from agentflow.model_checker.node_runner import CallbackResult, NodeRunner, NodeState, RunsElsewhere
 from agentflow.model_checker.problem import Problem
 
 Action: TypeAlias = tuple[str, Any]
@@ -70,7 +70,7 @@ class RemoteStates(Protocol):
         """Take over the node with this index."""
         ...
 
-    def run(self, node_state: NodeState, given: int | Action, now: float) -> list[Outcome]:
+    def run(self, node_state: NodeState, given: int | Action, now: float) -> list[CallbackResult]:
         """Run a node's code for an input."""
         ...
 
@@ -141,7 +141,7 @@ class LocalStates:
                 moves = known[name] = (moves[0]._replace(violation=violation), *moves[1:])
         return moves
 
-    def run(self, state: int, given: int | Action, now: float) -> list[Outcome]:
+    def run(self, state: int, given: int | Action, now: float) -> list[CallbackResult]:
         """Run the node's code for an input, bypassing the cache."""
         node = self.states[state].node
         if node not in self.remote:
@@ -153,12 +153,14 @@ class LocalStates:
                 self.remote[node].add(node, found.remote)
         return self.remote[node].run(self.states[state], given, now)
 
-    def _run_here(self, state: int, given: int | Action, now: float) -> list[Outcome]:
+    def _run_here(self, state: int, given: int | Action, now: float) -> list[CallbackResult]:
         node_state, runner = self.states[state], self.runner
         if isinstance(given, int):
             in_flight = self.messages[given]
             event = Received(in_flight.source, in_flight.message, unwrapped(self.message_keys[given][2])[1])
-            return runner.handle(node_state, event, now) if self.is_up(state) else [Outcome(node_state)]
+            return (
+                runner.handle(node_state, event, now) if self.is_up(state) else [CallbackResult(node_state)]
+            )
         kind, detail = given
         if kind == "timer":
             return runner.fire(node_state, detail, now)
@@ -170,7 +172,9 @@ class LocalStates:
             return runner.start(node_state, now, is_first=kind == "start")
         notices = self._system.crash_notices(self.names[node_state.node], self.names)
         return [
-            Outcome(node_state, tuple((each.to, runner.freezer.freeze(each.message)) for each in notices))
+            CallbackResult(
+                node_state, tuple((each.to, runner.freezer.freeze(each.message)) for each in notices)
+            )
         ]
 
     def is_up(self, state: int) -> bool:
@@ -209,7 +213,7 @@ class LocalStates:
             self.link.append(link)
         return number
 
-    def _move(self, outcome: Outcome, branch: int) -> Move:
+    def _move(self, outcome: CallbackResult, branch: int) -> Move:
         name = self.names[outcome.node_state.node]
         sent = tuple([self.message(name, to, frozen) for to, frozen in outcome.sent])
         return Move(

@@ -142,7 +142,7 @@ class _Step(NamedTuple):
     path: tuple[int, ...]
 
 
-class Outcome(NamedTuple):
+class CallbackResult(NamedTuple):
     """The result of a callback: the next state, messages by receiver, replies by request, and the draws and their results."""
 
     node_state: NodeState
@@ -274,7 +274,7 @@ class NodeRunner:
         self._last: dict[int, tuple[NodeState, CallbackMachine]] = {}
         """For each node, the machine that was suspended last. A random walk goes on with it instead of rebuilding it."""
 
-    def start(self, node_state: NodeState, now: float, *, is_first: bool) -> list[Outcome]:
+    def start(self, node_state: NodeState, now: float, *, is_first: bool) -> list[CallbackResult]:
         """Start a node from its disk."""
         return self._outcomes(node_state._replace(last=None), _Start(2 - is_first), now)
 
@@ -286,11 +286,11 @@ class NodeRunner:
         last = self.freezer.freeze((machine.node,), (machine.ctx, self.random)) if model.crashed else None
         return node_state._replace(value=None, timers=(), has_crashed=bool(model.correct), last=last)
 
-    def handle(self, node_state: NodeState, event: Received | Local, now: float) -> list[Outcome]:
+    def handle(self, node_state: NodeState, event: Received | Local, now: float) -> list[CallbackResult]:
         """Deliver a message or a request to a node."""
         return self._outcomes(node_state, event, now)
 
-    def fire(self, node_state: NodeState, timer: Any, now: float) -> list[Outcome]:
+    def fire(self, node_state: NodeState, timer: Any, now: float) -> list[CallbackResult]:
         """Fire a timer, together with all that are due, as `Simulation.timeout` does."""
         outcomes = self._outcomes(node_state, _Fire(timer), now)
         for outcome in outcomes:
@@ -373,8 +373,8 @@ class NodeRunner:
             self.call(machine.handle, given, now)
         return machine
 
-    def _outcomes(self, node_state: NodeState, given: _Input, now: float) -> list[Outcome]:
-        found: dict[tuple[Any, ...], Outcome] = {}
+    def _outcomes(self, node_state: NodeState, given: _Input, now: float) -> list[CallbackResult]:
+        found: dict[tuple[Any, ...], CallbackResult] = {}
         path: list[int] | None = []
         while path is not None:
             step = _Step(node_state, given, now, tuple(path))
@@ -392,7 +392,7 @@ class NodeRunner:
             found.setdefault(outcome[:-2], outcome)
         return list(found.values())
 
-    def _suspended(self, outcome: Outcome, step: _Step, machine: CallbackMachine) -> Outcome:
+    def _suspended(self, outcome: CallbackResult, step: _Step, machine: CallbackMachine) -> CallbackResult:
         """Add the step to the state that it has led to, and keep the machine, since the next step may start there."""
         after = outcome.node_state
         if machine.broken:
@@ -412,7 +412,7 @@ class NodeRunner:
             machine.drop_waiting()
         return outcome._replace(node_state=after)
 
-    def _outcome(self, node_state: NodeState, machine: CallbackMachine, now: float) -> Outcome:
+    def _outcome(self, node_state: NodeState, machine: CallbackMachine, now: float) -> CallbackResult:
         """Apply a machine's effects, and freeze its state."""
         freeze, name = self.freezer.freeze, self.names[node_state.node]
         sent, answers, violation = [], [], ""
@@ -462,7 +462,7 @@ class NodeRunner:
             node_state.has_crashed,
         )
         draws = self.random
-        return Outcome(
+        return CallbackResult(
             after, tuple(sent), tuple(answers), violation, tuple(draws.fractions), tuple(draws.results)
         )
 

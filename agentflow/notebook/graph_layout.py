@@ -32,7 +32,7 @@ GAP_PX: Final = 10.0
 ENGINE_SECS: Final = 20.0
 
 
-class Layout(msgspec.Struct, frozen=True):
+class BoxLayout(msgspec.Struct, frozen=True):
     """The centres of the boxes, and the edges as cubic Bezier curves: a start point, then three points per segment."""
 
     width: float
@@ -47,7 +47,7 @@ def layout(
     room: float = 0.0,
     *,
     downwards: bool = False,
-) -> Layout:
+) -> BoxLayout:
     """Position boxes so that edges run from left to right. Boxes without edges go in rows below.
 
     Parameters
@@ -63,7 +63,7 @@ def layout(
     """
     joined = sorted({i for edge in edges for i in edge})
     at = {box: i for i, box in enumerate(joined)}
-    graph = Layout(0.0, 0.0, {}, [])
+    graph = BoxLayout(0.0, 0.0, {}, [])
     if joined:
         arrange = _joined_downwards if downwards else _joined
         graph = arrange([sizes[i] for i in joined], [(at[a], at[b]) for a, b in edges])
@@ -75,7 +75,7 @@ def layout(
     for i, (x, y) in zip(loose, rows([sizes[i] for i in loose], max(room, width)), strict=True):
         centres[i] = (x + sizes[i][0] / 2, top + y + sizes[i][1] / 2)
         width, height = max(width, x + sizes[i][0]), max(height, top + y + sizes[i][1])
-    return Layout(width, height, centres, curves)
+    return BoxLayout(width, height, centres, curves)
 
 
 def rows(sizes: Sequence[tuple[float, float]], room: float) -> list[tuple[float, float]]:
@@ -98,7 +98,7 @@ def rows(sizes: Sequence[tuple[float, float]], room: float) -> list[tuple[float,
 
 def _joined(
     sizes: Sequence[tuple[float, float]], edges: Sequence[tuple[int, int]], gap_inches: float = 0.42
-) -> Layout:
+) -> BoxLayout:
     plain = _engine(_dot(sizes, edges, gap_inches))
     try:
         return _parsed(plain) if plain else by_level(sizes, edges)
@@ -106,12 +106,12 @@ def _joined(
         return by_level(sizes, edges)
 
 
-def _joined_downwards(sizes: Sequence[tuple[float, float]], edges: Sequence[tuple[int, int]]) -> Layout:
+def _joined_downwards(sizes: Sequence[tuple[float, float]], edges: Sequence[tuple[int, int]]) -> BoxLayout:
     """Lay out the mirror image in the diagonal, and mirror it back."""
     found = _joined([(height, width) for width, height in sizes], edges, gap_inches=0.28)
     centres = {box: (y, x) for box, (x, y) in found.centres.items()}
     curves = [(source, target, [(y, x) for x, y in points]) for source, target, points in found.curves]
-    return Layout(found.height, found.width, centres, curves)
+    return BoxLayout(found.height, found.width, centres, curves)
 
 
 def _dot(sizes: Sequence[tuple[float, float]], edges: Sequence[tuple[int, int]], gap_inches: float) -> str:
@@ -191,7 +191,7 @@ def _engine(dot: str) -> str | None:
     return done.stdout.decode() if done.returncode == 0 else None
 
 
-def _parsed(plain: str) -> Layout:
+def _parsed(plain: str) -> BoxLayout:
     """Parse Graphviz's plain format, whose y axis points up."""
     width = height = 0.0
     centres: dict[int, tuple[float, float]] = {}
@@ -207,7 +207,7 @@ def _parsed(plain: str) -> Layout:
             numbers = [float(word) * INCH for word in words[4 : 4 + 2 * count]]
             points = [(x, height - y) for x, y in zip(numbers[::2], numbers[1::2], strict=True)]
             curves.append((int(words[1]), int(words[2]), points))
-    return Layout(width, height, centres, curves)
+    return BoxLayout(width, height, centres, curves)
 
 
 def levels(needs: Mapping[int, Sequence[int]] | Sequence[Sequence[int]]) -> list[int]:
@@ -240,7 +240,7 @@ def levels(needs: Mapping[int, Sequence[int]] | Sequence[Sequence[int]]) -> list
         ready.append(rest)
 
 
-def by_level(sizes: Sequence[tuple[float, float]], edges: Sequence[tuple[int, int]]) -> Layout:
+def by_level(sizes: Sequence[tuple[float, float]], edges: Sequence[tuple[int, int]]) -> BoxLayout:
     """Lay out a graph without Graphviz, with one column for each depth."""
     needs: list[list[int]] = [[] for _ in sizes]
     for source, target in edges:
@@ -265,4 +265,4 @@ def by_level(sizes: Sequence[tuple[float, float]], edges: Sequence[tuple[int, in
         x2, y2 = centres[target][0] - sizes[target][0] / 2, centres[target][1]
         bend = max(16.0, (x2 - x1) / 2)
         curves.append((source, target, [(x1, y1), (x1 + bend, y1), (x2 - bend, y2), (x2, y2)]))
-    return Layout(x - 34, tall, centres, curves)
+    return BoxLayout(x - 34, tall, centres, curves)

@@ -39,7 +39,7 @@ class UnrepeatableScenario(InvalidConfig):
     """A replay differs from the run because of the scenario, whatever the nodes do."""
 
 
-class _Call(NamedTuple):
+class _PlannedCall(NamedTuple):
     """One call of a function of `Simulation.at`: its record numbers, the nodes that it found, and its changes."""
 
     time: float
@@ -60,7 +60,7 @@ class NodeEdits:
         """The nodes that the scenario may still refer to; the latest is last."""
         self._copies: dict[NodeId, Contents] = {}
         self._changes: dict[tuple[NodeId, str], Any] = {}
-        self._calls: list[_Call] = []
+        self._calls: list[_PlannedCall] = []
         self._spent, self._largest = Counter[str](), Counter[str]()
         self._shared: SharedState | None = None
 
@@ -87,7 +87,7 @@ class NodeEdits:
             self.run("at", call)
         finally:  # a change of the network is recorded just after the call
             self._calls.append(
-                _Call(self._host.driver.now, range(first, trace.next + 1), found, self._changes)
+                _PlannedCall(self._host.driver.now, range(first, trace.next + 1), found, self._changes)
             )
 
     def _switch(self, actor: Actor) -> None:

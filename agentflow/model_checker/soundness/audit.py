@@ -20,7 +20,7 @@ from agentflow.errors.user_code import module_of
 from agentflow.execution.global_state import python_generator
 from agentflow.introspection.global_generators import global_generator
 from agentflow.model_checker.local_states import Action, Findings, LocalStates, Move
-from agentflow.model_checker.node_runner import Outcome
+from agentflow.model_checker.node_runner import CallbackResult
 from agentflow.model_checker.problem import Refine, profiled, user_location
 from agentflow.model_checker.soundness.hash_order import ORDERS, HashOrder, may_depend_on_hashes
 from agentflow.model_checker.soundness.instrumented import Instrumented
@@ -186,7 +186,7 @@ class Rerun:
     def _check(self, state: int, given: int | Action, now: float, moves: tuple[Move, ...]) -> None:
         local = self._local
         known = [
-            Outcome(
+            CallbackResult(
                 local.states[move.state],
                 tuple(local.message_keys[each][1:] for each in move.sent),
                 move.answers,
@@ -256,7 +256,7 @@ def _is_node_code(frame: FrameType | None) -> bool:
     return False
 
 
-def _results(outcomes: list[Outcome]) -> set[Any]:
+def _results(outcomes: list[CallbackResult]) -> set[Any]:
     """Return outcomes in a comparable form, ignoring the order of messages to different nodes."""
     return {
         (each.node_state, tuple(sorted(each.sent, key=lambda sent: sent[0])), each.answers)

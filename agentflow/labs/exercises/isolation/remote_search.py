@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from agentflow.labs.exercises.isolation.connection import Connection
 from agentflow.model_checker.draws import SymbolicDraw
 from agentflow.model_checker.local_states import Action, Findings, LocalStates, unwrapped
-from agentflow.model_checker.node_runner import NodeState, Outcome, wrapped
+from agentflow.model_checker.node_runner import CallbackResult, NodeState, wrapped
 from agentflow.model_checker.problem import Problem
 
 
@@ -60,7 +60,7 @@ class RemoteSearch:
         with self._overhead:
             self._request("add", node, remote.history())
 
-    def run(self, node_state: NodeState, given: int | Action, now: float) -> list[Outcome]:
+    def run(self, node_state: NodeState, given: int | Action, now: float) -> list[CallbackResult]:
         """Run the node's code for an input."""
         local, observer = self._local, self._local.runner.observer
         with self._overhead:
@@ -80,14 +80,16 @@ class RemoteSearch:
                 vars(observer.clock)["seen"].update(spans)
             return [self._outcome(node_state.node, *each) for each in moves]
 
-    def _outcome(self, node: int, number: int, new: Any, sent: Any, answers: Any, *rest: Any) -> Outcome:
+    def _outcome(
+        self, node: int, number: int, new: Any, sent: Any, answers: Any, *rest: Any
+    ) -> CallbackResult:
         """Freeze the messages, replies and decisions of a move, which properties and other nodes read here."""
         freeze = self._local.runner.freezer.freeze
         if new is not None:
             state = NodeState(node, *new[1:])
             state = self._states[number] = state._replace(decided=tuple(map(freeze, state.decided)))
             self._numbers[state] = number
-        return Outcome(
+        return CallbackResult(
             self._states[number],
             tuple((to, wrapped(freeze(message), call)) for to, message, call in sent),
             tuple((request, freeze(answer)) for request, answer in answers),

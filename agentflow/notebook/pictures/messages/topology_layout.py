@@ -31,7 +31,7 @@ STRETCH: Final = 1.6
 """How much a graph may be widened to use the picture."""
 
 
-class Layout(NamedTuple):
+class TopologyLayout(NamedTuple):
     """The centres of the nodes, their radius, and the height of the drawing."""
 
     places: Mapping[NodeId, complex]
@@ -40,19 +40,19 @@ class Layout(NamedTuple):
 
 
 @functools.lru_cache(maxsize=16)
-def layout(graph: Graph, width: float) -> Layout:
+def layout(graph: Graph, width: float) -> TopologyLayout:
     """Lay out a graph. Nodes with given positions move only if they are too close to a node or an edge.
 
     Examples
     --------
     >>> layout(Graph(("a", "b"), (("a", "b"),)), 272)
-    Layout(places={'a': (36+36j), 'b': (236+36j)}, radius=18.0, height=72.0)
+    TopologyLayout(places={'a': (36+36j), 'b': (236+36j)}, radius=18.0, height=72.0)
     """
     import numpy as np
 
     count = len(graph.nodes)
     if count < 2:
-        return Layout(dict.fromkeys(graph.nodes, complex(width / 2, MARGIN)), RADIUS, 2 * MARGIN)
+        return TopologyLayout(dict.fromkeys(graph.nodes, complex(width / 2, MARGIN)), RADIUS, 2 * MARGIN)
     number = {node: at for at, node in enumerate(graph.nodes)}
     edges = sorted({(min(number[a], number[b]), max(number[a], number[b])) for a, b in graph.links})
     regular = [complex(x, -y) for x, y in graph.positions] or _regular(count, edges)
@@ -74,7 +74,7 @@ def layout(graph: Graph, width: float) -> Layout:
     ]
     nearest = min(abs(a - b) for a, b in itertools.combinations(places, 2))
     radius = min(RADIUS if count <= 20 and nearest > 4 * RADIUS else 14.0, 0.36 * nearest)
-    return Layout(
+    return TopologyLayout(
         dict(zip(graph.nodes, places, strict=True)), radius, max(each.imag for each in places) + MARGIN
     )
 

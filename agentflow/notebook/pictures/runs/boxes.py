@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from agentflow.notebook.graph_layout import Layout, layout
+from agentflow.notebook.graph_layout import BoxLayout, layout
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.runs.grouping import Box, groupings
 
@@ -61,7 +61,7 @@ class Arrangement(msgspec.Struct, frozen=True):
 
     boxes: list[Box]
     sizes: list[Shape]
-    placed: Layout
+    placed: BoxLayout
     scale: float
 
 
