@@ -301,9 +301,8 @@ class PropertyWatcher:
             end = replace(end, broken=describe_faults(world, has_detours=True), wires=[*end.wires, note])
             for position, verdict in enumerate(self.monitor.finish(end)):
                 # The algorithms that come with agentflow promise progress only while all their links work.
-                if not str(getattr(self.monitor.properties[position].claim, "__module__", "")).startswith(
-                    "agentflow."
-                ):
+                module = str(getattr(self.monitor.properties[position].claim, "__module__", ""))
+                if not module.startswith("agentflow."):
                     verdicts[position] = verdict
         return [self._with_detector(self._with_recoveries(each), end.state) for each in verdicts]
 
