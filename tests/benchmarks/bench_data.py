@@ -64,18 +64,20 @@ class Figure(NamedTuple):
 
 def cases(folder: str) -> Iterator[Case]:
     small = Graph(jobs.warm_up)
-    for key, words, job, kept in (
-        ("chains", "100 chains: make a 30 MB array, double it, sum it", Graph(jobs.chains), 0),
-        ("frames", "40 DataFrames of 500,000 rows: make, filter, group", Graph(jobs.frames), 0),
-        ("broadcast", "one 200 MB array, read by 200 tasks", Graph(jobs.broadcast), 0),
-        ("pairs", "50 pairs of 30 MB arrays, added", Graph(jobs.pairs), 0),
-        ("tree", "128 arrays of 30 MB, added in a tree", Graph(jobs.tree), 0),
-        ("neighbors", "100 arrays of 30 MB, each added to its neighbors", Graph(jobs.neighbors), 0),
-        ("late", "the chains as maps that expand at run time", Graph(jobs.chains, jobs.late_maps), 0),
-        ("more", "1,000 chains", Graph(partial(jobs.chains, count=1000)), 0),
-        ("kept", "100 chains with the default `keep`", Graph(jobs.chains, keep=None), 1 << 30),
+    for key, words, job in (
+        ("chains", "100 chains: make a 30 MB array, double it, sum it", Graph(jobs.chains)),
+        ("frames", "40 DataFrames of 500,000 rows: make, filter, group", Graph(jobs.frames)),
+        ("broadcast", "one 200 MB array, read by 200 tasks", Graph(jobs.broadcast)),
+        ("pairs", "50 pairs of 30 MB arrays, added", Graph(jobs.pairs)),
+        ("tree", "128 arrays of 30 MB, added in a tree", Graph(jobs.tree)),
+        ("neighbors", "100 arrays of 30 MB, each added to its neighbors", Graph(jobs.neighbors)),
+        ("late", "the chains as maps that expand at run time", Graph(jobs.chains, jobs.late_maps)),
+        ("more", "1,000 chains", Graph(partial(jobs.chains, count=1000))),
     ):
-        yield Case(key, words, job, small, ON_DATA, kept)
+        yield Case(key, words, job, small, ON_DATA)
+    # `bench_defaults` measures this job on threads.
+    kept = Graph(jobs.chains, keep=None)
+    yield Case("kept", "100 chains with the default `keep`", kept, small, ON_DATA[1:], 1 << 30)
     yield Case(
         "spill", "100 arrays of 30 MB, each read in two passes", Graph(jobs.two_passes), small, ON_SPILLING
     )

@@ -31,7 +31,7 @@ from data_engines import Engine
 from figures_page import write_rows
 
 HEADER = "| Job | Compared with | Its time and memory | agentflow |"
-AUTO_HEADER = '| Job | Compared with | Its time and memory | `"auto"` |'
+AUTO_HEADER = '| Job | Time with `"auto"` | Memory |'
 
 
 class Case(NamedTuple):
@@ -112,10 +112,10 @@ def with_auto(case: Case) -> Case:
         if "cache" in case.engines[0]
         else ("Cluster(auto)", "Cluster()")
     )
-    return case._replace(peer="threads", theirs=case.ours, engines=engines)
+    return case._replace(theirs=case.ours, engines=engines)
 
 
-def measure(case: Case, rounds: int) -> list[str]:
+def measure(case: Case, rounds: int, *, is_relative: bool) -> list[str]:
     """Run a case on both sides in turns, and return its row of the table."""
     with Engine(case.engines[0]) as own, Engine(case.engines[1]) as other:
         sides, peaks = [], []
@@ -130,6 +130,8 @@ def measure(case: Case, rounds: int) -> list[str]:
             assert found == wanted or np.allclose(found, wanted), case.key
             times.append((ours, theirs, ours / theirs))
     ours, theirs, ratio = map(statistics.median, zip(*times, strict=True))
+    if is_relative:
+        return [case.words, f"{ratio:.1f}x", f"{peaks[0] - peaks[1]:+,.0f} MB"]
     took = f"{ratio:.1f}x" if ratio < 20 else f"{ours:.2f} s"
     return [case.words, case.peer, f"{theirs:.3g} s, {peaks[1]:,.0f} MB", f"{took}, {peaks[0]:,.0f} MB"]
 
@@ -150,7 +152,7 @@ def main() -> None:
             if older is not None:
                 older.report(case.words, ratio_to_older(case, older.source, options.rounds))
                 continue
-            row = measure(with_auto(case) if options.auto else case, options.rounds)
+            row = measure(with_auto(case) if options.auto else case, options.rounds, is_relative=options.auto)
             print(" | ".join(row), flush=True)
             if options.write:
                 write_rows(AUTO_HEADER if options.auto else HEADER, [row])
