@@ -121,7 +121,8 @@ def is_well_formed(instructions: bytes) -> bool:
     while at < len(numbers):
         if (name := names.get(numbers[at])) is None:
             return False
-        size = sizes.get(name, 0) if isinstance(sizes, dict) else sizes[numbers[at]]
+        # A list up to Python 3.12, then a dict by name, and from 3.15 on a frozendict, which is not a dict.
+        size = sizes[numbers[at]] if isinstance(sizes, list) else sizes.get(name, 0)
         if numbers[at + 1 : at + 1 + size] != bytes(size):
             return False
         seen.add(name)
