@@ -256,9 +256,9 @@ def _has_callbacks(*values: Any) -> bool:
             continue
         seen.add(id(value))
         if is_estimator(value):
-            # scikit-learn keeps them in a private list, `_skl_callbacks`, whose name may change.
+            # scikit-learn keeps them in `_skl_callbacks`, whose name may change. From 1.10 on it is a `UserList`.
             if any(
-                "callback" in name and type(member) in (list, tuple) and member
+                "callback" in name and isinstance(member, Sequence) and member
                 for name, member in vars(value).items()
             ):
                 return True

@@ -89,9 +89,11 @@ def test_an_estimator_may_refer_to_itself(sim):
 
 @pytest.mark.skipif(not hasattr(GridSearchCV, "set_callbacks"), reason="callbacks came with scikit-learn 1.9")
 def test_the_callbacks_of_a_search_see_every_fit(sim):
+    from sklearn.callback import FitCallback
+
     seen = []
 
-    class Record:
+    class Record(FitCallback):
         def setup(self, estimator, context): ...
         def teardown(self, estimator, context): ...
         def on_fit_task_begin(self, estimator, context): ...
