@@ -5,6 +5,8 @@
 That module runs its cases on every backend that is registered when it is imported.
 """
 
+import multiprocessing
+
 import joblib.parallel
 import pytest
 
@@ -40,6 +42,8 @@ def pytest_collection_modifyitems(config, items):
         if hasattr(item, "callspec") and any(each in ours for each in item.callspec.params.values())
     ]
     failing = CANNOT_APPLY | (set() if config.getoption("--executor") == "threads" else NEED_THREADS)
+    if multiprocessing.get_start_method() != "fork":  # only a forked process inherits the registration
+        failing.add(f"test_nested_loop[multiprocessing-{NAME}]")
     for item in items:
         if item.name in failing:
             item.add_marker(pytest.mark.xfail(reason="not registered there", raises=ValueError, strict=True))

@@ -39,6 +39,8 @@ def _differs(label, name, old, new):
         return old is not new and old != new
     # Libraries keep counters and caches in their variables, so only behaviour counts, and anything of ours.
     is_ours = "agentflow" in f"{name} {type(new).__module__}"
+    if not is_ours and type(old) is getattr(types, "LazyImportType", None):
+        return False  # Python 3.15 replaces a lazy import on first use
     return is_ours or any(callable(each) or type(each) is types.CodeType for each in (old, new))
 
 

@@ -106,7 +106,7 @@ def test_tasks_that_are_meant_to_run_and_filtered_warnings_are_quiet(book, clust
 
 
 def test_a_python_with_an_unknown_opcode_stores_and_reuses_nothing(book, cluster, monkeypatch, request):
-    monkeypatch.setitem(dis.opmap, "LOAD_FASTER", 200)
+    monkeypatch.setattr(dis, "opmap", {**dis.opmap, "LOAD_FASTER": 200})
     unknown_opcodes.cache_clear()
     request.addfinalizer(unknown_opcodes.cache_clear)
     fn = book.restart("def f(): called('f'); return 1")["f"]

@@ -10,6 +10,7 @@ import importlib
 import logging
 import os
 import pickle
+import random
 import sys
 import threading
 import types
@@ -47,6 +48,7 @@ def prepare():
         importlib.import_module(name)
     patching.LINGER_SECS = 0.02
     work()
+    random.Random("text")  # this binds `random._sha512` on recent Pythons
     process_state.remember()
 
 

@@ -124,7 +124,8 @@ def nbgrader(tmp_path):
     """
     packages = str(tmp_path / "packages")
     install = ["uv", "pip", "install", "-q", "--python", sys.executable, "--no-deps", "--target", packages]
-    subprocess.run([*install, "nbgrader>=0.9.5", "alembic", "mako", "rapidfuzz"], check=True, timeout=300)
+    wanted = ["nbgrader>=0.9.5", "alembic", "mako", "rapidfuzz", "setuptools"]
+    subprocess.run([*install, *wanted], check=True, timeout=300)
     environment = os.environ | {
         "PYTHONPATH": os.pathsep.join([packages, *sys.path]),
         "PATH": os.pathsep.join([f"{packages}/bin", os.environ["PATH"]]),  # it calls alembic
