@@ -98,3 +98,11 @@ def reasons(cluster, flow) -> dict[str, str]:
     """Return the reason of each outdated task."""
     table = cluster.outdated(flow)
     return dict(zip(table.task, table.reason, strict=True))
+
+
+def close_files_of_xarray():
+    """Close what earlier runs have left open. From 2026.12 on, xarray would go on reading it."""
+    from xarray.backends.file_manager import FILE_CACHE
+
+    while FILE_CACHE:
+        FILE_CACHE.popitem()[1].close()

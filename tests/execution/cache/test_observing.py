@@ -15,7 +15,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from cached import Notebook, reasons
+from cached import Notebook, close_files_of_xarray, reasons
 from polling import SOON
 
 import agentflow as af
@@ -213,6 +213,7 @@ flow.add(list, [flow.add(use, it, name) for name, it in enumerate(given)])
 """
     with book.cluster(max_tasks=1) as cluster:
         for x in (1, 2):
+            close_files_of_xarray()
             write_data(x)
             assert cluster.submit(book.restart(source)["flow"]).result() == [x] * 3
             book.calls()

@@ -15,6 +15,7 @@ with `Findings`: facts about files, which are stored in the entry and checked at
 - `memos` distrusts a memoized helper that may remember an answer from other variables or unobserved files.
   `memo_files` has the files that such a helper has read.
 - `lazy_values` finds the files behind a lazy frame, which count as a part of its value.
+- `replaced_files` finds those that xarray still reads after they were replaced.
 
 An audit hook would need no patches. But it sees neither tests for existence nor the native readers of Arrow, Polars and DuckDB, cannot
 be removed, and slows down every `id()` of the program. tests/benchmarks/bench_observing.py compares the alternatives.

@@ -22,6 +22,7 @@ from agentflow.execution.cache.observing.file_log import FileLog, file_names
 from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.patches import Hook
 from agentflow.execution.cache.observing.randomness import NUMPY_SEED_BITS, PYTHON, Draws, overwrites_entropy
+from agentflow.execution.cache.observing.replaced_files import replaced_file_reason
 from agentflow.execution.global_state.numpy_generator import NUMPY
 
 _PATH_KEYWORDS: Final = frozenset(
@@ -284,6 +285,15 @@ def _reads_or_writes(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
     hook(observer, *args, **kwargs)
 
 
+def _xarray_reads(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+    _reads(0)(observer, *args, **kwargs)
+    source = _argument(0, args, kwargs)
+    if isinstance(source, bytes):
+        return
+    if reason := replaced_file_reason([path for path, _ in _paths(observer, source)]):
+        observer.uncacheable_reason = reason
+
+
 def _declare(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
     observer.declares_files = True
     _reads(1)(observer, *args, **kwargs)
@@ -494,7 +504,8 @@ HOOKS: Final[dict[str, dict[str, Hook]]] = {
         _all("DuckDBPyRelation.to_,DuckDBPyRelation.write_", "csv parquet"): _writes(1),
     },
     "xarray": {
-        _all("open_", "dataset dataarray datatree groups mfdataset zarr"): _reads(0),
+        _all("open_", "dataset dataarray datatree groups mfdataset"): _xarray_reads,
+        "open_zarr": _reads(0),
         _all("Dataset.,DataArray.,DataTree.", "to_netcdf to_zarr"): _writes(1),
     },
     "matplotlib.figure": {"Figure.__init__ Figure.savefig": _chart},

@@ -16,6 +16,7 @@ import msgspec
 
 from agentflow.execution.cache.observing.facts import HASHED_BYTES, Aspect, current_fact, files_of
 from agentflow.execution.cache.observing.file_log import local_path
+from agentflow.execution.cache.observing.replaced_files import replaced_file_reason
 
 
 def states_behind(value: Any) -> tuple[tuple[str, bytes | None], ...]:
@@ -39,6 +40,8 @@ def _sources(value: Any) -> list[Any]:
         case "pyarrow", "FileFragment" | "ParquetFileFragment":
             return [value.path]
         case "xarray", "CachingFileManager":
+            if reason := replaced_file_reason(filter(None, map(local_path, value._args))):
+                raise OSError(reason)
             return list(value._args)
     return []
 
