@@ -251,14 +251,22 @@ def _run_in_parallel(observer: Observer, parallel: Any, /, *_: Any, **__: Any) -
 # --- Native readers and writers ---------------------------------------------------------------------------------
 
 
+def _read_data_set(observer: Observer, source: Any) -> list[str]:
+    """Note that the call reads a data set, and return its paths."""
+    if isinstance(source, bytes):  # bytes are the data itself
+        return []
+    paths = []
+    for path, stack in _paths(observer, source):
+        observer.files.read_all(path, stack.memos)
+        paths.append(path)
+    return paths
+
+
 def _reads(at: int) -> Hook:
     """Return the hook of a function that reads the data set in the argument at this position."""
 
     def hook(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
-        source = _argument(at, args, kwargs)
-        if not isinstance(source, bytes):  # bytes are the data itself
-            for path, stack in _paths(observer, source):
-                observer.files.read_all(path, stack.memos)
+        _read_data_set(observer, _argument(at, args, kwargs))
 
     return hook
 
@@ -286,11 +294,8 @@ def _reads_or_writes(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
 
 
 def _xarray_reads(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
-    _reads(0)(observer, *args, **kwargs)
-    source = _argument(0, args, kwargs)
-    if isinstance(source, bytes):
-        return
-    if reason := replaced_file_reason([path for path, _ in _paths(observer, source)]):
+    paths = _read_data_set(observer, _argument(0, args, kwargs))
+    if reason := replaced_file_reason(paths):
         observer.uncacheable_reason = reason
 
 
@@ -333,13 +338,13 @@ def _query(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
         elif keyword.startswith("attach") or reader.lower() == "sqlite_scan":
             _connect(observer, text)
         elif reader or _DATA_FILE.search(text) or os.path.isfile(text):
-            _reads(0)(observer, text)
+            _read_data_set(observer, text)
     while pending:
         value = pending.pop()
         if isinstance(value, list | tuple | dict):
             pending += value.values() if isinstance(value, dict) else value
         elif isinstance(value, str | os.PathLike) and value is not sql and _DATA_FILE.search(str(value)):
-            _reads(0)(observer, value)
+            _read_data_set(observer, value)
 
 
 def _duckdb_connect(observer: Observer, /, *args: Any, **kwargs: Any) -> Any:
