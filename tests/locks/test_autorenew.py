@@ -355,6 +355,7 @@ def test_a_loss_after_its_loop_has_closed_harms_nobody(make, run, key, eager):
     until(kept[0].lost.is_set)
 
 
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_fork_does_not_hold_its_parents_lock(make, run, key, eager):
     lock, other = make("w1"), make("w2")
 

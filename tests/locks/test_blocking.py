@@ -202,6 +202,7 @@ def test_blocking_and_async_holders_exclude_each_other(make, run, key):
     run(main())
 
 
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_forked_child_wakes_its_own_waiters_and_not_its_parents():
     theirs = local_waiters.join(place := ("db", "fork"))
     with local_waiters._guard:  # as another thread may have it during a fork

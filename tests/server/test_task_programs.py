@@ -74,6 +74,7 @@ def test_at_a_home_they_end_before_the_retry_and_when_the_worker_is_killed_or_sh
     await_end(pids)
 
 
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_in_a_pool_they_end_before_the_retry(tmp_path):
     with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as cluster:
         assert cluster.submit(die_at_first, tmp_path / "notes", retries=1).result(timeout=SOON) == []
