@@ -185,6 +185,8 @@ def _parts_function(kind: type) -> Parts | None:
     if issubclass(kind, type | types.ModuleType):
         return None
     module = kind.__module__ if library else ""
+    if kind is types.MappingProxyType or (module, kind.__name__) == ("builtins", "frozendict"):  # Python 3.15
+        return lambda each: chain.from_iterable(each.items())
     if hasattr(kind, "__next__") and (module in _ITERATORS or kind is types.GeneratorType):
         return _referents
     if library in ("numpy", "pandas"):
@@ -250,7 +252,6 @@ _COMMON: Final[dict[type, Parts | None]] = {
     functools.partial: lambda each: (each.func, *each.args, *each.keywords.values()),
     slice: lambda each: (each.start, each.stop, each.step),
     types.SimpleNamespace: lambda each: vars(each).values(),
-    types.MappingProxyType: lambda each: chain.from_iterable(each.items()),
     **dict.fromkeys((type({}.keys()), type({}.values()), type({}.items())), iter),
     **dict.fromkeys((UserDict, UserList, ChainMap), attributes),
 }

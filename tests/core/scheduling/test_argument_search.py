@@ -1,5 +1,6 @@
 """No handle reaches a function in the place of its value without a word, wherever it was put."""
 
+import builtins
 import dataclasses
 import functools
 import time
@@ -89,6 +90,7 @@ def test_what_can_be_made_anew_has_the_value_in_the_place_of_the_handle(wrap):
         lambda h: ChainMap({"a": h}),
         lambda h: {"a": h}.values(),
         lambda h: types.MappingProxyType({"a": h}),
+        *([lambda h: builtins.frozendict(a=h)] if hasattr(builtins, "frozendict") else []),
         lambda h: types.SimpleNamespace(a=h),
         lambda h: pd.Series([h, 1]),
         lambda h: pd.DataFrame({"a": [1, 2], "b": [h, "x"]}),
