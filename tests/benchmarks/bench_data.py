@@ -185,7 +185,6 @@ def main() -> None:
     parser.add_argument("--write", action="store_true")
     options = parser.parse_args()
     only, wanted = options.only.split(","), options.engines.split(",")
-    tables: dict[str, list[list[str]]] = {}
     with tempfile.TemporaryDirectory(prefix="bench-tpch-") as folder:
         if not options.only or "tpch" in only:
             tpch.generate(Path(folder), 1)
@@ -209,10 +208,8 @@ def main() -> None:
                         flush=True,
                     )
                 row = [case.words, cell(found[peer], is_peer=True), *[cell(found.get(name)) for name in aims]]
-                tables.setdefault(" | ".join([peer, *aims]), []).append(row)
-    if options.write:
-        for columns, rows in tables.items():
-            write_rows(f"| Job | {columns} |", rows)
+                if options.write:
+                    write_rows(f"| Job | {' | '.join([peer, *aims])} |", [row])
 
 
 if __name__ == "__main__":
