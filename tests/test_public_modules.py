@@ -92,10 +92,9 @@ def test_internal_names_are_found_in_imports_attributes_and_prose(public):
 
 
 def test_a_module_that_defines_all_is_public(public):
-    paths = (path for path in (ROOT / "agentflow").rglob("*.py") if path.name != "__init__.py")
     defining = {
-        ".".join(path.relative_to(ROOT).with_suffix("").parts)
-        for path in paths
+        ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
+        for path in (ROOT / "agentflow").rglob("*.py")
         if re.search(r"^__all__\b", path.read_text(encoding="utf-8"), re.MULTILINE)
     }
     assert defining <= {name.rpartition(".")[0] for name in public}

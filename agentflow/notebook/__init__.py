@@ -30,7 +30,8 @@ picture of their graph shows, `log_reader` reads Raft logs, `histories` displays
 `waiting` shows the progress line of a waiting cell, and `magics` defines the IPython magics.
 """
 
-from agentflow.notebook import exercises, histories, reprs, workloads
-from agentflow.notebook.live import programs
-
-__all__ = ["exercises", "histories", "programs", "reprs", "workloads"]
+from agentflow.notebook import exercises as exercises
+from agentflow.notebook import histories as histories
+from agentflow.notebook import reprs as reprs
+from agentflow.notebook import workloads as workloads
+from agentflow.notebook.live import programs as programs

@@ -12,8 +12,8 @@ a change of leader, and lasts as long as the run.
 - `stretches` turns those into the history of a run, and `depths` into that of the queue. Both count with `steps`.
 """
 
-from agentflow.backends.waiting.causes import Cause, Reason, Wait
-from agentflow.backends.waiting.present import Account
-from agentflow.backends.waiting.stretches import Stretch
-
-__all__ = ["Account", "Cause", "Reason", "Stretch", "Wait"]
+from agentflow.backends.waiting.causes import Cause as Cause
+from agentflow.backends.waiting.causes import Reason as Reason
+from agentflow.backends.waiting.causes import Wait as Wait
+from agentflow.backends.waiting.present import Account as Account
+from agentflow.backends.waiting.stretches import Stretch as Stretch

@@ -18,19 +18,10 @@ Other modules: `handle_messages` (the messages between a handle and its machine)
 masters relay between client processes), and `audit` (the stages of each message, read from the trace).
 """
 
-from __future__ import annotations
-
-from agentflow.core.agents.dead_letters import DeadLetter
-from agentflow.core.agents.directory import Directory
-from agentflow.core.agents.machine import AgentConfig, AgentMachine, AgentStats
-from agentflow.core.agents.messages import AgentMessage, MessageType
-
-__all__ = [
-    "AgentConfig",
-    "AgentMachine",
-    "AgentMessage",
-    "AgentStats",
-    "DeadLetter",
-    "Directory",
-    "MessageType",
-]
+from agentflow.core.agents.dead_letters import DeadLetter as DeadLetter
+from agentflow.core.agents.directory import Directory as Directory
+from agentflow.core.agents.machine import AgentConfig as AgentConfig
+from agentflow.core.agents.machine import AgentMachine as AgentMachine
+from agentflow.core.agents.machine import AgentStats as AgentStats
+from agentflow.core.agents.messages import AgentMessage as AgentMessage
+from agentflow.core.agents.messages import MessageType as MessageType

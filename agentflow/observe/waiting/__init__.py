@@ -7,7 +7,9 @@ writes the line to a terminal. `advice` finds an option that would shorten a lon
 The line never delays the wait or makes it fail. A wait shorter than half a second shows nothing.
 """
 
-from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus, progress_text
-from agentflow.observe.waiting.watcher import JobCounts, Line, Watcher
-
-__all__ = ["JobCounts", "Line", "TimeLeft", "WaitStatus", "Watcher", "progress_text"]
+from agentflow.observe.waiting.wait_status import TimeLeft as TimeLeft
+from agentflow.observe.waiting.wait_status import WaitStatus as WaitStatus
+from agentflow.observe.waiting.wait_status import progress_text as progress_text
+from agentflow.observe.waiting.watcher import JobCounts as JobCounts
+from agentflow.observe.waiting.watcher import Line as Line
+from agentflow.observe.waiting.watcher import Watcher as Watcher

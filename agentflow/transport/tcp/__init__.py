@@ -17,24 +17,14 @@ is one connection with its send queue. `tunnel` (TLS) and `frames` work on bytes
 lists what each role may send, and `limits` how much.
 """
 
-from agentflow.transport.certificates import Role
-from agentflow.transport.tcp.credentials import Credentials
-from agentflow.transport.tcp.frames import Roster
-from agentflow.transport.tcp.limits import Limits
-from agentflow.transport.tcp.links import Links
-from agentflow.transport.tcp.peer import Address, Peer
-from agentflow.transport.tcp.refusals import Reason, Refusal, Refusals, Tally
-
-__all__ = [
-    "Address",
-    "Credentials",
-    "Limits",
-    "Links",
-    "Peer",
-    "Reason",
-    "Refusal",
-    "Refusals",
-    "Role",
-    "Roster",
-    "Tally",
-]
+from agentflow.transport.certificates import Role as Role
+from agentflow.transport.tcp.credentials import Credentials as Credentials
+from agentflow.transport.tcp.frames import Roster as Roster
+from agentflow.transport.tcp.limits import Limits as Limits
+from agentflow.transport.tcp.links import Links as Links
+from agentflow.transport.tcp.peer import Address as Address
+from agentflow.transport.tcp.peer import Peer as Peer
+from agentflow.transport.tcp.refusals import Reason as Reason
+from agentflow.transport.tcp.refusals import Refusal as Refusal
+from agentflow.transport.tcp.refusals import Refusals as Refusals
+from agentflow.transport.tcp.refusals import Tally as Tally

@@ -12,8 +12,6 @@ from agentflow.labs.exercises.exercise import NAMES, Exercise
 if TYPE_CHECKING:
     from agentflow.labs.exercises.report import Report
 
-__all__ = ["NAMES", "check", "get", "names"]
-
 
 def names() -> list[str]:
     """List the built-in exercises, in teaching order.
