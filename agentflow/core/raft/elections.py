@@ -165,7 +165,7 @@ def _become_leader(raft: RaftState) -> None:
 # --- campaigning ------------------------------------------------------------------------------------------
 
 
-def campaign_if_allowed(raft: RaftState, *, cause: str) -> bool:
+def campaign_if_allowed(raft: RaftState, *, cause: str) -> None:
     """Start an election, unless the node is leader, is not promotable or has a membership change to apply."""
     if raft.role is LEADER:
         refusal = "leader"
@@ -178,9 +178,8 @@ def campaign_if_allowed(raft: RaftState, *, cause: str) -> bool:
     else:
         raft.events.append(ElectionStarted(raft.term, cause))
         _campaign(raft, cause, pre_vote=raft.config.pre_vote and cause != "transfer")
-        return True
+        return
     raft.events.append(CampaignRefused(raft.term, refusal))
-    return False
 
 
 def campaign_on_request(raft: RaftState, event: Campaign) -> None:
