@@ -32,7 +32,6 @@ from agentflow.core.raft import (
     RaftMachine,
     RaftMessageType,
     Ready,
-    Receive,
     UnreachableReported,
 )
 from agentflow.errors import NotLeader, Refused, TimedOut
@@ -166,19 +165,15 @@ class Member:
             return
         kind = RaftMessageType.PRE_VOTE if request.pre_vote else RaftMessageType.VOTE
         self._asked[request.candidate_id] = token
-        self.raft.handle(
-            Receive(
-                Message(
-                    kind,
-                    self.raft.id,
-                    request.candidate_id,
-                    request.term,
-                    log_term=request.last_log_term,
-                    index=request.last_log_index,
-                )
-            ),
-            now,
+        message = Message(
+            kind,
+            self.raft.id,
+            request.candidate_id,
+            request.term,
+            log_term=request.last_log_term,
+            index=request.last_log_index,
         )
+        self.raft.receive(message, now)
 
     def ready(self) -> list[Effect]:
         """Return and clear the pending effects."""
