@@ -417,11 +417,6 @@ class ReadyQueue:
                 moved = [msgspec.structs.replace(entry, at=entry.at + seconds) for entry in lane.tasks]
                 lane.tasks = deque(sorted(moved, key=Waiting.place))  # rounding may make two times equal
 
-    def oldest(self) -> float:
-        """Return the entry time of the task that has waited longest, or `inf` if the queue is empty."""
-        first = self.eldest()
-        return math.inf if first is None else first.at
-
     def eldest(self, without: Sequence[Rate | Cap] = ()) -> Waiting | None:
         """Return the task that has waited longest, if any, leaving out those with these limits."""
         classes = [
