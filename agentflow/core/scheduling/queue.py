@@ -259,11 +259,9 @@ class TaskQueue(Viewable):
         entry = self._entries.get(task_id)
         if entry is None:
             raise self._unknown(task_id)
-        task = entry.task
-        assert task is not None, "an entry that is listed waits"
         if priority is entry.priority:
             return
-        self._take(task_id)
+        task = self._take(task_id)
         task.priority = priority
         self._add_entry(task, entry.at, entry.order, priority, entry.retries)
 

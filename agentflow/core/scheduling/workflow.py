@@ -820,8 +820,6 @@ class Workflow(Viewable, SuggestsNames):
                     f"a task is (id, dependencies) or a TaskNode, not {brief(spec)}{data}", field="tasks"
                 )
             task, after = spec
-            if type(task) is not str or not task:
-                check_id(task)
             entry = TaskNode(task, dependencies=after).dependencies
         if task in self._nodes or task in self.maps:
             raise self._duplicate(task)
