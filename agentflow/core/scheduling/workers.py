@@ -93,15 +93,17 @@ class WorkerResources(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         if self.available_memory_mb == -1.0:
             msgspec.structs.force_setattr(self, "available_memory_mb", self.total_memory_mb)
-        for field in ("cpu_cores", "total_memory_mb", "available_memory_mb", "gpu_count"):
+        amounts = ("cpu_cores", "total_memory_mb", "available_memory_mb", "gpu_count")
+        counts = ("concurrent_tasks", "max_tasks")
+        for field in amounts:
             value = getattr(self, field)
             amount = number(value)
             if amount is None or not math.isfinite(amount):
                 raise InvalidConfig(f"{field}={value!r}: it must be a finite number", field=field)
             msgspec.structs.force_setattr(self, field, amount)
-        for field in ("concurrent_tasks", "max_tasks"):
+        for field in counts:
             msgspec.structs.force_setattr(self, field, validate.integer(field, getattr(self, field)))
-        for field in RESOURCE_FIELDS:
+        for field in amounts + counts:
             if (value := getattr(self, field)) < 0:
                 raise InvalidConfig(f"{field}={value!r}: it must be ≥ 0", field=field)
         if self.available_memory_mb > self.total_memory_mb:
@@ -137,16 +139,6 @@ class WorkerResources(msgspec.Struct, frozen=True):
         if cores:
             return MEMORY_WEIGHT * memory + TASKS_WEIGHT * running / cores
         return math.inf if running else MEMORY_WEIGHT * memory
-
-
-RESOURCE_FIELDS: Final = (
-    "cpu_cores",
-    "total_memory_mb",
-    "available_memory_mb",
-    "gpu_count",
-    "concurrent_tasks",
-    "max_tasks",
-)
 
 
 class WorkerInfo(msgspec.Struct, frozen=True):
