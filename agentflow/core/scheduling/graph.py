@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from array import array
 from collections.abc import Iterable, Sequence
+from functools import cached_property
 from itertools import chain
 from typing import Any
 
@@ -171,7 +172,6 @@ class TaskDependencyGraph:
 
     def _start(self, ids: list[TaskId], links: Links, clock: Clock | None) -> None:
         self._ids = ids
-        self._positions: dict[TaskId, int] | None = None
         self._links = links
         self._clock = default if clock is None else clock
         self._durations = array("d", [DEFAULT_DURATION_SECS]) * len(ids)
@@ -513,11 +513,9 @@ class TaskDependencyGraph:
         """Assert the invariants that hold between any two changes."""
         self._states.check_invariants()
 
-    @property
+    @cached_property
     def _position(self) -> dict[TaskId, int]:
-        if self._positions is None:
-            self._positions = {task: position for position, task in enumerate(self._ids)}
-        return self._positions
+        return {task: position for position, task in enumerate(self._ids)}
 
     def _position_of(self, task: TaskId) -> int:
         position = self._position.get(task)
