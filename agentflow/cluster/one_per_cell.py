@@ -7,12 +7,10 @@ if it is idle, and `Refused` is raised if it is busy.
 
 from __future__ import annotations
 
-import functools
 import inspect
 import os
 import threading
 import weakref
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from agentflow._util.numeric import whole
@@ -61,7 +59,7 @@ class OnePerCell(type):
             """Return the existing cluster of this name or cell, or create one."""
             kwargs = _with_defaults(args, kwargs)
             try:
-                return _get_or_create(cls, functools.partial(type.__call__, cls), args, kwargs)
+                return _get_or_create(cls, args, kwargs)
             except AgentflowError as error:
                 error.__traceback__ = without_ours(error.__traceback__)
                 raise
@@ -81,18 +79,14 @@ def _with_defaults(args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, A
     return {name: value for name, value in given.items() if name in kwargs or name not in positional}
 
 
-def _get_or_create(
-    cls: type, create: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
-) -> Any:
+def _get_or_create(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     with _lock:
         if (identity := _identity(kwargs.get("name"))) is not None:
-            return _reuse_or_replace(identity, cls, create, args, kwargs)
-    return create(*args, **kwargs)
+            return _reuse_or_replace(identity, cls, args, kwargs)
+    return type.__call__(cls, *args, **kwargs)
 
 
-def _reuse_or_replace(
-    identity: Identity, cls: type, create: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
-) -> Any:
+def _reuse_or_replace(identity: Identity, cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     # A cluster in this process, one at a home and a connection never replace each other.
     home = kwargs.get("home")
     identity = (
@@ -124,7 +118,7 @@ def _reuse_or_replace(
                 "wait for it, close it, or pass replace=True",
             )
     # The new cluster is created first, so that invalid arguments do not cost the old one.
-    cluster = create(*args, **kwargs)
+    cluster = type.__call__(cls, *args, **kwargs)
     if existing is not None:
         existing._close(shut_down=False, is_quiet=True)  # it is idle, or the user asked for this
     _clusters[identity] = cluster
