@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from agentflow.cluster.runs.results import ResultReader, ResultSource
-from agentflow.cluster.runs.run_items import final_map, items_of_run
+from agentflow.cluster.runs.run_items import final_map, items_of_dynamic_map, items_of_run
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.runs.task_errors import TaskErrors, reason_of
 from agentflow.cluster.submitting.submit import Spread, positional_names
@@ -102,13 +102,7 @@ class _RowReader:
 
     def of_dynamic_map(self, task: TaskId) -> tuple[pd.DataFrame, _Outcomes]:
         """Return a row for each item of a map over another task's result; none until that result exists."""
-        names = (f"{task}[{at}]" for at in itertools.count())
-        position = self._run.position
-        tasks = [
-            each
-            for each in itertools.takewhile(position.__contains__, names)
-            if position[each] not in self._run.retired
-        ]
+        tasks = [self._run.ids[at] for at in items_of_dynamic_map(self._run, task)]
         gathered, error = self._outcome(task)
         if error is not None and not tasks:
             return self.of_tasks([task])

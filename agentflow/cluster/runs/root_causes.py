@@ -6,9 +6,9 @@ first failure in their order, so a reader waits for the earlier items and report
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Callable, Sequence
 
+from agentflow.cluster.runs.run_items import items_of_dynamic_map
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling.handles import item_ids
@@ -57,8 +57,7 @@ def _inputs_of(run: RunProgress, task: TaskId) -> Sequence[int]:
     """Return the items or chunks whose results a task joins, or else its dependencies as submitted."""
     flow, position = run.flow, run.position
     if task in flow.expansions:
-        items = itertools.takewhile(position.__contains__, (f"{task}[{at}]" for at in itertools.count()))
-        return [item for item in map(run.find, items) if item not in run.retired]
+        return items_of_dynamic_map(run, task)
     chunks = flow.maps.get(task.removesuffix(JOINED_SUFFIX))
     if chunks is not None and chunks.static:
         return run.find_all(item_ids(chunks))

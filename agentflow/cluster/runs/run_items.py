@@ -6,6 +6,7 @@ join its results. A run that consists of one map has that map's calls as its ite
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Sequence
 
 from agentflow.cluster.runs.run_progress import RunProgress
@@ -14,6 +15,7 @@ from agentflow.core.scheduling import MapHandle
 from agentflow.core.scheduling.handles import item_ids
 from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.execution.submission.compile import ITEMS_SUFFIX
+from agentflow.ids import TaskId
 
 
 def items_of_run(run: RunProgress) -> Sequence[int]:
@@ -52,6 +54,12 @@ def _items_among(run: RunProgress, tasks: Sequence[int]) -> Sequence[int]:
         return tasks
     listings = {task + ITEMS_SUFFIX for task in flow.expansions}
     return [at for at in tasks if ids[at] not in flow.sources and ids[at] not in listings]
+
+
+def items_of_dynamic_map(run: RunProgress, task: TaskId) -> list[int]:
+    """Return the positions of the items that a map over another task's result has so far, in order."""
+    names = itertools.takewhile(run.position.__contains__, (f"{task}[{at}]" for at in itertools.count()))
+    return [at for at in map(run.find, names) if at not in run.retired]
 
 
 def only_map(run: RunProgress) -> MapHandle | None:
