@@ -307,7 +307,7 @@ class RunManager:
             command = msgspec.structs.replace(command, presumed_stored=presumed_stored)
         table.about, table.traceparent = (flow, marks), traceparent
         table.hints = hints if hints and hints.needs_observation else None
-        command = self._finalize(command, flow, tick)
+        command = self._finalize(command, tick)
         if flow.asks_for_cache and self.cache is None and reuse is None:
             warn_of_no_cache()
         check_handles(self.backend, command, table)
@@ -403,7 +403,7 @@ class RunManager:
         settings = self.settings_for_tasks()
         return reusable(flow, marks, hints, progress_of(run), kept, tables, hits, keep, settings)
 
-    def _finalize(self, command: SubmitRun, flow: Workflow, tick: Tick | None) -> SubmitRun:
+    def _finalize(self, command: SubmitRun, tick: Tick | None) -> SubmitRun:
         """Add the nesting level and the tick to a command, and check that the cluster can accept it."""
         if level := level_here():
             if level > MAX_NESTING:

@@ -63,8 +63,8 @@ class SharedRunManager(RunManager):
         self._program = sendable(program_path())
         backend.on_gone = self.abandon_all
 
-    def _finalize(self, command: SubmitRun, flow: Workflow, tick: Tick | None) -> SubmitRun:
-        return super()._finalize(msgspec.structs.replace(command, program=self._program_here()), flow, tick)
+    def _finalize(self, command: SubmitRun, tick: Tick | None) -> SubmitRun:
+        return super()._finalize(msgspec.structs.replace(command, program=self._program_here()), tick)
 
     def _program_here(self) -> str:
         """Return the program for which the caller works: in a task of this cluster, that of the task's run."""
