@@ -10,6 +10,7 @@ import asyncio
 import functools
 import logging
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
 from types import CodeType
 from typing import Any, TypeVar
 
@@ -24,20 +25,15 @@ T = TypeVar("T")
 _log = logging.getLogger("agentflow")
 
 
+@dataclass(slots=True, eq=False)
 class _Activity:
     """A coroutine function, its current task, and the call that receives its result."""
 
-    __slots__ = ("call", "definition", "make", "name", "task")
-
-    def __init__(
-        self,
-        name: str,
-        make: Callable[[], Coroutine[Any, Any, Any]],
-        call: Call[Any],
-        definition: Definition | None,
-    ) -> None:
-        self.name, self.make, self.call, self.definition = name, make, call, definition
-        self.task: asyncio.Task[None] | None = None
+    name: str
+    make: Callable[[], Coroutine[Any, Any, Any]]
+    call: Call[Any]
+    definition: Definition | None
+    task: asyncio.Task[None] | None = None
 
 
 class Activities:

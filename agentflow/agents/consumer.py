@@ -19,6 +19,7 @@ import logging
 import math
 import time
 from collections.abc import AsyncGenerator, Callable, Generator
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import msgspec
@@ -99,6 +100,7 @@ class _Window:
                 ) from None
 
 
+@dataclass(slots=True, eq=False)
 class _Batch:
     """Messages taken from the mailbox, and the state of the handler that is running on one of them.
 
@@ -118,33 +120,18 @@ class _Batch:
         The flow control of a streamed reply.
     """
 
-    __slots__ = (
-        "aside",
-        "at",
-        "expires",
-        "ids",
-        "in_thread",
-        "is_cancelled",
-        "is_slow",
-        "life",
-        "messages",
-        "outcomes",
-        "task",
-        "window",
-    )
-
-    def __init__(self, mail: Mail, task: asyncio.Task[None]) -> None:
-        self.task = task
-        self.life = mail.life
-        self.messages = list(mail.messages)
-        self.expires = mail.expires
-        self.at = 0
-        self.ids: list[str] = []
-        self.outcomes: list[Outcome] = []
-        self.is_slow = False
-        self.aside = 0
-        self.in_thread = self.is_cancelled = False
-        self.window: _Window | None = None
+    task: asyncio.Task[None]
+    life: int
+    messages: list[AgentMessage]
+    expires: tuple[float, ...]
+    at: int = 0
+    ids: list[str] = field(default_factory=list)
+    outcomes: list[Outcome] = field(default_factory=list)
+    is_slow: bool = False
+    in_thread: bool = False
+    is_cancelled: bool = False
+    aside: int = 0
+    window: _Window | None = None
 
 
 class Consumer:
@@ -246,7 +233,7 @@ class Consumer:
                 self._waiter = None
                 continue
             assert self._task is not None
-            self._batch = batch = _Batch(mail, self._task)
+            self._batch = batch = _Batch(self._task, mail.life, list(mail.messages), mail.expires)
             if len(batch.messages) > 1 or self._parallel > 1:
                 loop.call_soon(self._on_first_wait, batch)
             while batch.at < len(batch.messages):
