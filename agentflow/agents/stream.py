@@ -59,25 +59,21 @@ class PartBuffer:
         self._unread: deque[tuple[Any, BaseException | None]] = deque()
         self._readers: deque[Call[Any]] = deque()
         self._read = 0
-        self._ended = False
-
-    @property
-    def ended(self) -> bool:
+        self.ended = False
         """Whether no more parts will arrive."""
-        return self._ended
 
     def put(self, reply: AgentMessage | BaseException) -> None:
         """Add the next message of the reply, or the error that ends it."""
         with self._guard:
-            if self._ended:
+            if self.ended:
                 return  # the reader has closed the stream
             if isinstance(reply, BaseException):
                 self._unread.append((None, reply))
-                self._ended = True
+                self.ended = True
             else:
                 if reply.more or not reply.part:
                     self._unread.append((reply.content, None))
-                self._ended = not reply.more
+                self.ended = not reply.more
         self._wake_readers()
 
     def next(self) -> Call[Any]:
@@ -85,7 +81,7 @@ class PartBuffer:
         call: Call[Any] = Call(self.bus, forget=self.close)
         with self._guard:
             self._readers.append(call)
-            waits = not self._unread and not self._ended
+            waits = not self._unread and not self.ended
         if waits:
             self._read_on(self._read)
         self._wake_readers()
@@ -94,7 +90,7 @@ class PartBuffer:
     def close(self) -> None:
         """Discard the unread parts and cancel the request."""
         with self._guard:
-            ended, self._ended = self._ended, True
+            ended, self.ended = self.ended, True
             self._unread.clear()
         if not ended:
             self._cancel()
@@ -103,7 +99,7 @@ class PartBuffer:
     def _wake_readers(self) -> None:
         while True:
             with self._guard:
-                if not self._readers or not (self._unread or self._ended):
+                if not self._readers or not (self._unread or self.ended):
                     return
                 call = self._readers.popleft()
                 value, error = self._unread.popleft() if self._unread else (END, None)
