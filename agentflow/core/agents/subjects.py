@@ -70,6 +70,7 @@ def _tokens(value: str, what: str) -> list[str]:
     return tokens
 
 
+@functools.lru_cache(4096)
 def matches(pattern: str, subject: str) -> bool:
     """Return whether a pattern matches a subject. Both must be valid.
 
@@ -80,11 +81,6 @@ def matches(pattern: str, subject: str) -> bool:
     >>> matches("sensors.>", "sensors.room1.door"), matches("sensors.>", "sensors")
     (True, False)
     """
-    return _matches(pattern, subject)
-
-
-@functools.lru_cache(4096)
-def _matches(pattern: str, subject: str) -> bool:
     wanted, found = pattern.split("."), subject.split(".")
     if wanted[-1] == ">":
         wanted.pop()
