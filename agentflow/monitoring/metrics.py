@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import platform
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from typing import Final, Protocol
+from typing import Final
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.core import Metric as Family
+from prometheus_client.registry import Collector
 from tornado.web import RequestHandler
 
 from agentflow import __version__
@@ -19,14 +20,6 @@ from agentflow.monitoring.metrics_catalogue import METRICS, PREFIX, Metric
 from agentflow.monitoring.metrics_samples import Reading, Sample
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
-
-
-class Collector(Protocol):
-    """The interface of a `prometheus_client` collector."""
-
-    def collect(self) -> Iterable[Family]:
-        """Return metric families with their samples."""
-        ...
 
 
 def text_of(readings: Iterable[Reading], *more: Collector) -> str:
