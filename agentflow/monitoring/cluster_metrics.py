@@ -95,22 +95,17 @@ def _meter_for(backend: RealtimeBackend) -> Meter:
     meter: Meter | None = backend.meter
     if meter is not None:  # another thread has just created it
         return meter
-    reference = weakref.ref(backend)
-
-    def get_backend() -> RealtimeBackend:
-        found = reference()
-        assert found is not None, "a cluster reads its own meter"
-        return found
+    owner: RealtimeBackend = weakref.proxy(backend)  # only the cluster reads its meter
 
     def refused() -> Iterator[Tally]:
-        processes = _roles(get_backend())
-        for node, tallies in get_backend().refusals().items():
+        processes = _roles(owner)
+        for node, tallies in owner.refusals().items():
             if node not in processes:
                 yield from tallies
 
     host, locks = backend.deployment.host, backend.locks.tally
     has_peers = bool(backend.refusals())  # a cluster in one process accepts no connections
     meter = backend.meter = Meter(
-        host, lambda: _roles(get_backend()), REST, locks=locks, refused=refused if has_peers else None
+        host, lambda: _roles(owner), REST, locks=locks, refused=refused if has_peers else None
     )
     return meter
