@@ -33,15 +33,11 @@ class Reading(msgspec.Struct, frozen=True, array_like=True):
     term: Term = 0
 
 
-_encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(Reading)
-
-
 def pack_reading(reading: Reading) -> bytes:
     """Serialize a reading."""
-    return _encoder.encode(reading)
+    return msgspec.msgpack.encode(reading)
 
 
 def unpack_reading(data: bytes) -> Reading:
     """Deserialize a reading."""
-    return _decoder.decode(data)
+    return msgspec.msgpack.decode(data, type=Reading)
