@@ -43,7 +43,7 @@ from agentflow.execution.cache.unchanged import CodeMarks
 from agentflow.execution.placement.places import Place, Places
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
 from agentflow.execution.submission.batches import JOINED_SUFFIX
-from agentflow.execution.submission.stored_flow import Columns, SentHandles, pack_flow
+from agentflow.execution.submission.stored_flow import SentHandles, by_columns, pack_flow
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import TaskSeeds, seeds_of
 from agentflow.execution.worker.locks import checked_locks
@@ -250,7 +250,7 @@ class CallTable:
         # Copy hints are keyed by `id`, so they are not pickled; the reader rebuilds them.
         calls: Any = SentHandles().replace_in(list(self.calls))
         if calls and None not in calls:
-            calls = Columns(list, Call, *zip(*map(msgspec.structs.astuple, calls), strict=True))
+            calls = by_columns(list, Call, *zip(*map(msgspec.structs.astuple, calls), strict=True))
         about = pack_flow(*self.about) if isinstance(self.about, tuple) else self.about
         parts = calls, self.position, self.retry_on, self.ends, tuple(self.lent), about
         lookups = [self.cache, self.reused, self.hints]

@@ -19,6 +19,7 @@ from agentflow.core.scheduling.handles import RunOutput, item_ids
 from agentflow.core.scheduling.workflow import outline
 from agentflow.execution.cache.unchanged import CodeMarks
 from agentflow.ids import TaskId
+from agentflow.objects.base import Reference
 from agentflow.serialization.pickling import dumps, unpack
 
 
@@ -30,7 +31,7 @@ def pack_flow(flow: Workflow, marks: CodeMarks | None) -> bytes:
     made.sources = {task: RunOutput(None, output.run, output.task) for task, output in flow.sources.items()}
     for handle in made.maps.values():
         ids = item_ids(handle)
-        handle._items = Columns(tuple, TaskHandle, [made] * len(ids), ids)  # type: ignore[assignment]
+        handle._items = by_columns(tuple, TaskHandle, [made] * len(ids), ids)  # type: ignore[assignment]
     return dumps((made, marks))
 
 
@@ -65,55 +66,25 @@ def unpack_flow(
     return flow, marks
 
 
-class Columns:
-    """Pickles many objects of one class column by column. It unpickles as `into(map(make, *columns))`.
+def by_columns(
+    into: Callable[[Iterable[Any]], Any], make: Callable[..., Any], *columns: Sequence[Any]
+) -> Reference:
+    """Pickle many objects of one class column by column. The result unpickles as `into(map(make, *columns))`.
 
     Pickling objects one by one runs the pickler's Python code for each, and takes five times as long. The
-    reader does not need this class.
+    reader does not need this function.
 
     Examples
     --------
     >>> import pickle
-    >>> pickle.loads(pickle.dumps(Columns(list, complex, [1, 2], [3, 4])))
+    >>> pickle.loads(pickle.dumps(by_columns(list, complex, [1, 2], [3, 4])))
     [(1+3j), (2+4j)]
     """
-
-    def __init__(
-        self, into: Callable[[Iterable[Any]], Any], make: Callable[..., Any], *columns: Sequence[Any]
-    ) -> None:
-        self._into = into
-        self._rows = _Rows(make, columns)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return self._into, (self._rows,)
-
-
-class _Rows:
-    def __init__(self, make: Callable[..., Any], columns: tuple[Sequence[Any], ...]) -> None:
-        self._parts = (make, *columns)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return map, self._parts
+    return Reference(into, Reference(map, make, *columns))
 
 
 _NO_WORKFLOW: Final = Workflow("calls of a run")
 """The empty workflow that unpickled handles belong to."""
-
-
-class _HandlePlaceholder:
-    """A placeholder that unpickles as a handle."""
-
-    __slots__ = ("items", "source", "task")
-
-    def __init__(
-        self, task: TaskId, items: tuple[TaskId, ...] | None, source: _HandlePlaceholder | None
-    ) -> None:
-        self.task = task
-        self.items = items
-        self.source = source
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _handle, (self.task, self.items, self.source)
 
 
 class SentHandles:
@@ -123,7 +94,7 @@ class SentHandles:
     """
 
     def __init__(self) -> None:
-        self._made: dict[tuple[type, TaskId], _HandlePlaceholder] = {}
+        self._made: dict[tuple[type, TaskId], Reference] = {}
 
     def replace_in(self, calls: list[Call | None]) -> list[Call | None]:
         """Return the calls with their handles replaced by placeholders."""
@@ -133,7 +104,7 @@ class SentHandles:
         args, kwargs = substitute(call.args, self._placeholder), substitute(call.kwargs, self._placeholder)
         return msgspec.structs.replace(call, args=args, kwargs=kwargs)
 
-    def _placeholder(self, handle: TaskHandle | MapHandle) -> _HandlePlaceholder:
+    def _placeholder(self, handle: TaskHandle | MapHandle) -> Reference:
         key = type(handle), handle.id
         made = self._made.get(key)
         if made is None:
@@ -141,7 +112,7 @@ class SentHandles:
             if isinstance(handle, MapHandle):
                 items = item_ids(handle)
                 source = None if handle.source is None else self._placeholder(handle.source)
-            made = self._made[key] = _HandlePlaceholder(handle.id, items, source)
+            made = self._made[key] = Reference(_handle, handle.id, items, source)
         return made
 
 
