@@ -15,6 +15,7 @@ import math
 import operator
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any
 
@@ -74,6 +75,7 @@ def task_id_of(task: Any) -> TaskId:
     raise InvalidConfig(f"name a task by its id or its handle, not by {task!r}", field="task")
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class CallTable:
     """The calls of one run, with their arguments as they were at submission.
 
@@ -123,59 +125,27 @@ class CallTable:
         table has their values instead.
     """
 
-    __slots__ = (
-        "_names",
-        "_reader_counts",
-        "about",
-        "cache",
-        "calls",
-        "classes",
-        "code",
-        "ends",
-        "executors",
-        "hints",
-        "left_on_engines",
-        "lent",
-        "places",
-        "position",
-        "retry_on",
-        "reused",
-        "settings",
-        "shipped",
-        "snapshot_secs",
-        "traceparent",
-        "with_futures",
-    )
-
-    def __init__(
-        self,
-        calls: Sequence[Call | None],
-        position: Mapping[TaskId, int],
-        retry_on: dict[int, Any],
-        ends: dict[TaskId, TaskId | list[TaskId]],
-        lent: Mapping[int, CopyHints],
-    ) -> None:
-        self.calls = calls
-        self.position = position
-        self.retry_on = retry_on
-        self.ends = ends
-        self.lent = lent
-        self.about: tuple[Workflow, CodeMarks] | bytes | None = None
-        self.traceparent = ""
-        self.settings = CallerSettings()
-        self.cache: RunKeys | None = None
-        self.reused: ReusedItems | None = None
-        self.hints: RunHints | None = None
-        self._names: list[TaskId] = []
-        self.classes: Classes = {}
-        self.code = b""
-        self.shipped: dict[object, Any] = {}
-        self.executors: Sequence[str | None] = ()
-        self.places: Places | None = None
-        self.left_on_engines: dict[int, AttemptId] = {}
-        self.snapshot_secs = 0.0
-        self.with_futures: set[int] | None = None
-        self._reader_counts: Counter[int] | None = None
+    calls: Sequence[Call | None]
+    position: Mapping[TaskId, int]
+    retry_on: dict[int, Any]
+    ends: dict[TaskId, TaskId | list[TaskId]]
+    lent: Mapping[int, CopyHints]
+    about: tuple[Workflow, CodeMarks] | bytes | None = None
+    traceparent: str = ""
+    settings: CallerSettings = field(default_factory=CallerSettings)
+    cache: RunKeys | None = None
+    reused: ReusedItems | None = None
+    hints: RunHints | None = None
+    classes: Classes = field(default_factory=dict)
+    code: bytes = b""
+    shipped: dict[object, Any] = field(default_factory=dict)
+    executors: Sequence[str | None] = ()
+    places: Places | None = None
+    left_on_engines: dict[int, AttemptId] = field(default_factory=dict)
+    snapshot_secs: float = 0.0
+    with_futures: set[int] | None = None
+    _names: list[TaskId] = field(default_factory=list)
+    _reader_counts: Counter[int] | None = None
 
     def count_readers(self, at: int) -> int:
         """Return the number of tasks that receive a task's result as an argument. A dynamic map counts as many."""
