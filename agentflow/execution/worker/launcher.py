@@ -101,11 +101,11 @@ class RunnerLauncher:
         Turns orders into calls.
     make : callable
         `make(worker_id)` returns a runner, and whether to close it when the incarnation ends.
-    locks : ClusterLocks, optional
+    locks : ClusterLocks
         Provides the locks that tasks declare.
-    notify : callable, optional
+    notify : callable
         `notify(worker_id, notice)` notifies a worker that an attempt is waiting for a run, or begins a rate-limited
-        call. Without it, slots are not lent.
+        call.
     guests : Guests, optional
         Helper processes, which are offered every order first.
     board : OutputBoard, optional
@@ -120,8 +120,8 @@ class RunnerLauncher:
         self,
         calls: CallRunner,
         make: Callable[[NodeId], tuple[Runner, bool]],
-        locks: ClusterLocks | None = None,
-        notify: Callable[[NodeId, Notice], None] | None = None,
+        locks: ClusterLocks,
+        notify: Callable[[NodeId, Notice], None],
         guests: Guests | None = None,
         board: OutputBoard | None = None,
         gate: AdmissionGate | None = None,
@@ -324,7 +324,6 @@ class RunnerLauncher:
     def _new_worker_runner(
         self, node_id: NodeId, runner: Runner, owned: bool, done: ReportEnds
     ) -> WorkerRunner:
-        notify = None if self._notify is None else functools.partial(self._notify, node_id)
         return WorkerRunner(
             runner,
             owned,
@@ -332,7 +331,7 @@ class RunnerLauncher:
             worker=node_id,
             done=done,
             locks=self.locks,
-            notify=notify,
+            notify=functools.partial(self._notify, node_id),
             board=self.board,
             gate=self._gate,
             losses=self.losses,

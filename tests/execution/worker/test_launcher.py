@@ -10,12 +10,15 @@ from polling import SOON
 from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow
+from agentflow.execution.admission.gate import AdmissionGate
 from agentflow.execution.submission.compile import compile_flow
+from agentflow.execution.telemetry.losses import LossTable
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.launcher import WorkerRunner
 from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.executors.threads import ThreadRunner
 from agentflow.objects import MemoryStore
+from agentflow.task_output.live_output import OutputBoard
 
 
 class Failing(ClusterLocks):
@@ -62,7 +65,20 @@ def life_of(bench, told, locks=None):
         ended.set()
 
     ended = threading.Event()
-    return WorkerRunner(ThreadRunner("w", 1), True, bench, worker="w", done=done, locks=locks), ended
+    life = WorkerRunner(
+        ThreadRunner("w", 1),
+        True,
+        bench,
+        worker="w",
+        done=done,
+        locks=locks or ClusterLocks(),
+        notify=lambda _: None,
+        board=OutputBoard(),
+        gate=AdmissionGate(),
+        losses=LossTable(),
+        warn=lambda *_: None,
+    )
+    return life, ended
 
 
 def test_an_attempt_that_ended_this_moment_can_be_given_up(bench):
