@@ -117,7 +117,7 @@ class EngineBatch(EngineCall):
     @property
     def running(self) -> AttemptId | None:
         """The first attempt that is not reported yet. The engine may be ahead of it."""
-        return self._reports.running
+        return self._reports.left.first
 
     # --- Sending ----------------------------------------------------------------------------------------------
 
