@@ -71,7 +71,7 @@ class DaskAdapter:
 
     def __init__(self, client: Any, options: Mapping[str, Any]) -> None:
         self.engine: object = client.id
-        self._client = client
+        self.client = client
         self._options = options
         self._enter = version_guard(self.name)
         self._closed = threading.Event()
@@ -81,7 +81,7 @@ class DaskAdapter:
         """The client's connection to the scheduler when the last job was submitted."""
 
     def capacity(self) -> Capacity | None:  # noqa: D102
-        client = self._client
+        client = self.client
         if client.status != "running" or client.asynchronous:
             return None
         try:
@@ -100,7 +100,7 @@ class DaskAdapter:
         return Capacity(calls, MAX_DEPTH, BACKLOG, nodes, f"resources={asked}" if asked else "")
 
     def submit(self, job: Job, ended: Ended) -> Callable[[], None]:  # noqa: D102
-        client, key = self._client, f"{job.name}-{uuid.uuid4().hex}"
+        client, key = self.client, f"{job.name}-{uuid.uuid4().hex}"
         # Every time, since the scheduler may be a new one.
         client.subscribe_topic(topic_of(client.id), functools.partial(_on_event, weakref.ref(client)))
         if client.status == "running" and client.scheduler_comm is not self._connection:
@@ -121,7 +121,7 @@ class DaskAdapter:
 
         Clearing them in `close` would miss a killed program, and a job that ends later.
         """
-        client, topic = self._client, topic_of(self._client.id)
+        client, topic = self.client, topic_of(self.client.id)
         try:
             client.sync(
                 client.run_on_scheduler, _SetEvents(), topic, deque(maxlen=0), callback_timeout=ANSWER_SECS
@@ -152,10 +152,10 @@ class DaskAdapter:
 
         as_completed: Any = distributed.as_completed
         try:
-            await anext(as_completed([future], loop=self._client.loop))
+            await anext(as_completed([future], loop=self.client.loop))
             if future.status != "finished" or running.report is None:
-                report, keys = await self._client.gather(future, asynchronous=True)
-                running.report = Returned(report, _futures_of(self._client, keys))
+                report, keys = await self.client.gather(future, asynchronous=True)
+                running.report = Returned(report, _futures_of(self.client, keys))
             ended(running.report)
         except BaseException as error:
             if not future.cancelled():
@@ -163,17 +163,17 @@ class DaskAdapter:
                 return
             await self._cancelled.wait(future)
             fact = "Dask lost this call with its scheduler or an input; it may have finished, or still run"
-            is_over = self._client.status in ("closing", "closed")
+            is_over = self.client.status in ("closing", "closed")
             ended(Disconnected(fact) if is_over else JobLost(Disconnected(fact)))
         finally:
             del _running[future.key]
 
     def _cancel(self, future: Any) -> None:
-        if self._client.status == "running":
-            self._client.loop.add_callback(future.cancel, asynchronous=True)
+        if self.client.status == "running":
+            self.client.loop.add_callback(future.cancel, asynchronous=True)
 
     def put(self, value: Any, size: int) -> Any:  # noqa: D102
-        client, key = self._client, f"argument-{uuid.uuid4().hex}"
+        client, key = self.client, f"argument-{uuid.uuid4().hex}"
         if size < SCATTER_BYTES:
             return client.submit(self._enter, pickle.dumps(functools.partial(_identity, value), 5), key=key)
         if not (self._has_agentflow and client.nthreads()):
@@ -182,7 +182,7 @@ class DaskAdapter:
 
     def _await_worker(self) -> None:
         """Wait for a task to run. Scattering gives up after seconds, and makes no adaptive cluster start a worker."""
-        probe = self._client.submit(self._enter, pickle.dumps(int), pure=False, priority=1 << 10)
+        probe = self.client.submit(self._enter, pickle.dumps(int), pure=False, priority=1 << 10)
         while not self._closed.is_set():
             try:
                 probe.result(timeout=0.5)
@@ -193,7 +193,7 @@ class DaskAdapter:
         raise Closed("the cluster was closed before Dask had a worker")
 
     def fetch(self, reference: Any, timeout_secs: float | None) -> Any:  # noqa: D102
-        if self._client.status != "running" or self.is_lost(reference):
+        if self.client.status != "running" or self.is_lost(reference):
             return None
         try:
             return reference.result(timeout_secs)
@@ -202,17 +202,12 @@ class DaskAdapter:
                 return None
             raise
 
-    @property
-    def client(self) -> Any:
-        """The `distributed.Client`."""
-        return self._client
-
     def has_future(self, future: Any) -> bool:  # noqa: D102
-        return getattr(future, "client", None) is self._client
+        return getattr(future, "client", None) is self.client
 
     def export(self, reference: Any) -> Any:
         """Return a future of the value in a parcel, which Dask's own tasks can read."""
-        return self._client.submit(methodcaller("open"), reference, key=f"persisted-{uuid.uuid4().hex}")
+        return self.client.submit(methodcaller("open"), reference, key=f"persisted-{uuid.uuid4().hex}")
 
     def is_lost(self, reference: Any) -> bool:  # noqa: D102
         return reference.status in ("cancelled", "error", "lost") or reference.type is type(None)
