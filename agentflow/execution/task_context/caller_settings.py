@@ -136,22 +136,11 @@ class CallerSettings(NamedTuple):
 
     def __reduce__(self) -> tuple[Any, ...]:
         values = {name: _picklable(name, values) for name, values in self.values.items()}
-        fields = values, self.process, self.has_bars
+        later: list[Any] = [self.rc_params, self.initializer, self.log_levels, {}, self.seeds]
         # Earlier releases do not accept the later fields.
-        if self.seeds:
-            return CallerSettings, (
-                *fields,
-                self.rc_params,
-                self.initializer,
-                self.log_levels,
-                {},
-                self.seeds,
-            )
-        if self.log_levels != LogLevels():
-            return CallerSettings, (*fields, self.rc_params, self.initializer, self.log_levels)
-        if self.initializer:
-            return CallerSettings, (*fields, self.rc_params, self.initializer)
-        return CallerSettings, (*fields, self.rc_params) if self.rc_params else fields
+        while later and (not later[-1] or later[-1] == LogLevels()):
+            later.pop()
+        return CallerSettings, (values, self.process, self.has_bars, *later)
 
 
 def _picklable(kind: str, values: Values) -> Values:
