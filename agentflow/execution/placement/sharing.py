@@ -9,15 +9,15 @@ from __future__ import annotations
 import enum
 import inspect
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.placement.contents import is_sent_by_value
-from agentflow.execution.submission.definitions import functions_in, is_named
-from agentflow.introspection.code_reading import Use, reading_of
-from agentflow.introspection.reach import ABSENT, CONTAINERS, cells_of, imported_name, members_along, value_of
+from agentflow.execution.submission.definitions import functions_in, is_named, uses_in
+from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.reach import ABSENT, CONTAINERS, imported_name, members_along
 from agentflow.objects.sizes import is_pandas
 
 _WRITERS: Final = frozenset({"add", "append", "appendleft", "extend", "insert", "update"})
@@ -33,7 +33,7 @@ class SharedState:
             obj for obj in code if isinstance(obj, FunctionType | type) and is_local(obj.__module__)
         ]
         functions = functions_in(code)
-        self._uses = list(_uses_in(functions))
+        self._uses = list(uses_in(functions))
         self._names = {name for fn in functions for name in reading_of(fn.__code__).names}
 
     def beyond_copies(self) -> str:
@@ -101,20 +101,14 @@ class SharedState:
 
 def namespaces_in(code: Sequence[Any]) -> set[type]:
     """Return the classes that only hold settings, and that some code uses only as in `Config.rate`."""
-    uses = [(value, use.path) for _, use, value in _uses_in(functions_in(code)) if type(value) is type]
+    uses = [(value, use.path) for _, use, value in uses_in(functions_in(code)) if type(value) is type]
     found = {cls for cls, path in uses if path} - {cls for cls, path in uses if not path}
     return set(filter(_is_namespace, found))
 
 
-def _uses_in(functions: Iterable[FunctionType]) -> Iterator[tuple[FunctionType, Use, Any]]:
-    for fn in functions:
-        cells = cells_of(fn)
-        yield from ((fn, use, value_of(use, fn, cells)) for use in reading_of(fn.__code__).uses)
-
-
 def _variables_of(cls: type) -> Iterator[str]:
     """Yield the program's variables that the methods of a class use, also through helpers."""
-    for fn, use, value in _uses_in(filter(is_sent_by_value, functions_in([cls]))):
+    for fn, use, value in uses_in(filter(is_sent_by_value, functions_in([cls]))):
         # A dataclass keeps its defaults in the closures of the methods that it generates.
         is_generated = fn.__code__.co_qualname.startswith("__create_fn__")
         is_variable = use.scope == "closure" or use.name in fn.__globals__

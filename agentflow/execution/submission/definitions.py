@@ -8,7 +8,7 @@ from __future__ import annotations
 import builtins
 import sys
 import traceback
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from types import CodeType, FunctionType, MethodType, SimpleNamespace
 from typing import Any, TypeAlias
 
@@ -16,8 +16,8 @@ from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.submission.arguments import Wrapper
-from agentflow.introspection.code_reading import reading_of
-from agentflow.introspection.reach import CALLED, VARIABLES, Links, cells_of, reach, wrapped_by
+from agentflow.introspection.code_reading import Use, reading_of
+from agentflow.introspection.reach import CALLED, VARIABLES, Links, cells_of, reach, value_of, wrapped_by
 
 Definitions: TypeAlias = set[tuple[str, bytes]]
 """The names of functions with the digests of their own code. An undefined global has an empty digest."""
@@ -38,6 +38,13 @@ def functions_called(code: Sequence[Any]) -> list[FunctionType]:
         names.update(*(reading_of(fn.__code__).names for fn in called))
         if len(called) == sum(is_named(fn, names) for fn in functions):
             return called
+
+
+def uses_in(functions: Iterable[FunctionType]) -> Iterator[tuple[FunctionType, Use, Any]]:
+    """Yield each use of a variable in some functions, with its function and its present value."""
+    for fn in functions:
+        cells = cells_of(fn)
+        yield from ((fn, use, value_of(use, fn, cells)) for use in reading_of(fn.__code__).uses)
 
 
 def is_named(value: Any, names: set[str]) -> bool:

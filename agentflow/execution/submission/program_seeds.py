@@ -17,11 +17,11 @@ from typing import Any, Final
 from agentflow.errors.user_code import is_users
 from agentflow.execution.cache.observing.randomness import PYTHON, only_pauses
 from agentflow.execution.global_state.numpy_generator import NUMPY, numpy_state
-from agentflow.execution.submission.definitions import functions_in
+from agentflow.execution.submission.definitions import functions_in, uses_in
 from agentflow.introspection.cells import cell_sources
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_generators import module_of_generator
-from agentflow.introspection.reach import cells_of, members_along, value_of
+from agentflow.introspection.reach import members_along
 
 STATES: Final[dict[str, Callable[[], object]]] = {PYTHON: random.getstate, NUMPY: numpy_state}
 """For each generator, the function that returns its state."""
@@ -41,13 +41,13 @@ def seeded_generators_in(functions: Sequence[FunctionType], roots: Sequence[Any]
     found: dict[str, bool] = {}
     variables: dict[str, set[str]] = {}
     for fn in functions:
-        reading, cells = reading_of(fn.__code__), cells_of(fn)
+        reading = reading_of(fn.__code__)
         if not _SAMPLERS.isdisjoint(reading.names) and "random_state" not in reading.strings:
             found[NUMPY] = False
-        for use in reading.uses:
-            members = members_along(value := value_of(use, fn, cells), use.path or ())
-            if generator := _generator_of(members[-1][1] if members else value):
-                variables.setdefault(generator, set()).add(use.name)
+    for _, use, value in uses_in(functions):
+        members = members_along(value, use.path or ())
+        if generator := _generator_of(members[-1][1] if members else value):
+            variables.setdefault(generator, set()).add(use.name)
     found |= {name: True for name, names in variables.items() if not only_pauses(functions, names)}
     found = {name: is_direct for name, is_direct in found.items() if is_seeded(name)}
     return {} if found and any(map(_sets_seed, functions_in(roots))) else found
@@ -57,13 +57,12 @@ def seeded_objects_in(functions: Sequence[FunctionType]) -> dict[str, Any]:
     """Return the generators from `default_rng(seed)` that functions use, by their variables."""
     kind = getattr(sys.modules.get(NUMPY), "Generator", None)
     found = {}
-    for fn in functions:
-        for use in reading_of(fn.__code__).uses:
-            if type(rng := value_of(use, fn, cells_of(fn))) is kind:
-                entropy = getattr(rng.bit_generator.seed_seq, "entropy", None)
-                # Without a seed, NumPy takes 128 bits from the system.
-                if type(entropy) is int and entropy < 2**64 and not only_pauses(functions, {use.name}):
-                    found[use.name] = rng
+    for _, use, rng in uses_in(functions):
+        if type(rng) is kind:
+            entropy = getattr(rng.bit_generator.seed_seq, "entropy", None)
+            # Without a seed, NumPy takes 128 bits from the system.
+            if type(entropy) is int and entropy < 2**64 and not only_pauses(functions, {use.name}):
+                found[use.name] = rng
     return found
 
 

@@ -28,6 +28,7 @@ from agentflow.execution.submission.definitions import (
     functions_called,
     functions_in,
     is_users_function,
+    uses_in,
 )
 from agentflow.execution.submission.program_seeds import STATES, seeded_generators_in, seeded_objects_in
 from agentflow.execution.submission.settings_dicts import (
@@ -279,30 +280,25 @@ class _Code:
         return {} if found and self._uses_lock() else found
 
     def _uses_lock(self) -> bool:
-        return any(
-            hasattr(type(value_of(use, fn, cells_of(fn))), "acquire")
-            for fn in self.functions
-            for use in reading_of(fn.__code__).uses
-        )
+        return any(hasattr(type(value), "acquire") for _, _, value in uses_in(self.functions))
 
     @cached_property
     def models(self) -> dict[str, _Model]:
         """The estimators that it may fit, by their variables."""
         names = {name for fn in self.functions for name in reading_of(fn.__code__).names}
         found: dict[str, _Model] = {}
-        for fn in self.functions:
-            for use in reading_of(fn.__code__).uses:
-                kind = type(value := value_of(use, fn, cells_of(fn)))
-                if not (hasattr(kind, "set_params") and kind.__dictoffset__):
-                    continue
-                # The code takes it whole and names one of its attributes, as in `svc.C = C`.
-                may_set = not use.path and not reading_of(fn.__code__).names.isdisjoint(vars(value).copy())
-                is_fitted = may_set or not _FITS.isdisjoint(use.path or ())
-                if is_fitted and use.is_unconditional:
-                    found[use.name] = _Model(value, 1)
-                elif is_fitted or (names & _FITS and names.isdisjoint(("clone", "deepcopy"))):
-                    # One call or the program may fit it, which is seen once during the fit and once after it.
-                    found.setdefault(use.name, _Model(value, 3))
+        for fn, use, value in uses_in(self.functions):
+            kind = type(value)
+            if not (hasattr(kind, "set_params") and kind.__dictoffset__):
+                continue
+            # The code takes it whole and names one of its attributes, as in `svc.C = C`.
+            may_set = not use.path and not reading_of(fn.__code__).names.isdisjoint(vars(value).copy())
+            is_fitted = may_set or not _FITS.isdisjoint(use.path or ())
+            if is_fitted and use.is_unconditional:
+                found[use.name] = _Model(value, 1)
+            elif is_fitted or (names & _FITS and names.isdisjoint(("clone", "deepcopy"))):
+                # One call or the program may fit it, which is seen once during the fit and once after it.
+                found.setdefault(use.name, _Model(value, 3))
         return {} if found and self._uses_lock() else found
 
 
