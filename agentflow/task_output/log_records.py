@@ -83,7 +83,8 @@ class Settings(NamedTuple):
 
 def settings() -> Settings:
     """Return this process's current configuration of logging and warnings."""
-    loggers = [logging.root, *[each for each in _loggers() if isinstance(each, logging.Logger)]]
+    known = list(logging.root.manager.loggerDict.values())
+    loggers = [logging.root, *[each for each in known if isinstance(each, logging.Logger)]]
     return Settings(
         process_id(),
         {_name(each): (each.level, each.propagate) for each in loggers if each.level or not each.propagate},
@@ -100,10 +101,6 @@ def _are_recorded() -> bool:
     """Return whether warnings are appended to a list, as by `catch_warnings(record=True)` or `pytest.warns`."""
     show = getattr(warnings, "_showwarnmsg_impl", None)
     return isinstance(getattr(show, "__self__", None), list)
-
-
-def _loggers() -> list[Any]:
-    return list(logging.root.manager.loggerDict.values())
 
 
 def _name(logger: logging.Logger) -> str:
