@@ -21,6 +21,7 @@ from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.explore import explore
 from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.simulation.states import waits_of
+from agentflow.transport.network import Network
 
 TICK: Final = 0.0002
 """Seconds between two deliveries: enough to order them in a picture, and too few for a timer to fire."""
@@ -104,6 +105,12 @@ class Schedule:
             if each.kind == "drop":
                 self._held.pop(each.message, None)
         return sent
+
+
+def simulation_of(node: Any, seed: int, names: str = "abc", **network: Any) -> Simulation:
+    """Return a simulation of nodes of one class. Unless `network` says otherwise, a message takes 1 to 50 ms."""
+    network.setdefault("latency_ms", (1, 50))
+    return Simulation(seed=seed, nodes=dict.fromkeys(names, node), network=Network(**network))
 
 
 def slow_links(sim: Simulation, names: Sequence[str], rng: random.Random, steps: int) -> Iterator[None]:

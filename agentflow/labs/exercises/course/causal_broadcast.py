@@ -9,9 +9,8 @@ from agentflow.check.properties import always
 from agentflow.check.state import State
 from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.runner import Test
-from agentflow.labs.exercises.schedules import Counterexample, Schedule, every_order
+from agentflow.labs.exercises.schedules import Counterexample, Schedule, every_order, simulation_of
 from agentflow.simulation.simulation import Simulation
-from agentflow.transport.network import Network
 
 STATEMENT = """
 # Causal broadcast
@@ -38,10 +37,6 @@ class CausalBroadcast:
 '''
 
 
-def _chat(node: Any, seed: int, **network: Any) -> Simulation:
-    return Simulation(seed=seed, nodes=dict.fromkeys("abc", node), network=Network(**network))
-
-
 def _complete(sim: Simulation, texts: list[str]) -> None:
     for name in sim.state:
         delivered = sim.node(name).delivered
@@ -52,7 +47,7 @@ def _complete(sim: Simulation, texts: list[str]) -> None:
 
 
 def _everybody_speaks(node: Any, seed: int) -> Simulation:
-    sim = _chat(node, seed, latency_ms=(1, 50), duplicate=0.5)
+    sim = simulation_of(node, seed, latency_ms=(1, 50), duplicate=0.5)
     for name in "abc":
         sim.tell(name, f"I am {name}")
     sim.run_for(2)
@@ -61,7 +56,7 @@ def _everybody_speaks(node: Any, seed: int) -> Simulation:
 
 
 def _one_speaks(node: Any, seed: int) -> Simulation:
-    sim = _chat(node, seed, latency_ms=(1, 10), reorder=0.5, reorder_ms=100)
+    sim = simulation_of(node, seed, latency_ms=(1, 10), reorder=0.5, reorder_ms=100)
     texts = [f"line {number}" for number in range(1, 6)]
     for text in texts:
         sim.tell("a", text)
@@ -84,7 +79,7 @@ def in_order_and_once(state: State) -> None:
 
 
 def _answer(node: Any, seed: int) -> Simulation:
-    sim = _chat(node, seed, latency_ms=(1, 50))
+    sim = simulation_of(node, seed, latency_ms=(1, 50))
     sim.hold("a", "c")
     sim.tell("a", "why?")
     sim.run_for(1)

@@ -7,9 +7,7 @@ from typing import Any
 
 from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.runner import Test
-from agentflow.labs.exercises.schedules import Schedule
-from agentflow.simulation.simulation import Simulation
-from agentflow.transport.network import Network
+from agentflow.labs.exercises.schedules import Schedule, simulation_of
 
 STATEMENT = """
 # Lamport clock
@@ -41,19 +39,15 @@ class LamportClock:
 '''
 
 
-def _three(node: Any, seed: int) -> Simulation:
-    return Simulation(seed=seed, nodes=dict.fromkeys("abc", node), network=Network(latency_ms=(1, 50)))
-
-
 def _events_of_one_node(node: Any, seed: int) -> None:
-    sim = _three(node, seed)
+    sim = simulation_of(node, seed)
     first, second, sent = sim.ask("a", None), sim.ask("a", None), sim.ask("a", "b")
     assert first < second, f"two events of a, one after the other, have the times {first} and {second}"
     assert second < sent, f"a sent a message at time {sent}, after an event at {second}"
 
 
 def _late_receiver(node: Any, seed: int) -> None:
-    sim = _three(node, seed)
+    sim = simulation_of(node, seed)
     for _ in range(5):
         sim.ask("a", None)
     sent = sim.ask("a", "b")
@@ -67,7 +61,7 @@ def _late_receiver(node: Any, seed: int) -> None:
 
 
 def _early_sender(node: Any, seed: int) -> None:
-    sim = _three(node, seed)
+    sim = simulation_of(node, seed)
     before = [sim.ask("b", None) for _ in range(5)][-1]
     sim.ask("a", "b")
     sim.run_for(1)

@@ -8,9 +8,8 @@ from agentflow.check.properties import always
 from agentflow.check.state import State
 from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.runner import Test
-from agentflow.labs.exercises.schedules import Counterexample
+from agentflow.labs.exercises.schedules import Counterexample, simulation_of
 from agentflow.simulation.simulation import Simulation
-from agentflow.transport.network import Network
 
 STATEMENT = """
 # A lock service with leases
@@ -58,12 +57,6 @@ def one_holder(state: State) -> None:
     assert len(holders) < 2, f"{' and '.join(holders)} hold the lock at once"
 
 
-def _service(node: Any, seed: int, **network: Any) -> Simulation:
-    return Simulation(
-        seed=seed, nodes=dict.fromkeys("abc", node), network=Network(latency_ms=(1, 50), **network)
-    )
-
-
 def _lock(sim: Simulation, name: str, because: str, within: float = 10.0) -> None:
     sim.tell(name, "lock")
     came = sim.run_until(lambda s: s.node(name).holds, limit=within)
@@ -71,7 +64,7 @@ def _lock(sim: Simulation, name: str, because: str, within: float = 10.0) -> Non
 
 
 def _turns(node: Any, seed: int) -> Simulation:
-    sim = _service(node, seed)
+    sim = simulation_of(node, seed)
     _lock(sim, "b", "although no other client wants it")
     sim.tell("c", "lock")
     sim.run_for(1)
@@ -86,7 +79,7 @@ def _turns(node: Any, seed: int) -> Simulation:
 
 
 def _long_work(node: Any, seed: int) -> Simulation:
-    sim = _service(node, seed)
+    sim = simulation_of(node, seed)
     _lock(sim, "b", "although no other client wants it")
     sim.tell("c", "lock")
     lost = sim.run_until(lambda s: not s.node("b").holds, limit=30)
@@ -95,7 +88,7 @@ def _long_work(node: Any, seed: int) -> Simulation:
 
 
 def _crash(node: Any, seed: int) -> Simulation:
-    sim = _service(node, seed)
+    sim = simulation_of(node, seed)
     _lock(sim, "b", "although no other client wants it")
     sim.kill("b")
     _lock(sim, "c", "although its holder has crashed", within=20)
@@ -103,7 +96,7 @@ def _crash(node: Any, seed: int) -> Simulation:
 
 
 def _cut_off(node: Any, seed: int) -> Simulation:
-    sim = _service(node, seed)
+    sim = simulation_of(node, seed)
     _lock(sim, "b", "although no other client wants it")
     sim.run_for(seed % 10)
     sim.partition({"b"}, {"a", "c"})
@@ -119,7 +112,7 @@ def _late_answer(node: Any, seed: int, delay: float) -> None:
     """Delay the server's reply to b, then partition b; c requests the lock just before b's lease expires."""
 
     def begin() -> Simulation:
-        sim = Simulation(seed=seed, nodes=dict.fromkeys("abc", node), network=Network(latency_ms=1))
+        sim = simulation_of(node, seed, latency_ms=1)
         if seed % 2:  # a renewal is late, and not the first reply
             _lock(sim, "b", "although no other client wants it")
         sim.hold("a", "b")
@@ -152,7 +145,7 @@ def _check(sim: Simulation, story: str) -> None:
 
 def _answer_after_the_end(node: Any, seed: int, *, unlocks: bool) -> None:
     """Deliver the server's reply to b after its lease has expired, or after b has released the lock."""
-    sim = _service(node, seed)
+    sim = simulation_of(node, seed)
     if unlocks or seed % 2:
         _lock(sim, "b", "although no other client wants it")
     sim.hold("a", "b")
@@ -177,7 +170,7 @@ def _answer_after_the_end(node: Any, seed: int, *, unlocks: bool) -> None:
 def _unlock_of_a_former_holder(node: Any, seed: int) -> None:
     """Deliver a release when the next client already holds the lock; then d requests it."""
     first, second = "cb" if seed % 2 else "bc"
-    sim = Simulation(seed=seed, nodes=dict.fromkeys("abcd", node), network=Network(latency_ms=(1, 50)))
+    sim = simulation_of(node, seed, "abcd")
     _lock(sim, first, "although no other client wants it")
     sim.hold(first, "a")
     sim.tell(first, "unlock")
@@ -188,7 +181,7 @@ def _unlock_of_a_former_holder(node: Any, seed: int) -> None:
 
 
 def _losses(node: Any, seed: int) -> Simulation:
-    sim = _service(node, seed, loss=0.4)
+    sim = simulation_of(node, seed, loss=0.4)
     for name in "bcb":
         _lock(sim, name, "although it is free; was a message lost?", within=30)
         sim.tell(name, "unlock")

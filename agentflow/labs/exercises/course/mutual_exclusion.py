@@ -10,9 +10,8 @@ from agentflow.check.properties import always
 from agentflow.check.state import State
 from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.runner import Test
-from agentflow.labs.exercises.schedules import every_order, slow_links
+from agentflow.labs.exercises.schedules import every_order, simulation_of, slow_links
 from agentflow.simulation.simulation import Simulation
-from agentflow.transport.network import Network
 
 STATEMENT = """
 # Mutual exclusion
@@ -51,12 +50,8 @@ def one_inside(state: State) -> None:
     assert len(inside) < 2, f"{' and '.join(inside)} are inside at once"
 
 
-def _nodes(node: Any, seed: int) -> Simulation:
-    return Simulation(seed=seed, nodes=dict.fromkeys("abc", node), network=Network(latency_ms=(1, 50)))
-
-
 def _visits(node: Any, seed: int, *visitors: str, rounds: int = 1) -> Simulation:
-    sim = _nodes(node, seed)
+    sim = simulation_of(node, seed)
     for number in range(rounds):
         waiting = list(visitors)
         for each in waiting:
@@ -102,7 +97,7 @@ def _all(node: Any, seed: int) -> Simulation:
 
 def _one_link_stalls(node: Any, seed: int) -> Simulation:
     """Request entry at each node in turn while one link stalls; three consecutive seeds cover every order and link."""
-    sim, rng = _nodes(node, seed), random.Random(seed)
+    sim, rng = simulation_of(node, seed), random.Random(seed)
     cases = itertools.product(itertools.permutations("abc"), itertools.permutations("abc", 2))
     for order, link in list(cases)[seed % 3 :: 3]:
         for name in rng.choice("abc") * rng.choice([0, 0, 2]):  # its clock runs ahead
@@ -119,7 +114,7 @@ def _one_link_stalls(node: Any, seed: int) -> Simulation:
 
 def _at_any_time(node: Any, seed: int) -> Simulation:
     """Enter and leave at random times while links stall."""
-    sim, rng = _nodes(node, seed).run_for(0), random.Random(seed)
+    sim, rng = simulation_of(node, seed).run_for(0), random.Random(seed)
     wanting: list[str] = []
     for _ in slow_links(sim, "abc", rng, steps=250):
         name = rng.choice("abc")

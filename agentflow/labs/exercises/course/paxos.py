@@ -8,8 +8,8 @@ from typing import Any
 from agentflow.labs.exercises.ballots import CHOICES, PROMISES, QUORUMS, play
 from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.runner import Test
+from agentflow.labs.exercises.schedules import simulation_of
 from agentflow.simulation.simulation import Simulation
-from agentflow.transport.network import Network
 
 STATEMENT = """
 # Paxos
@@ -53,12 +53,6 @@ class Paxos:
 """
 
 
-def _nodes(node: Any, seed: int, names: str = "abc", **network: Any) -> Simulation:
-    return Simulation(
-        seed=seed, nodes=dict.fromkeys(names, node), network=Network(latency_ms=(1, 50), **network)
-    )
-
-
 def _all_know(sim: Simulation, names: str = "abc", within: float = 60) -> Simulation:
     """Run until the nodes have decided. Agreement is checked separately."""
     if not sim.run_until(lambda s: set(names) <= set(s.state.decided), limit=within):
@@ -68,7 +62,7 @@ def _all_know(sim: Simulation, names: str = "abc", within: float = 60) -> Simula
 
 
 def _one_proposer(node: Any, seed: int) -> Simulation:
-    sim = _nodes(node, seed)
+    sim = simulation_of(node, seed)
     if seed % 2 == 0:
         sim.tell("a", "x")
         return _all_know(sim, within=10)
@@ -84,7 +78,7 @@ def _one_proposer(node: Any, seed: int) -> Simulation:
 def _several_proposers(node: Any, seed: int) -> Simulation:
     if seed < 2:  # other seeds would only rename the nodes
         play(PROMISES, node, seed)
-    sim = _nodes(node, seed, loss=0.1, duplicate=0.1)
+    sim = simulation_of(node, seed, loss=0.1, duplicate=0.1)
     for name, value in zip("abc", "xyz", strict=True):
         sim.tell(name, value)
         sim.run_for(random.Random(f"{seed}{name}").uniform(0, 0.1))
@@ -94,7 +88,7 @@ def _several_proposers(node: Any, seed: int) -> Simulation:
 def _later_proposer(node: Any, seed: int, *, restarts: bool = False) -> Simulation:
     """Let one node and `b` choose x; then crash the first, and let the third propose y."""
     first, later = "ca" if seed % 2 else "ac"
-    sim = _nodes(node, seed)
+    sim = simulation_of(node, seed)
     sim.partition({later}, {first, "b"})
     sim.tell(first, "x")
     _all_know(sim, first, within=10)
@@ -123,7 +117,7 @@ def _restarted_acceptor(node: Any, seed: int) -> Simulation:
 
 
 def _minority(node: Any, seed: int) -> Simulation:
-    sim = _nodes(node, seed, "abcde")
+    sim = simulation_of(node, seed, "abcde")
     sim.partition({"a", "b"}, {"c", "d", "e"})
     sim.tell("a", "x")
     sim.run_for(10)

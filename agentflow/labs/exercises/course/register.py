@@ -14,9 +14,8 @@ from agentflow.cluster.handles import Request
 from agentflow.core.record import Record
 from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.runner import Test
-from agentflow.labs.exercises.schedules import TICK, Counterexample, Schedule
+from agentflow.labs.exercises.schedules import TICK, Counterexample, Schedule, simulation_of
 from agentflow.simulation.simulation import Simulation
-from agentflow.transport.network import Network
 
 STATEMENT = """
 # A replicated register
@@ -48,9 +47,7 @@ ROUND_TRIPS: Final = 5
 
 
 def _register(node: Any, seed: int, **network: Any) -> Simulation:
-    return Simulation(
-        seed=seed, nodes=dict.fromkeys("abc", node), network=Network(**({"latency_ms": (1, 100)} | network))
-    )
+    return simulation_of(node, seed, latency_ms=(1, 100), **network)
 
 
 def _write(sim: Simulation, name: str, value: int) -> None:

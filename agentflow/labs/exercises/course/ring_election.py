@@ -9,9 +9,8 @@ from agentflow.check.properties import always
 from agentflow.check.state import State
 from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.runner import Test
-from agentflow.labs.exercises.schedules import every_order
+from agentflow.labs.exercises.schedules import every_order, simulation_of
 from agentflow.simulation.simulation import Simulation
-from agentflow.transport.network import Network
 
 STATEMENT = """
 # Election in a ring
@@ -48,12 +47,8 @@ def greatest_wins(state: State) -> None:
         assert set(values) == {max(RING)}, f"{name} decides {min(values)!r}"
 
 
-def _ring(node: Any, seed: int) -> Simulation:
-    return Simulation(seed=seed, nodes=dict.fromkeys(RING, node), network=Network(latency_ms=(1, 50)))
-
-
 def _election(node: Any, seed: int, *beginners: str) -> Simulation:
-    sim = _ring(node, seed)
+    sim = simulation_of(node, seed, RING)
     for each in beginners:
         sim.tell(each, "elect")
     return _elected(sim)
@@ -94,7 +89,7 @@ def _all_begin(node: Any, seed: int) -> Simulation:
         if not sim.check():
             break
         # Some nodes begin, one after another, and one link may stall for longer than any timeout.
-        sim, slow = _ring(node, seed), rng.randrange(len(RING))
+        sim, slow = simulation_of(node, seed, RING), rng.randrange(len(RING))
         sim.hold(order[slow - 1], order[slow])
         for each in rng.sample(RING, rng.randint(1, len(RING))):
             sim.tell(each, "elect")

@@ -8,9 +8,8 @@ from typing import Any, Final
 
 from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.runner import Test
-from agentflow.labs.exercises.schedules import Counterexample
+from agentflow.labs.exercises.schedules import Counterexample, simulation_of
 from agentflow.simulation.simulation import Simulation, world_of
-from agentflow.transport.network import Network
 
 STATEMENT = """
 # Two-phase commit
@@ -47,7 +46,7 @@ class TwoPhaseCommit:
 
 
 def _transaction(node: Any, seed: int, *votes: str) -> Simulation:
-    sim = Simulation(seed=seed, nodes=dict.fromkeys("abc", node), network=Network(latency_ms=(1, 50)))
+    sim = simulation_of(node, seed)
     for name, vote in zip("abc", votes, strict=True):
         if vote:
             sim.tell(name, vote)
