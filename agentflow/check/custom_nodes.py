@@ -41,16 +41,14 @@ def judge_running(records: Iterable[Record], look: Callable[[int], Record | None
     <Verdict violated: no node fails: a raised KeyError: 'votes' on 'VOTE' from b at t=0.25 s, in on_VOTE,
     line 9: x>
     """
-    errors = [record for record in records if record.kind == "error"]
-    if not errors:
+    first_errors: dict[str, Record] = {}
+    for record in records:
+        if record.kind == "error":
+            first_errors.setdefault(record.node, record)
+    if not first_errors:
         return Verdict(RUNNING)
-    first = errors[0]
-    text = [_describe(first), str(first.payload.get("traceback", "")).rstrip()]
-    reported = {first.node}
-    for record in errors:
-        if record.node not in reported:
-            text.append(_describe(record))
-            reported.add(record.node)
+    first, *others = first_errors.values()
+    text = [_describe(first), str(first.payload.get("traceback", "")).rstrip(), *map(_describe, others)]
     cause = look(first.cause)
     return violated(
         RUNNING,
@@ -58,7 +56,7 @@ def judge_running(records: Iterable[Record], look: Callable[[int], Record | None
         first,
         (first,) if cause is None else (cause, first),
         node=first.node,
-        failed=tuple(dict.fromkeys(record.node for record in errors)),
+        failed=tuple(first_errors),
         **{name: first.payload.get(name, "") for name in ("error", "traceback", "doing")},
     )
 
