@@ -24,6 +24,7 @@ from agentflow.check.histories.history_fields import (
     words_of,
 )
 from agentflow.check.histories.models import KeyValue
+from agentflow.check.jepsen.calls import is_list
 from agentflow.check.state import Asked
 from agentflow.core.record import Record, word_of
 from agentflow.errors import InvalidConfig
@@ -253,7 +254,7 @@ def _key_value_call(request: _Request) -> ModelCall | None:
     if count is None:
         return None
     if fields is None:
-        if count == 2 and len(values) == 1 and _is_pair(values[0]):
+        if count == 2 and len(values) == 1 and is_list(values[0], 2):
             values = tuple(values[0])
         if len(values) - count not in (0, 1):
             return None
@@ -265,7 +266,7 @@ def _key_value_call(request: _Request) -> ModelCall | None:
     if count == 2 and (pair := cas_pair(fields)):
         return ModelCall(function, key, pair)
     value = one_of(fields, _VALUE_FIELDS)
-    if not value or (count == 2 and not _is_pair(value[0])):
+    if not value or (count == 2 and not is_list(value[0], 2)):
         return None
     return ModelCall(function, key, tuple(value[0]) if count == 2 else value[0])
 
@@ -296,10 +297,6 @@ def _custom_call(request: _Request, keys: Sequence[Any]) -> ModelCall:
 
 def _argument(values: Sequence[Any]) -> Any:
     return tuple(values) if len(values) > 1 else values[0] if values else None
-
-
-def _is_pair(value: Any) -> bool:
-    return isinstance(value, tuple | list) and len(value) == 2
 
 
 def _check_keys(requests: Sequence[_Request], calls: Sequence[ModelCall]) -> None:
