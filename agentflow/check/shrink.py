@@ -46,10 +46,9 @@ def ddmin(items: Sequence[T], fails: Callable[[Sequence[T]], bool], *, limit: in
     []
     """
     search = _Search(items, fails, limit)
-    everything = tuple(range(len(items)))
-    if not search.fails(everything):
+    left = tuple(range(len(items)))
+    if not search.fails(left):
         raise Refused("the whole schedule does not fail, so there is nothing to shrink")
-    left = everything
     if search.fails(()):
         return []
     parts = 2

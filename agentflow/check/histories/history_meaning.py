@@ -55,7 +55,6 @@ class Interpretation:
         self.unclear: dict[int, Operation] = {}
         self._model = model
         self._reads = reads_of(model)
-        self._has_blanks = history.caveats.has_blank_cells
         self._caveats = history.caveats
         given = list(history)
         if is_key_value(model) and are_pairs(given, expects_keys=not isinstance(model, Register)):
@@ -112,9 +111,9 @@ class Interpretation:
             return answer
         if answer is None or (isinstance(answer, str) and not answer):
             # A table cell does not distinguish None from the empty string.
-            return ("" if initial == "" else None) if self._has_blanks else answer
+            return ("" if initial == "" else None) if self._caveats.has_blank_cells else answer
         # A table has no other way to write None.
-        if words_of(answer) in _NULLS and (self._has_blanks or not has_succeeded):
+        if words_of(answer) in _NULLS and (self._caveats.has_blank_cells or not has_succeeded):
             return initial
         if not has_succeeded and (failure := failure_of(answer)):
             return initial if failure is Failure.ABSENT else failure

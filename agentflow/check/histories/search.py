@@ -148,7 +148,6 @@ class OrderSearch:
         self._taken = 0
         self._optional = sum(each.is_pending for each in operations)
         self._optional_bits = (1 << self._optional) - 1
-        self._swap_keys = problem.swap_keys
         self._link(operations)
         self._seen: dict[Any, list[int]] = {}
         # Each frame holds a state, its untried operations, the length of `order` there, and the frontier.
@@ -288,7 +287,7 @@ class OrderSearch:
         """Sort candidates with the most urgent last, and keep one of each interchangeable group."""
         if len(choices) == 1:
             return choices
-        rank, swap_keys = self._rank, self._swap_keys
+        rank, swap_keys = self._rank, self.problem.swap_keys
         choices.sort(key=rank.__getitem__, reverse=True)
         choices = list({swap_keys[op]: op for op in choices}.values())
         urgency, taken = self.problem.urgency, self._taken
