@@ -5,7 +5,7 @@ A table has the same columns and dtypes whether or not it has rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -70,8 +70,6 @@ class Rows:
     --------
     >>> schema = Schema("pets", "one row per pet", (Column("name", TEXT, ""), Column("age_s", SECONDS, "")))
     >>> rows = Rows(schema, [("rex", 3.5)])
-    >>> rows.to_dicts()
-    [{'name': 'rex', 'age_s': 3.5}]
     >>> rows.to_pandas().dtypes["age_s"]
     dtype('float64')
     """
@@ -89,20 +87,6 @@ class Rows:
         self.data = [tuple(row) for row in data]
         self.began = began
         self.speed_changes = speed_changes
-
-    def __len__(self) -> int:
-        return len(self.data)
-
-    def __iter__(self) -> Iterator[tuple[Any, ...]]:
-        return iter(self.data)
-
-    def __repr__(self) -> str:
-        return f"Rows({self.schema.name}, {len(self.data)} rows)"
-
-    def to_dicts(self) -> list[dict[str, Any]]:
-        """Return one dictionary per row."""
-        names = self.schema.names
-        return [dict(zip(names, row, strict=True)) for row in self.data]
 
     def to_pandas(self) -> pd.DataFrame:
         """Return a DataFrame."""
