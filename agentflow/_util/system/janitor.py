@@ -46,11 +46,13 @@ class _Janitor:
         self._process: subprocess.Popen[bytes] | None = None
 
     def register(self, item: Item) -> None:
+        """Register a mark or folder to be cleaned up if this program exits before calling `unregister`."""
         with self._lock:
             self._items.add(item)
             self._send()
 
     def unregister(self, item: Item) -> None:
+        """Remove a registration."""
         with self._lock:
             if item in self._items:
                 self._items.remove(item)
@@ -92,19 +94,11 @@ class _Janitor:
 
 
 _janitor: Final = _Janitor()
+register: Final = _janitor.register
+unregister: Final = _janitor.unregister
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_janitor.forget)
-
-
-def register(item: Item) -> None:
-    """Register a mark or folder to be cleaned up if this program exits before calling `unregister`."""
-    _janitor.register(item)
-
-
-def unregister(item: Item) -> None:
-    """Remove a registration."""
-    _janitor.unregister(item)
 
 
 def start_detached(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
