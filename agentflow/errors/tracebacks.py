@@ -205,12 +205,9 @@ def up_to_user(trace: TracebackType | None) -> TracebackType | None:
 def text_of(error: BaseException) -> str:
     """Format an exception and its chain, without agentflow's frames and those of libraries before the user's first."""
     shown = traceback.TracebackException.from_exception(error)
-    waiting, seen = [shown], set()
+    waiting = [shown]
     while waiting:
         each = waiting.pop()
-        if id(each) in seen:
-            continue
-        seen.add(id(each))
         others = [frame for frame in each.stack if not is_ours(frame.filename)]
         mine = (i for i, frame in enumerate(others) if not is_library(frame.filename))
         each.stack = traceback.StackSummary.from_list(others[next(mine, 0) :])
