@@ -55,14 +55,15 @@ def reading_calls() -> Iterator[Classes]:
 
     Their classes are updated from the pickle and collected in the yielded mapping.
     """
-    with _entered(_Scope({}, is_calls=True)) as classes:
-        yield classes
+    scope = _Scope({}, is_calls=True)
+    with setting(_scope, scope):
+        yield scope.classes
 
 
 @contextmanager
 def reading_inputs(classes: Classes) -> Iterator[None]:
     """Enter a scope for unpickling the inputs of a call that was sent with `classes`."""
-    with _entered(_Scope(dict(classes), is_calls=False)):
+    with setting(_scope, _Scope(dict(classes), is_calls=False)):
         yield
 
 
@@ -106,12 +107,6 @@ def keep_attributes(cls: type) -> None:
     with _lock:
         if _identities[cls].version:
             _kept.add(cls)
-
-
-@contextmanager
-def _entered(scope: _Scope) -> Iterator[Classes]:
-    with setting(_scope, scope):
-        yield scope.classes
 
 
 def reduce_class(cls: type, reduced: tuple[Any, ...], version_of: Callable[[type], bytes]) -> tuple[Any, ...]:
