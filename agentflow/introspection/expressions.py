@@ -66,13 +66,9 @@ class Expressions:
         names, operands = self._keywords.get(call, ()), self.operands(call)
         return dict(zip(reversed(names), reversed(operands), strict=False)).get(name)
 
-    def is_call(self, at: int | None) -> bool:
-        """Return whether an instruction is a call."""
-        return at is not None and self.steps[at].opname in _CALLS
-
     def callee(self, at: int | None) -> str:
         """Return the name of the function or method that an instruction calls, or ""."""
-        if at is None or not self.is_call(at) or not (operands := self.operands(at)):
+        if at is None or self.steps[at].opname not in _CALLS or not (operands := self.operands(at)):
             return ""
         name = self.steps[operands[0]].argval
         return name if isinstance(name, str) else ""
