@@ -94,11 +94,6 @@ class PackIndex:
             added.update({name: packs[name] for name in kept.pop().names if name in packs})
         self._sorted: list[_Sorted] = [*kept, _Sorted(added)] if added else kept
 
-    @property
-    def size_bytes(self) -> int:
-        """The size of the packs and their values, including erased entries."""
-        return sum(pack.size + pack.file_size for pack in self.packs.values())
-
     def rows_with(self, keys: Iterable[bytes]) -> dict[str, list[int]]:
         """Return the rows that may hold these keys, in ascending order, by the name of their pack."""
         prefixes = set(map(prefix_of, keys)) if self._sorted else ()

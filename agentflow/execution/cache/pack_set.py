@@ -72,7 +72,7 @@ class PackSet:
     @property
     def size_bytes(self) -> int:
         """The size of the packs and their values when they were last listed, including erased entries."""
-        return self._index.size_bytes
+        return sum(pack.size + pack.file_size for pack in self._index.packs.values())
 
     # --- Reading --------------------------------------------------------------------------------------------
 
