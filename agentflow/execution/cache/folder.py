@@ -147,9 +147,9 @@ class CacheFolder:
 
     # --- Reading --------------------------------------------------------------------------------------------
 
-    def find(self, key: bytes, *, is_used: bool = True) -> Found | None:
-        """Return an entry, or None if it is missing or damaged. If it `is_used`, it is the last to be evicted."""
-        return self.find_all((key,), is_used=is_used).get(key)
+    def find(self, key: bytes) -> Found | None:
+        """Return an entry, or None if it is missing or damaged. It is then the last to be evicted."""
+        return self.find_all((key,)).get(key)
 
     def refresh(self) -> None:
         """Take note of what other programs have written."""
@@ -163,7 +163,7 @@ class CacheFolder:
     def find_all(
         self, keys: Collection[bytes], *, is_used: bool = True, refreshes: bool = True
     ) -> dict[bytes, Found]:
-        """Do what `find` does for many keys, reading each pack once.
+        """Do what `find` does for many keys, reading each pack once. The order of eviction changes only if it `is_used`.
 
         Unless it `refreshes` after a miss, it may not find what was written since the last `refresh`.
         """
