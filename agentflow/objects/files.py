@@ -310,7 +310,7 @@ class RemoteFiles(ObjectStore):
         return f"<RemoteFiles {self.url}>"
 
     def __contains__(self, key: Key) -> bool:
-        return self._files.exists(self._path(key))
+        return self._files.info(self._path(key)) is not None  # `fs.exists` may return False for any error
 
     def size(self, key: Key) -> int:
         """Return the size of a value in bytes without reading it, or raise `ObjectLost`."""

@@ -204,12 +204,8 @@ class UrlFiles:
             wait([removal])
         self.retry(self.fs.pipe_file, path, data)
 
-    def exists(self, path: str) -> bool:
-        """Return whether a file exists and is not waiting to be removed."""
-        return self.info(path) is not None  # `fs.exists` may return False for any error
-
     def info(self, path: str) -> dict[str, Any] | None:
-        """Return a file's metadata, which changes when the file is replaced; None if it does not exist."""
+        """Return a file's metadata, which changes when the file is replaced; None if it is missing or being removed."""
         removal = self._removals.get(path)
         if removal is not None and not removal.done():
             return None
