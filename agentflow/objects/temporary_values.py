@@ -19,6 +19,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
+from agentflow._util.context_variables import setting
 from agentflow._util.system.forks import ForkGuard
 from agentflow.objects.copying import LARGE_ARRAY_BYTES
 from agentflow.objects.engine_values import ON_ENGINE
@@ -88,14 +89,11 @@ class TemporaryValue:
             self._contents = contents_of(file, self.size)
 
     def _read(self) -> tuple[Any, Pages | None]:
-        token = _pinned.set(self.pinned or [])
-        try:
+        with setting(_pinned, self.pinned or []):
             if self._contents is not None:
                 return unpack_value(bytearray(self._contents), checked=False), None
             value, _, pages = read_value(self.path, checked=False)
             return value, pages
-        finally:
-            _pinned.reset(token)
 
 
 def plain_value(value: Any) -> Any:
