@@ -56,8 +56,6 @@ class VirtualDriver:
     perform : callable, optional
         `perform(node_id, attempt, work) -> outcome` is called instead of the work itself when its
         duration has passed. It is unused if the host has its own launcher.
-    waves : bool
-        Whether all events of one instant are handled in one turn, as in real time, instead of one by one.
 
     Examples
     --------
@@ -80,11 +78,9 @@ class VirtualDriver:
         *,
         disk_ms: float | tuple[float, float] = 0.0,
         perform: Callable[[NodeId, AttemptId, Any], Any] | None = None,
-        waves: bool = False,
     ) -> None:
         self.host = host
         self.seed = seed
-        self.waves = waves
         self.perform = perform
         self.duration_of: Callable[[Any], float] = _duration
         """Returns the seconds that a piece of work takes; by default its `duration` attribute."""
@@ -296,13 +292,13 @@ class VirtualDriver:
     def _advance(self, end: float, limit: int) -> None:
         host, dispatcher = self.host, self.host.dispatcher
         heap, timers, queue, fresh = self._heap, host.timers, host.queue, host.fresh
-        timer_heap, waves = timers.heap, self.waves
+        timer_heap = timers.heap
         while self.steps < limit:
             if queue or fresh:
                 self.steps += 1
                 dispatcher.turn(self.now)
                 continue
-            if heap and heap[0][2] == _MESSAGE and not waves:
+            if heap and heap[0][2] == _MESSAGE:
                 dispatcher.deliver(self, heap, end, limit)
                 if queue or fresh or self.steps >= limit:
                     continue
@@ -322,19 +318,7 @@ class VirtualDriver:
                 self.steps += 1
                 _, _, kind, data = heappop(heap)
                 self._process(kind, data)
-            if waves:
-                self._gather(self.now)
             dispatcher.turn(self.now)
-
-    def _gather(self, time: float) -> None:
-        """Queue all other events of this instant for the same turn."""
-        heap = self._heap
-        last = self._sequence
-        while heap and heap[0][0] == time and heap[0][1] <= last:
-            _, _, kind, data = heappop(heap)
-            self._process(kind, data)
-        while self.host.fire_timer(time):
-            pass
 
     def _process(self, kind: int, data: Any) -> None:
         if kind == _MESSAGE:

@@ -344,17 +344,6 @@ def test_work_of_a_crashed_worker_never_ends(kit):
     assert kit.kinds(host, "outcome") == []
 
 
-def test_what_a_wave_brings_is_handled_before_anything_is_done(kit):
-    host = kit.host(latency_ms=5)
-    driver = VirtualDriver(host, waves=True)
-    for node in ("a", "b"):
-        host.add(node, lambda *_: kit.Ticker(1.0, ("c",)))
-    host.add("c", lambda *_: kit.Scripted(lambda *_: None))
-    driver.run_for(1.5)
-    assert len(host.machine("c").seen) == 2
-    assert host.machine("c").turns == 2  # its start, and both messages at once
-
-
 def test_run_until_stops_at_the_step_that_made_it_true(kit):
     host = kit.host(latency_ms=10)
     driver = VirtualDriver(host)
