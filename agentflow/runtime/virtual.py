@@ -53,9 +53,6 @@ class VirtualDriver:
     disk_ms : float or (float, float)
         How long a write takes to become durable: a fixed time, or the bounds of a random one. A crash
         before then loses the write.
-    perform : callable, optional
-        `perform(node_id, attempt, work) -> outcome` is called instead of the work itself when its
-        duration has passed. It is unused if the host has its own launcher.
 
     Examples
     --------
@@ -72,16 +69,12 @@ class VirtualDriver:
     writes_inline = False  # each write is a separate event, so that faults can occur before it completes
 
     def __init__(
-        self,
-        host: Host,
-        seed: int | str = 0,
-        *,
-        disk_ms: float | tuple[float, float] = 0.0,
-        perform: Callable[[NodeId, AttemptId, Any], Any] | None = None,
+        self, host: Host, seed: int | str = 0, *, disk_ms: float | tuple[float, float] = 0.0
     ) -> None:
         self.host = host
         self.seed = seed
-        self.perform = perform
+        self.perform: Callable[[NodeId, AttemptId, Any], Any] | None = None
+        """If set, `perform(node_id, attempt, work)` is called instead of the work, and returns the outcome."""
         self.duration_of: Callable[[Any], float] = _duration
         """Returns the seconds that a piece of work takes; by default its `duration` attribute."""
         self.now = 0.0
@@ -92,7 +85,6 @@ class VirtualDriver:
         self._heap: list[tuple[float, int, int, Any]] = []
         self._sequence = 0
         self._disk_free: dict[NodeId, float] = {}
-        self._disk_ms: tuple[float, float] = (0.0, 0.0)
         self._slow_disks: dict[NodeId, float] = {}
         self._running_work: set[tuple[NodeId, int, AttemptId]] = set()
         self._holds: list[Pattern] = []
@@ -102,7 +94,8 @@ class VirtualDriver:
         self._floods = FloodDetector()
         self.last_input = 0
         """The sequence number of the first trace record after the most recent input from outside the run."""
-        self.disk_ms = disk_ms
+        self.disk_ms = _checked_disk_ms(disk_ms)
+        """Bounds of the time a write takes to become durable."""
         host.driver = self
         host.strict = True
         if host.launcher is None:
@@ -116,20 +109,6 @@ class VirtualDriver:
         """Reseed the network and the disks. The nodes' own generators are not affected."""
         self.rng = random.Random(f"{seed}/network")
         self._disk_rng = random.Random(f"{seed}/disk")
-
-    @property
-    def disk_ms(self) -> tuple[float, float]:
-        """Bounds of the time a write takes to become durable."""
-        return self._disk_ms
-
-    @disk_ms.setter
-    def disk_ms(self, value: float | tuple[float, float]) -> None:
-        low, high = map(number, value if isinstance(value, tuple) and len(value) == 2 else (value, value))
-        if low is None or high is None or not 0 <= low <= high < math.inf:
-            raise InvalidConfig(
-                f"disk_ms must be a number of milliseconds, or a pair of bounds, not {value!r}"
-            )
-        self._disk_ms = (float(low), float(high))
 
     def slow_disk(self, node_id: NodeId, ms: float) -> None:
         """Add `ms` to every write of one node; 0 restores its normal speed."""
@@ -354,7 +333,7 @@ class VirtualDriver:
 
     def save(self, node_id: NodeId, incarnation: int, number: int, disk: Disk, write: Any) -> None:
         """Start a write. It becomes durable after the disk's delay, and is lost if the node crashes before then."""
-        low, high = self._disk_ms
+        low, high = self.disk_ms
         delay = (low + (high - low) * self._disk_rng.random() if high > low else low) / 1000
         delay += self._slow_disks.get(node_id, 0.0)
         free = self._disk_free.get(node_id, -math.inf)
@@ -405,6 +384,13 @@ class VirtualDriver:
             return
         for delay, ends in outcome.parts:
             self._push(self.now + delay, _CALL, (done, (ends,)))
+
+
+def _checked_disk_ms(value: float | tuple[float, float]) -> tuple[float, float]:
+    low, high = map(number, value if isinstance(value, tuple) and len(value) == 2 else (value, value))
+    if low is None or high is None or not 0 <= low <= high < math.inf:
+        raise InvalidConfig(f"disk_ms must be a number of milliseconds, or a pair of bounds, not {value!r}")
+    return float(low), float(high)
 
 
 def _duration(work: Any) -> float:

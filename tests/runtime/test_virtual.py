@@ -256,7 +256,7 @@ def test_a_write_made_at_the_very_instant_another_ends_comes_after_it(kit):
     host.add("keeper", lambda _id, stored, *_: kit.Keeper(stored, "keeper"), disk)
 
     def second():
-        driver.disk_ms = 0
+        driver.disk_ms = (0.0, 0.0)
         host.ask("keeper", 2, lambda *_: None)
 
     driver.at(0.005, second)
