@@ -47,9 +47,6 @@ class Host:
         Runs tasks. A driver may supply its own.
     codec : Codec, optional
         If given, every message is encoded and decoded before delivery.
-    strict : bool
-        Whether `turn` re-raises an exception from a machine after recording it. Either way, only that
-        node crashes.
     on_stop : callable, optional
         Called with the `HostedNode` whenever a node goes down.
     """
@@ -64,14 +61,14 @@ class Host:
         network: Wires,
         launcher: Launcher | None = None,
         codec: Codec | None = None,
-        strict: bool = False,
         on_stop: Callable[[HostedNode], None] | None = None,
     ) -> None:
         self.trace = trace
         self.network = network
         self.launcher = launcher
         self.codec = codec
-        self.strict = strict
+        self.strict = False
+        """Whether `turn` re-raises a machine's exception after recording it. Either way, only that node crashes."""
         self.on_stop = on_stop
         self.driver: Driver = NoDriver()
         self.hosted: dict[NodeId, HostedNode] = {}
