@@ -16,11 +16,11 @@ import logging
 import math
 import random
 import threading
-from asyncio import AbstractEventLoop, TimerHandle
+from asyncio import TimerHandle
 from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from agentflow._util import validate
 from agentflow._util.speed_changes import SpeedChange
@@ -28,7 +28,7 @@ from agentflow._util.system.forks import ForkGuard, free_in_children
 from agentflow.core.record import Record
 from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
-from agentflow.runtime.loops import LoopThread, LoopWaker, schedule_call
+from agentflow.runtime.loops import LoopThread, schedule_call
 from agentflow.runtime.ports import Disk, load
 
 T = TypeVar("T")
@@ -37,25 +37,6 @@ _log = logging.getLogger("agentflow")
 
 MAX_EVENTS_PER_TURN = 5_000
 """The maximum number of events per turn, so that a flood of messages cannot monopolize the loop."""
-
-
-class Loops(Protocol):
-    """The parts of `LoopThread` that the driver uses."""
-
-    loop: AbstractEventLoop
-
-    @property
-    def is_on_loop(self) -> bool:
-        """Whether the caller is running in the loop's thread."""
-        ...
-
-    def waker(self, fn: Callable[[], None]) -> LoopWaker:
-        """Return a `LoopWaker` that calls `fn` on the loop."""
-        ...
-
-    def release(self) -> None:
-        """Stop using the loop."""
-        ...
 
 
 class RealtimeDriver:
@@ -80,8 +61,8 @@ class RealtimeDriver:
         restarts its wait each time, and may starve for seconds.
     seed : int or str, optional
         The seed of the network model. The order of events is still not deterministic.
-    loops : Loops, optional
-        The loop to run on; by default the process's `LoopThread`.
+    loops : LoopThread, optional
+        The loop to run on; by default that of the process.
     fork_guard : ForkGuard, optional
         Detects use from a forked child, and supplies the error message for it.
     """
@@ -97,7 +78,7 @@ class RealtimeDriver:
         stall_ms: float = 20.0,
         budget_ms: float = 12.0,
         seed: int | str | None = None,
-        loops: Loops | None = None,
+        loops: LoopThread | None = None,
         fork_guard: ForkGuard | None = None,
     ) -> None:
         self.host = host
@@ -106,7 +87,7 @@ class RealtimeDriver:
         self._speed = _checked_speed(speed)
         self._stall = stall_ms / 1000
         self._budget = budget_ms / 1000
-        self._loops: Loops = LoopThread.acquire() if loops is None else loops
+        self._loops = LoopThread.acquire() if loops is None else loops
         self._loop = self._loops.loop
         self._waker = self._loops.waker(self._run)
         self._mark = self._loop.time()
