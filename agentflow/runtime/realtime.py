@@ -37,6 +37,14 @@ _log = logging.getLogger("agentflow")
 
 MAX_EVENTS_PER_TURN = 5_000
 """The maximum number of events per turn, so that a flood of messages cannot monopolize the loop."""
+STALL_SECS = 0.02
+"""How late the loop must be, in real time, to count as stalled."""
+BUDGET_SECS = 0.012
+"""How long a series of turns may run before it yields to other coroutines.
+
+Keep it well above Python's switch interval of 5 ms: a loop that polls its sockets more often releases the GIL so briefly
+that a waiting thread restarts its wait each time, and may starve for seconds.
+"""
 
 
 class RealtimeDriver:
@@ -53,12 +61,6 @@ class RealtimeDriver:
         The host's time when the driver is created.
     speed : float
         Host seconds per real second; 0 stops time and all turns.
-    stall_ms : float
-        How late the loop must be, in real time, to count as stalled.
-    budget_ms : float
-        How long a series of turns may run before it yields to other coroutines. Keep it well above Python's switch
-        interval of 5 ms: a loop that polls its sockets more often releases the GIL so briefly that a waiting thread
-        restarts its wait each time, and may starve for seconds.
     seed : int or str, optional
         The seed of the network model. The order of events is still not deterministic.
     loops : LoopThread, optional
@@ -75,8 +77,6 @@ class RealtimeDriver:
         *,
         start: float = 0.0,
         speed: float = 1.0,
-        stall_ms: float = 20.0,
-        budget_ms: float = 12.0,
         seed: int | str | None = None,
         loops: LoopThread | None = None,
         fork_guard: ForkGuard | None = None,
@@ -85,8 +85,6 @@ class RealtimeDriver:
         self.fork_guard = fork_guard or ForkGuard("this driver", "create another one there")
         self.rng = random.Random(None if seed is None else f"{seed}/network")
         self._speed = _checked_speed(speed)
-        self._stall = stall_ms / 1000
-        self._budget = budget_ms / 1000
         self._loops = LoopThread.acquire() if loops is None else loops
         self._loop = self._loops.loop
         self._waker = self._loops.waker(self._run)
@@ -312,7 +310,7 @@ class RealtimeDriver:
         )
         queue, fresh, timer_heap, turn = host.queue, host.fresh, host.timers.heap, host.dispatcher.turn
         wall = clock()
-        end = wall + self._budget
+        end = wall + BUDGET_SECS
         now = self._base + (wall - self._mark) * self._speed
         self._report_stall(self._planned, self._checked_at, now)
         while True:
@@ -332,7 +330,7 @@ class RealtimeDriver:
                 return True, now
             wall = clock()
             before, now = now, self._base + (wall - self._mark) * self._speed
-            if now - before > self._stall * self._speed:
+            if now - before > STALL_SECS * self._speed:
                 # A slow turn delays every node's timers, just as a stall does.
                 self._report_stall(
                     min(host.deadline, in_flight[0][0] if in_flight else math.inf), before, now
@@ -343,7 +341,7 @@ class RealtimeDriver:
     def _report_stall(self, due: float, checked_at: float, now: float) -> None:
         """Notify the nodes of a stall if something has been due for too long since the last check."""
         late = now - max(due, checked_at)
-        if late > self._stall * self._speed:
+        if late > STALL_SECS * self._speed:
             self.host.stall(late)
             self.host.turn(now)
 
