@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -292,12 +293,7 @@ def _bounds(field: str, value: tuple[float, float], least: float = 1e-3) -> tupl
 # --- effects of a plan ----------------------------------------------------------------------------------
 
 _REASONS: Final = {"partition": ("partition", "cut"), "one_way": ("cut", "partition"), "loss": ("loss",)}
-_TOUCHES: Final[dict[str, Callable[[Record], bool]]] = {
-    "delay": lambda record: record.kind == "deliver",
-    "skew": lambda record: record.kind == "timer",
-    "slow_disk": lambda record: record.kind == "persisted",
-    "fail_disk": lambda record: record.kind == "persist_failed",
-}
+_TOUCHES: Final = {"skew": "timer", "slow_disk": "persisted", "fail_disk": "persist_failed"}
 
 
 def landed(records: Iterable[Record]) -> dict[str, int]:
@@ -350,11 +346,9 @@ def landed(records: Iterable[Record]) -> dict[str, int]:
                 if (
                     record.payload in _REASONS.get(fault, ())
                     if kind == "drop"
-                    else fault in _TOUCHES and record.node in nodes and _TOUCHES[fault](record)
+                    else _TOUCHES.get(fault) == kind and record.node in nodes
                 ):
                     done[number] = fault
                     del open_faults[number]
-    counts: dict[str, int] = {}
-    for fault in done.values():
-        counts[fault] = counts.get(fault, 0) + 1
+    counts = Counter(done.values())
     return {kind: counts[kind] for kind in KINDS if kind in counts}
