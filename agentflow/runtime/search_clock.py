@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final
+
+from agentflow._util.context_variables import setting
 
 cpu_time: Final[Callable[[], float]] = getattr(time, "thread_time", time.monotonic)
 
@@ -53,11 +55,6 @@ class SearchClock:
         """Add the CPU time of remote nodes, or subtract that of communicating with them."""
         self._correction = (self._correction or 0.0) + seconds
 
-    @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
+    def running(self) -> contextlib.AbstractContextManager[None]:
         """Make this the `running_clock` within the block."""
-        token = running_clock.set(self)
-        try:
-            yield
-        finally:
-            running_clock.reset(token)
+        return setting(running_clock, self)

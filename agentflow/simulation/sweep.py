@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
+from agentflow._util.context_variables import setting
 from agentflow._util.suggestions import suggests_arguments
 from agentflow._util.system.garbage import gc_paused
 from agentflow._util.validate import flag, integer
@@ -363,11 +364,8 @@ def sweep(
 
 def _without_restarts(scenario: Callable[[int], Simulation], seed: int) -> Simulation:
     """Run a scenario whose simulations have `restart=False`."""
-    token = may_restart.set(False)
-    try:
+    with setting(may_restart, False):
         sim = scenario(seed)
-    finally:
-        may_restart.reset(token)
     if hasattr(sim, "recipe") and sim.recipe().spec.system.restart:
         raise InvalidConfig(
             "the scenario returned a simulation that was created before the sweep; create it with restart=False",

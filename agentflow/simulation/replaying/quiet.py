@@ -42,14 +42,8 @@ def quietly() -> Iterator[None]:
     ...         print("for the first time")
     for the first time
     """
-    before = sys.stdout
-    sys.stdout = proxy_for(before, _Output)
-    token = _is_quiet.set(True)
-    try:
+    with contextlib.redirect_stdout(proxy_for(sys.stdout, _Output)), setting(_is_quiet, True):
         yield
-    finally:
-        _is_quiet.reset(token)
-        sys.stdout = before
 
 
 def aloud() -> contextlib.AbstractContextManager[None]:
