@@ -48,7 +48,6 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._driver = driver
         self._ready: deque[asyncio.Handle] = deque()
         self._due = False
-        self._timers: set[asyncio.TimerHandle] = set()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._running = False
 
@@ -94,12 +93,11 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     ) -> asyncio.TimerHandle:
         """Schedule a callback at a virtual time."""
         timer = asyncio.TimerHandle(when, callback, args, self, context)
-        self._timers.add(timer)
-        self._driver.at(when, self._fire, timer)
+        self._driver.at(when, self._run, timer)
         return timer
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        self._timers.discard(handle)
+        """Do nothing: `_run` skips a cancelled timer. asyncio calls this method."""
 
     def create_future(self) -> asyncio.Future[Any]:
         """Return a future attached to this loop."""
@@ -122,10 +120,6 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._due = False
         for _ in range(len(self._ready)):
             self._run(self._ready.popleft())
-
-    def _fire(self, timer: asyncio.TimerHandle) -> None:
-        self._timers.discard(timer)
-        self._run(timer)
 
     def _run(self, handle: asyncio.Handle) -> None:
         """Run one callback with this loop as the running loop, whichever loop the caller is on."""
