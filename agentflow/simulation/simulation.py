@@ -43,7 +43,7 @@ from agentflow.simulation.checker import WorldChecker
 from agentflow.simulation.fault_plan import FaultPlan, write_nemesis
 from agentflow.simulation.manual_control import ManualControl, key_command
 from agentflow.simulation.replaying.determinism import prove
-from agentflow.simulation.replaying.journal import Act, Journal
+from agentflow.simulation.replaying.journal import Act
 from agentflow.simulation.replaying.moment import Moment, snapshot
 from agentflow.simulation.replaying.other_classes import ClassChoice, warn_of_left_out
 from agentflow.simulation.replaying.recipe import Recipe, payloads_of
@@ -262,7 +262,7 @@ class Simulation(ClusterAPI):
         )
         spec.guard.inspect_all(custom.values())
         checked = checked_properties(properties)
-        self._assemble(World(spec, Journal(), network=network), judged, checked)
+        self._assemble(World(spec, network=network), judged, checked)
         self._timeline.resume([])
 
     def _assemble(

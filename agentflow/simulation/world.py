@@ -81,16 +81,11 @@ class World:
     """
 
     def __init__(
-        self,
-        spec: Spec,
-        journal: Journal,
-        *,
-        network: Network | None = None,
-        runner: CallRunner | None = None,
+        self, spec: Spec, *, network: Network | None = None, runner: CallRunner | None = None
     ) -> None:
         self.spec = spec
         self.sim: Owner | None = None
-        self.journal = journal
+        self.journal = journal = Journal()
         self.acted = 0
         self.message_faults = 0
         self.outcomes: dict[tuple[NodeId, AttemptId, int], Completion | BatchOutcome] = {}

@@ -54,8 +54,8 @@ class Journal:
         Positive while the world is running. Its own actions follow from its state, and are not recorded.
     """
 
-    def __init__(self, acts: list[Act] | None = None) -> None:
-        self.acts: list[Act] = acts or []
+    def __init__(self) -> None:
+        self.acts: list[Act] = []
         self.quiet = 1
         self.on_network_change: Callable[[list[str]], None] | None = None
         self._driver: VirtualDriver | None = None

@@ -18,7 +18,7 @@ from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.ids import RunId
 from agentflow.objects.base import ObjectStore
 from agentflow.objects.memory import MemoryStore
-from agentflow.simulation.replaying.journal import Act, Journal
+from agentflow.simulation.replaying.journal import Act
 from agentflow.simulation.replaying.replay import replay
 from agentflow.simulation.spec import Spec
 from agentflow.simulation.world import World
@@ -85,7 +85,7 @@ class Recipe:
         prepare : callable, optional
             Called with the world before the first event.
         """
-        world = World(self.spec, Journal(), runner=runner_with(self.payloads))
+        world = World(self.spec, runner=runner_with(self.payloads))
         world.only_faults = only_faults
         sim = self.kind._around(world)
         sim.judged = judged

@@ -26,7 +26,7 @@ from agentflow.runtime.trace import Trace
 from agentflow.simulation.backend import VirtualBackend, VirtualRunManager
 from agentflow.simulation.node_edits import UnrepeatableScenario
 from agentflow.simulation.replaying.determinism import compare
-from agentflow.simulation.replaying.journal import Act, Journal
+from agentflow.simulation.replaying.journal import Act
 from agentflow.simulation.replaying.other_classes import ActPlayer, ClassChoice, warn_of_left_out
 from agentflow.simulation.replaying.quiet import quietly
 from agentflow.simulation.replaying.recipe import Recipe, runner_with, runs_of
@@ -216,9 +216,7 @@ class Timeline(Generic[S]):
     def replay_with(self, recipe: Recipe, choice: ClassChoice, script: str) -> Timeline[S]:
         """Replay the whole run with other classes for the custom nodes; see `Simulation.again`."""
         nodes = {node_id: choice(node_id, make) for node_id, make in recipe.spec.nodes.items()}
-        world = World(
-            dataclasses.replace(recipe.spec, nodes=nodes), Journal(), runner=runner_with(recipe.payloads)
-        )
+        world = World(dataclasses.replace(recipe.spec, nodes=nodes), runner=runner_with(recipe.payloads))
         fork = self._spawn(world)
         player = ActPlayer(world, list(self._backend.world.trace), choice)
         player.play(recipe.acts, time=recipe.now, step=recipe.step)
@@ -232,7 +230,7 @@ class Timeline(Generic[S]):
         return fork
 
     def _new_world(self) -> World:
-        return World(self._backend.world.spec, Journal())
+        return World(self._backend.world.spec)
 
     def _prepare_replay(self, world: World) -> Timeline[S]:
         """Give a world its own simulation, and this run's task outcomes and values, so that no task is run again."""
