@@ -94,7 +94,7 @@ class WorldChecker:
             *judge_decisions(events, world.nodes, self._trace.at, decisions),
         ]
         if world.spec.topology != "complete":
-            verdicts.append(judge_links(events, world.peers))
+            verdicts.append(judge_links(events, self._deployment.custom.peers))
         if self._deployment.master_ids:
             verdicts.append(self._judge_raft(within, events))
             verdicts.append(check_linearizable(History.from_records(events), "kv", steps=steps))

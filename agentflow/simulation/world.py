@@ -151,10 +151,6 @@ class World:
         """The custom nodes, each with its factory."""
         return self.deployment.custom.factories
 
-    def peers(self, node_id: NodeId) -> tuple[NodeId, ...]:
-        """Return the nodes that a custom node can send to, which may include itself."""
-        return self.deployment.custom.peers(node_id)
-
     @property
     def trace(self) -> Trace:
         """The trace of all events."""
@@ -165,7 +161,7 @@ class World:
         self.runner = runner
         self._tasks = VirtualTasks(runner, self.driver, self.locks)
         self.driver.perform = self.perform
-        self.driver.duration_of = self.duration_of
+        self.driver.duration_of = self._tasks.duration_of
 
     # --- copies -------------------------------------------------------------------------------------------
 
@@ -402,10 +398,6 @@ class World:
         self.host.fault("reseed", seed)
 
     # --- tasks --------------------------------------------------------------------------------------------
-
-    def duration_of(self, order: Order | Sequence[Order]) -> float:
-        """Return the duration of a task or batch, in virtual seconds."""
-        return self._tasks.duration_of(order)
 
     def perform(
         self, node_id: NodeId, attempt: AttemptId, order: Order | Sequence[Order]
