@@ -44,7 +44,7 @@ from agentflow.simulation.fault_plan import FaultPlan, write_nemesis
 from agentflow.simulation.manual_control import ManualControl, key_command
 from agentflow.simulation.replaying.determinism import prove
 from agentflow.simulation.replaying.journal import Act
-from agentflow.simulation.replaying.moment import Moment, snapshot
+from agentflow.simulation.replaying.moment import Moment
 from agentflow.simulation.replaying.other_classes import ClassChoice, warn_of_left_out
 from agentflow.simulation.replaying.recipe import Recipe, payloads_of
 from agentflow.simulation.replaying.recording import Recorder, write_agent_call, write_submit
@@ -1040,7 +1040,7 @@ class Simulation(ClusterAPI):
         """
         with self.turn:
             sim = self if time == self.now else self.as_of(time)
-            return snapshot(sim._backend.world, sim)
+            return Moment(sim._backend.world, sim)
 
     def again(self, nodes: Mapping[NodeId, NodeFactory] | None = None, **classes: NodeFactory) -> Self:
         """Repeat the whole run with other classes for the custom nodes, and return the new simulation.

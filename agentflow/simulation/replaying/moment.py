@@ -60,6 +60,10 @@ class Moment(Viewable):
         self._rows = list(node_rows(sim))
         self._began = sim.began
         self._machines = {node_id: host.machine(node_id) for node_id in host.nodes}
+        for node_id in self._machines:
+            # A node that cannot be copied is shared, so it keeps changing with the simulation.
+            with contextlib.suppress(Exception):
+                self._machines[node_id] = copy.deepcopy(self[node_id])
 
     def __getitem__(self, node_id: NodeId) -> Any:
         """Return a node as it was: the user's object or the state machine, or None if it was down."""
@@ -81,13 +85,3 @@ class Moment(Viewable):
         down = ", ".join(node_id for node_id, state in self.up.items() if state != "up")
         shown = terms or f"{len(self.up)} nodes"
         return f"<t={self.now:.3f} s: {shown}{f'; not up: {down}' if down else ''}>"
-
-
-def snapshot(world: World, sim: Source) -> Moment:
-    """Return a snapshot of a simulation that may continue, with copies of its nodes."""
-    moment = Moment(world, sim)
-    for node_id in moment._machines:
-        # A node that cannot be copied is shared, so it keeps changing with the simulation.
-        with contextlib.suppress(Exception):
-            moment._machines[node_id] = copy.deepcopy(moment[node_id])
-    return moment
