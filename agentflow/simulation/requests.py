@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any
 
+from agentflow.backends.backend import Callback
 from agentflow.backends.masters import ignore_reply
 from agentflow.check.histories.history import Failed, Invoked, Returned, Uncertain
 from agentflow.core.control.commands import ClientCommand, SubmitRun, key_call
@@ -18,9 +18,6 @@ from agentflow.errors import Refused
 from agentflow.ids import NodeId, RunId
 from agentflow.simulation.ports import WorldPort
 from agentflow.simulation.replaying.journal import Journal, noted
-
-Callback: TypeAlias = Callable[[Any, bool], None]
-"""Called with a reply, and whether it is the last one."""
 
 
 @dataclasses.dataclass
