@@ -67,10 +67,6 @@ class BranchingRandom(ChosenDraws):
         The number of samples that the node has drawn; it makes each sample different.
     """
 
-    def __new__(cls, *_: Any) -> BranchingRandom:
-        """Create the generator without passing on the argument, which the base class would take for a seed."""
-        return super().__new__(cls)
-
     def __init__(self, observer: Observer) -> None:
         self.observer = observer
         self.fractions: list[float] = []

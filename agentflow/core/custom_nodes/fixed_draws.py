@@ -36,10 +36,6 @@ class FixedDraws(ChosenDraws):
     (1, 'c', 0.25)
     """
 
-    def __new__(cls, *_: Any) -> FixedDraws:
-        """Create the generator without passing on the arguments, which the base class would use as a seed."""
-        return super().__new__(cls)
-
     def __init__(self, fractions: deque[float], after: random.Random) -> None:
         self.fractions = fractions
         self.setstate(after.getstate())
