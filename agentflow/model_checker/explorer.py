@@ -38,7 +38,7 @@ from agentflow.model_checker.searches.round_search import RoundSearch
 from agentflow.model_checker.searches.search import Limits, SearchResult, search
 from agentflow.model_checker.searches.set_search import can_search_sets, search_sets
 from agentflow.model_checker.searches.symmetry import Symmetry
-from agentflow.model_checker.soundness.audit import Audit
+from agentflow.model_checker.soundness.audit import audit
 from agentflow.model_checker.soundness.confirmation import divergence_error
 from agentflow.model_checker.soundness.cross_check import RUNS, cross_check
 from agentflow.model_checker.space import Space
@@ -356,12 +356,11 @@ class Explorer:
     def _prove(self, space: Space) -> None:
         """Mark a finished search as a proof, unless the audit or the cross-check contradicts it."""
         ends = max(self.begun + 1.2 * self.options.seconds, self.clock() + 2)
-        audit = Audit(space)
-        audit.run(lambda: self.clock() > ends)
-        self.result.obstacles = tuple(space.observer.obstacles)
-        self.result.never_ran = audit.never_ran
-        if audit.violation:
-            self.result.blame((), audit.violation, space=space)
+        found = audit(space, lambda: self.clock() > ends)
+        self.result.obstacles = found.obstacles
+        self.result.never_ran = found.never_ran
+        if found.violation:
+            self.result.blame((), found.violation, space=space)
         elif not self.result.obstacles:
             self.result.is_complete = self._cross_check(space, range(RUNS))
 
@@ -378,11 +377,11 @@ class Explorer:
             return
         # The first space has the transitions from before the change.
         for space in dict.fromkeys((self.first_space, self.space)):
-            ends, audit = self.clock() + 1, Audit(space)
-            audit.run(lambda ends=ends: self.clock() > ends)  # type: ignore[misc]
-            self.result.obstacles = tuple(dict.fromkeys((*self.result.obstacles, *space.observer.obstacles)))
-            if audit.violation:
-                self.result.blame((), audit.violation, space=space)
+            ends = self.clock() + 1
+            found = audit(space, lambda ends=ends: self.clock() > ends)  # type: ignore[misc]
+            self.result.obstacles = tuple(dict.fromkeys((*self.result.obstacles, *found.obstacles)))
+            if found.violation:
+                self.result.blame((), found.violation, space=space)
                 return
 
     def _report(self, space: Space, searched: SearchResult) -> None:

@@ -91,26 +91,19 @@ SMALL: Final = 2_000
 """Shared state up to this size is compared after every callback."""
 
 
-class Audit:
-    """Audits each node of a space in its own process, and adds any obstacles to a proof to the observer.
+def audit(space: Space, is_over: Callable[[], bool]) -> Findings:
+    """Audit each node of a space in its own process, and add any obstacles to a proof to the observer.
 
-    `violation` and `never_ran` are as in `Findings`.
+    The transitions are checked until all are done or `is_over()` returns True.
     """
-
-    def __init__(self, space: Space) -> None:
-        self._space = space
-        self.violation = ""
-        self.never_ran: tuple[str, ...] = ()
-
-    def run(self, is_over: Callable[[], bool]) -> None:
-        """Check the transitions until all are done or `is_over()` returns True."""
-        space = self._space
-        parts = [remote.audit(is_over) for remote in set(space.locals.remote.values())]
-        parts += filter(None, Rerun(space.locals, space.shared_state).steps(is_over))
-        for part in parts:
-            space.observer.obstacles.update(dict.fromkeys(part.obstacles))
-            self.violation = self.violation or part.violation
-            self.never_ran += part.never_ran
+    parts = [remote.audit(is_over) for remote in set(space.locals.remote.values())]
+    parts += filter(None, Rerun(space.locals, space.shared_state).steps(is_over))
+    violation, never_ran = "", list[str]()
+    for part in parts:
+        space.observer.obstacles.update(dict.fromkeys(part.obstacles))
+        violation = violation or part.violation
+        never_ran += part.never_ran
+    return Findings(tuple(space.observer.obstacles), violation, tuple(never_ran))
 
 
 class Rerun:

@@ -11,7 +11,7 @@ from agentflow.core.custom_nodes.system_model import CRASH_NOTICE
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.model_checker.counterexample import Diverged
 from agentflow.model_checker.invariants import DEADLOCK, GOAL
-from agentflow.model_checker.soundness.audit import Audit
+from agentflow.model_checker.soundness.audit import audit
 from agentflow.model_checker.space import Space
 from agentflow.runtime.runaway import Endless
 from agentflow.simulation.simulation import Simulation, world_of
@@ -67,8 +67,7 @@ def nondeterminism(space: Space) -> tuple[str, ...]:
     # The limits of a search are obstacles too, but explain no divergence.
     before = dict(obstacles)
     obstacles.clear()
-    Audit(space).run(lambda: False)
-    found = tuple(obstacles)
+    found = audit(space, lambda: False).obstacles
     obstacles.update(before)
     return found
 
