@@ -67,30 +67,19 @@ EXPIRY_WARNING_SECS: Final = 7 * 86400.0
 class Site(Protocol):
     """Where the nodes run, and the behaviour that depends on it: `HomeSite` on this machine, `ConnectedSite` on several."""
 
-    @property
-    def nodes(self) -> RemoteNodes:
-        """The processes."""
-        ...
-
-    @property
-    def deployment(self) -> ProcessDeployment:
-        """The same processes behind the interface of `Deployment`."""
-        ...
-
-    @property
-    def home(self) -> Home | None:
-        """The folder of a home."""
-        return None
+    nodes: RemoteNodes
+    """The processes."""
+    deployment: ProcessDeployment
+    """The same processes behind the interface of `Deployment`."""
+    home: Home | None = None
+    """The folder of a home."""
+    stopped: Sequence[NodeId] = ()
+    """The nodes on other machines that `shut_down` reached. It fills this same sequence."""
 
     @property
     def keep_bytes(self) -> int | None:
         """The limit that this client is to apply to the runs of all programs, if one was requested."""
         return None
-
-    @property
-    def stopped(self) -> Sequence[NodeId]:
-        """The nodes on other machines that `shut_down` reached. It fills this same sequence."""
-        return ()
 
     def why_gone(self) -> str:
         """Explain why the cluster no longer exists; empty if it does."""

@@ -136,44 +136,35 @@ async def _discover(
 class ConnectedSite(Site):
     """The nodes of a cluster on several machines."""
 
+    nodes: ConnectedNodes
+    deployment: ConnectedDeployment
+
     def __init__(self, backend: RemoteBackend, contact: Contact, found: _Discovered) -> None:
-        self._stopped: list[NodeId] = []
+        self.stopped: list[NodeId] = []
         self._backend = backend
         self._contact = contact
         addresses = dict(sorted({**found.internal, **found.answered}.items()))
-        self._nodes = backend.host.processes = ConnectedNodes(
+        self.nodes = backend.host.processes = ConnectedNodes(
             addresses, found.internal, backend.links, backend.mirrors
         )
-        self._deployment = ConnectedDeployment(
-            backend.host, self._nodes, backend.merged, raft=found.raft, health=found.health
+        self.deployment = ConnectedDeployment(
+            backend.host, self.nodes, backend.merged, raft=found.raft, health=found.health
         )
 
-    @property
-    def nodes(self) -> ConnectedNodes:  # noqa: D102
-        return self._nodes
-
-    @property
-    def deployment(self) -> ConnectedDeployment:  # noqa: D102
-        return self._deployment
-
-    @property
-    def stopped(self) -> list[NodeId]:  # noqa: D102
-        return self._stopped
-
     def address_of(self, node_id: NodeId) -> Address | None:  # noqa: D102
-        return self._nodes.address_of(node_id)
+        return self.nodes.address_of(node_id)
 
     def on_roster(self, master: NodeId, roster: Roster) -> None:  # noqa: D102
-        if master in self._nodes.masters and not self._backend.history.refuses(master):
-            self._deployment.follow_masters(roster)
+        if master in self.nodes.masters and not self._backend.history.refuses(master):
+            self.deployment.follow_masters(roster)
 
     async def refresh(self, refresh_mirrors: Callable[[], Coroutine[Any, Any, None]]) -> None:  # noqa: D102
         await refresh_mirrors()
-        self._deployment.follow()  # afterwards, because the workers are read from the masters' tables
+        self.deployment.follow()  # afterwards, because the workers are read from the masters' tables
 
     def are_up(self, masters: Iterable[NodeId]) -> bool:
         """Return whether these masters have reported their state, ignoring those that have left the cluster."""
-        nodes = self._nodes
+        nodes = self.nodes
         return self._backend.read(
             lambda: all(nodes.state(each) == "up" for each in masters if each in nodes.masters)
         )
@@ -197,7 +188,7 @@ class ConnectedSite(Site):
         return backend.read(self._store_urls)
 
     def _store_urls(self) -> dict[NodeId, str]:
-        workers = self._deployment.plane().workers.values()
+        workers = self.deployment.plane().workers.values()
         return {
             each.id: str(each.attributes[OBJECTS])
             for each in workers
@@ -231,8 +222,8 @@ class ConnectedSite(Site):
     def silence_worker(self, worker_id: NodeId) -> Callable[[], None]:
         """Stop the worker's process, because it cannot be paused from here. This cannot be undone."""
         backend = self._backend
-        if backend.read(lambda: self._nodes.state(worker_id)) == "up" and backend.run(
-            self._nodes.end(worker_id)
+        if backend.read(lambda: self.nodes.state(worker_id)) == "up" and backend.run(
+            self.nodes.end(worker_id)
         ):
             raise Refused(
                 f"{worker_id} cannot be stopped from here; end its process on its machine, then remove it"
@@ -240,10 +231,10 @@ class ConnectedSite(Site):
         return lambda: None
 
     def shut_down(self) -> str:  # noqa: D102
-        nodes = self._nodes
+        nodes = self.nodes
         alive = [node for node in nodes.ids if node in nodes.masters or nodes.state(node) == "up"]
         unreached = self._backend.run(nodes.end(*alive))
-        self._stopped.extend(node for node in alive if node not in unreached)
+        self.stopped.extend(node for node in alive if node not in unreached)
         if not unreached:
             return ""
         return f"{plural(len(unreached), 'node')} could not be stopped: {', '.join(unreached)}. End them on their machines"

@@ -139,47 +139,39 @@ def direct_bus(backend: RemoteBackend, home: Home) -> ProcessBus:
 class HomeSite(Site):
     """The nodes of a home. With `observe_only`, nodes that are down are not started."""
 
+    nodes: HomeNodes
+    deployment: HomeDeployment
+    home: Home
+
     def __init__(
         self, backend: RemoteBackend, home: Home, settings: HomeSettings, *, observe_only: bool
     ) -> None:
         self._backend = backend
-        self._home = home
+        self.home = home
         self._observe_only = observe_only
         self.on_close = contextlib.ExitStack()
         self._code = CodeRecorder()
         self._variables = VariableWriter(home, backend.process)
-        self._nodes = backend.host.processes = HomeNodes(home, settings, backend.links, backend.mirrors)
-        self._deployment = HomeDeployment(backend.host, self._nodes, backend.merged)
-
-    @property
-    def nodes(self) -> HomeNodes:  # noqa: D102
-        return self._nodes
-
-    @property
-    def deployment(self) -> HomeDeployment:  # noqa: D102
-        return self._deployment
-
-    @property
-    def home(self) -> Home:  # noqa: D102
-        return self._home
+        self.nodes = backend.host.processes = HomeNodes(home, settings, backend.links, backend.mirrors)
+        self.deployment = HomeDeployment(backend.host, self.nodes, backend.merged)
 
     @property
     def keep_bytes(self) -> int | None:  # noqa: D102
-        return None if self._observe_only else self._nodes.settings.keep_bytes
+        return None if self._observe_only else self.nodes.settings.keep_bytes
 
     def why_gone(self) -> str:  # noqa: D102
-        if not self._nodes.is_gone:
+        if not self.nodes.is_gone:
             return ""
         return (
-            f"{self._home.folder} was deleted or moved, and {self._backend.called} with it; {self._backend.reopening} "
+            f"{self.home.folder} was deleted or moved, and {self._backend.called} with it; {self._backend.reopening} "
             "opens what is there now, or makes a new cluster"
         )
 
     def address_of(self, node_id: NodeId) -> Address | None:  # noqa: D102
-        return self._home.address_of(node_id)
+        return self.home.address_of(node_id)
 
     async def refresh(self, refresh_mirrors: Callable[[], Coroutine[Any, Any, None]]) -> None:  # noqa: D102
-        self._deployment.follow()
+        self.deployment.follow()
         await refresh_mirrors()
 
     def prepare_calls(self, table: CallTable) -> None:  # noqa: D102
@@ -187,14 +179,14 @@ class HomeSite(Site):
 
     def diagnostics(self, common: dict[str, Any]) -> dict[str, Any]:  # noqa: D102
         machines = self._machines(common["machines"])
-        if self._nodes.is_gone:
+        if self.nodes.is_gone:
             return {"machines": machines}
         checked = (*common["checked"], "write access to the home")
         return {"machines": machines, "checked": checked, "unchecked": ("the lock database",)}
 
     def _machines(self, reported: Machines) -> Machines:
         """Add which processes exist, why others exited, and whether the folder is writable."""
-        nodes, values = self._nodes, self._home.folder / "values"
+        nodes, values = self.nodes, self.home.folder / "values"
         error = None if nodes.is_gone else write_error(values)
         states = {node: nodes.state(node) for node in nodes.ids}
         return msgspec.structs.replace(
@@ -206,7 +198,7 @@ class HomeSite(Site):
             unreached=[
                 node
                 for node in nodes.settings.workers
-                if states[node] == "starting" and self._home.address_of(node) is not None
+                if states[node] == "starting" and self.home.address_of(node) is not None
             ],
             unwritable={} if error is None or error.errno in NO_FILES else {str(values): error},
             last_errors={
@@ -222,22 +214,22 @@ class HomeSite(Site):
         if self._observe_only:
             self._await_leader(OBSERVE_SECS)
         else:
-            self._await_leader(START_SECS if self._nodes.ensure_running() else ELECTION_SECS)
+            self._await_leader(START_SECS if self.nodes.ensure_running() else ELECTION_SECS)
 
     def start_masters(self) -> None:
         """Start the masters of a stopped home. The workers count as crashed, so a program that opens it starts them."""
-        settings = self._nodes.settings
-        with self._home.writing():
+        settings = self.nodes.settings
+        with self.home.writing():
             for worker in settings.workers:
-                self._home.mark_stopped(worker, False)
-                self._home.supervise(worker)
-        self._nodes.start(*settings.masters)
+                self.home.mark_stopped(worker, False)
+                self.home.supervise(worker)
+        self.nodes.start(*settings.masters)
         self._await_leader(START_SECS)
 
     def change_settings(self, fields: Sequence[str], change: Callable[[HomeSettings], HomeSettings]) -> None:
         """Store new settings and stop the nodes, which read them only at startup. Raise if a run is unfinished."""
-        backend, folder = self._backend, self._home.folder
-        if self._nodes.has_majority:
+        backend, folder = self._backend, self.home.folder
+        if self.nodes.has_majority:
             self._await_leader(ELECTION_SECS)
             if busy := backend.read(
                 lambda: [run.id for run in backend.plane().runs.values() if not run.done]
@@ -250,19 +242,19 @@ class HomeSite(Site):
                     field=fields[0],
                 )
         self.shut_down()
-        with self._home.writing():
-            self._home.change(change)
+        with self.home.writing():
+            self.home.change(change)
 
     def shut_down(self) -> str:  # noqa: D102
-        if not self._nodes.is_gone:
-            self._backend.run(self._nodes.shut_down_all())
-            self._nodes.await_end()
+        if not self.nodes.is_gone:
+            self._backend.run(self.nodes.shut_down_all())
+            self.nodes.await_end()
         return ""
 
     def close(self) -> None:  # noqa: D102
         self.on_close.close()
-        self._nodes.reap()
-        delete_unused_variables(self._home)
+        self.nodes.reap()
+        delete_unused_variables(self.home)
 
     def _await_leader(self, timeout: float) -> None:
         backend = self._backend
@@ -272,19 +264,19 @@ class HomeSite(Site):
                 raise Closed(why)
             if not self._observe_only:
                 backend.read(self._check_disks)
-            if time.monotonic() > deadline or (is_starting and backend.read(self._nodes.has_failed_to_start)):
-                self._home.check_local()
+            if time.monotonic() > deadline or (is_starting and backend.read(self.nodes.has_failed_to_start)):
+                self.home.check_local()
                 # Running masters that cannot elect a leader are no error: the user may be opening the cluster to repair it.
                 if self._observe_only or not is_starting:
                     return
                 raise TimedOut(
-                    f"no leader was elected; {diagnose_cluster(backend)} The nodes' logs are in {self._home.folder}/nodes"
+                    f"no leader was elected; {diagnose_cluster(backend)} The nodes' logs are in {self.home.folder}/nodes"
                 )
             time.sleep(0.01)
 
     def _check_disks(self) -> None:
         """Raise if too few masters still have their own disks to elect a leader."""
-        masters, folder = self._nodes.settings.masters, self._home.folder
+        masters, folder = self.nodes.settings.masters, self.home.folder
         objections = {name: each.objection for name, each in self._backend.history.standings.masters.items()}
         lost = {name: each.text for name, each in objections.items() if each and each.cause == "lost_disk"}
         if len(set(masters) - lost.keys()) < majority(masters):
