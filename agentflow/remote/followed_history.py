@@ -32,7 +32,8 @@ class FollowedHistory:
     def __init__(self, forget: Callable[[NodeId], None], forget_all: Callable[[], None]) -> None:
         self.standings = Standings()
         self._forget, self._forget_all = forget, forget_all
-        self._superseded = ""
+        self.superseded = ""
+        """How the masters' history differs from the client's, or "" if it does not. Never reset."""
 
     def on_standing(self, peer: Peer, standing: Standing) -> None:
         """Record a master's standing."""
@@ -47,12 +48,7 @@ class FollowedHistory:
 
     def review(self) -> None:
         """Check whether the masters have switched to another history."""
-        self._superseded = self._superseded or self.standings.superseded(time.monotonic())
-
-    @property
-    def superseded(self) -> str:
-        """How the masters' history differs from the client's, or "" if it does not. Never reset."""
-        return self._superseded
+        self.superseded = self.superseded or self.standings.superseded(time.monotonic())
 
     def refuses(self, node: NodeId) -> bool:
         """Return whether a node is a master of another history."""
