@@ -244,11 +244,6 @@ class ConnectedDeployment(ProcessDeployment):
         self._nodes.broadcast(SetMasters(self.master_ids, self._nodes.among_nodes))
         return waiting[0]
 
-    def stop_master(self, node_id: NodeId) -> None:
-        """Stop the process of a master that has left the cluster."""
-        self._announce_masters(tuple(each for each in self.master_ids if each != node_id))
-        self.host.remove(node_id)
-
     # --- workers --------------------------------------------------------------------------------------------
 
     def remove_worker(self, worker_id: NodeId) -> None:
