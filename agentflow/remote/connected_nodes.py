@@ -132,9 +132,8 @@ class ConnectedNodes(RemoteNodes):
 
     def start(self, node_id: NodeId) -> NoReturn:
         """Raise `Refused`: the client cannot start a process on another machine."""
-        self._refuse(
-            node_id, "started", f"start it there with `agentflow {self._kind(node_id)} {node_id} ...`"
-        )
+        kind = "master" if node_id in self.masters else "worker"
+        self._refuse(node_id, "started", f"start it there with `agentflow {kind} {node_id} ...`")
 
     def kill(self, node_id: NodeId) -> NoReturn:
         """Raise `Refused`: the client cannot signal a process on another machine."""
@@ -150,9 +149,6 @@ class ConnectedNodes(RemoteNodes):
 
     def _refuse(self, node_id: NodeId, what: str, instead: str) -> NoReturn:
         raise Refused(f"{node_id} is a process on another machine and cannot be {what} from here; {instead}")
-
-    def _kind(self, node_id: NodeId) -> str:
-        return "master" if node_id in self.masters else "worker"
 
     def remove(self, node_id: NodeId) -> None:
         """Forget a node, and ask its process to exit."""
