@@ -27,7 +27,6 @@ from agentflow.remote.operations import (
     NodeReport,
     Operation,
     SetMasters,
-    Shutdown,
 )
 from agentflow.runtime.host import Host
 from agentflow.runtime.ports import Disk, Factory
@@ -165,10 +164,6 @@ class RemoteNodes(ABC):
         task = asyncio.ensure_future(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-
-    async def shut_down_all(self) -> None:
-        """Ask every process to exit."""
-        await self.send_and_wait(Shutdown())
 
 
 class ProcessHost(Host):

@@ -36,6 +36,7 @@ from agentflow.remote.homes.node_lock import Signal
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors
 from agentflow.remote.nodes import ProcessDeployment, ProcessHost, RemoteNodes
+from agentflow.remote.operations import Shutdown
 from agentflow.remote.resources import is_out_of_files
 from agentflow.runtime.ports import Disk
 from agentflow.storage.sqlite import SqliteDisk
@@ -258,18 +259,18 @@ class HomeNodes(RemoteNodes):
     async def shut_down_all(self) -> None:
         """Ask every connected process to exit. `await_end` handles those that are still starting."""
         self._asked_to_stop = {each for each in self.ids if self.mirrors.report(each) is not None}
-        await super().shut_down_all()
+        await self.send_and_wait(Shutdown())
 
     def reap(self) -> None:
         """Wait for the launcher processes."""
         for each in self._launchers:
             each.wait()
 
-    def await_end(self) -> list[NodeId]:
-        """Wait until every process has exited. Kill those that do not exit in time, and return their ids."""
+    def await_end(self) -> None:
+        """Wait until every process has exited. Kill those that do not exit in time."""
         self.reap()  # then the nodes that were just started hold their locks, and can be signalled
         self.home.end_supervision()
-        limit, killed = time.monotonic() + END_SECS, []
+        limit = time.monotonic() + END_SECS
         for node_id in self.ids:
             if node_id not in self._asked_to_stop:
                 self.home.signal(node_id, Signal.END)  # it has only just started, and got no request
@@ -277,8 +278,6 @@ class HomeNodes(RemoteNodes):
             left = 0.0 if self.home.is_stopped(node_id) else max(0.0, limit - time.monotonic())
             if not self.home.await_end(node_id, left):
                 self.kill(node_id)
-                killed.append(node_id)
-        return killed
 
 
 class OfflineDisk:
