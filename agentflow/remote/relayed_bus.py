@@ -130,7 +130,7 @@ class RelayedLinks:
         self._is_registered = True
         masters = {peer.id for peer in self._links.peers() if peer.role is Role.MASTER}
         for master in masters:
-            self._register(master)
+            self._send_control(master, Attending())
         limit = asyncio.get_running_loop().time() + REGISTER_SECS
         while not self._synced_masters >= masters:
             self._list_received.clear()
@@ -141,16 +141,11 @@ class RelayedLinks:
                 break  # a master is paused or has just exited; its list is applied if it arrives later
         return "", 0
 
-    def _register(self, master: NodeId) -> None:
-        self._links.send(
-            Record(-1, 0.0, self.me.id, "send", source=self.me.id, destination=master, payload=Attending())
-        )
-
     def master_changed(self, master: NodeId, is_here: bool) -> None:
         """Handle a master that has connected or disconnected."""
         if is_here:
             if self._is_registered:
-                self._register(master)
+                self._send_control(master, Attending())
             return
         self._synced_masters.discard(master)
         for client in [client for client, routes in self._routes.items() if master in routes]:
@@ -208,7 +203,7 @@ class RelayedLinks:
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._pending[number] = answer
         try:
-            if process not in self._routes or not self._send_to_bus(process, Question(number, body)):
+            if process not in self._routes or not self._send_control(process, Question(number, body)):
                 raise NoResponders(
                     f"{process} is not connected, so the request was not sent; retry once it is"
                 )
@@ -221,7 +216,7 @@ class RelayedLinks:
         finally:
             del self._pending[number]
 
-    def _send_to_bus(self, process: NodeId, payload: Any) -> bool:
+    def _send_control(self, process: NodeId, payload: Any) -> bool:
         return self.send(
             Record(-1, 0.0, self.me.id, "send", source=self.me.id, destination=process, payload=payload)
         )
@@ -246,7 +241,7 @@ class RelayedLinks:
             body: bytes | None = await self._serve(Peer(process, Role.CLIENT), asked.body)
         except AgentflowError:
             body = None
-        self._send_to_bus(process, Answered(asked.number, body))
+        self._send_control(process, Answered(asked.number, body))
 
     def _on_answer(self, payload: Answered) -> None:
         answer = self._pending.get(payload.number)
