@@ -196,21 +196,16 @@ class _ThreadedLauncher(RunnerLauncher):
         done: ReportEnds,
     ) -> None:
         """Queue an attempt for launching."""
-        self._thread.submit(self._launch, node_id, incarnation, attempt, work, done)
+        launch = super().launch
 
-    def _launch(
-        self,
-        node_id: NodeId,
-        incarnation: int,
-        attempt: AttemptId,
-        work: Order | Sequence[Order],
-        done: ReportEnds,
-    ) -> None:
-        try:
-            super().launch(node_id, incarnation, attempt, work, done)
-        except Exception as error:
-            _log.exception("%s could not start attempt %s", node_id, attempt, extra={"node": node_id})
-            done([(attempt, error)])
+        def try_launch() -> None:
+            try:
+                launch(node_id, incarnation, attempt, work, done)
+            except Exception as error:
+                _log.exception("%s could not start attempt %s", node_id, attempt, extra={"node": node_id})
+                done([(attempt, error)])
+
+        self._thread.submit(try_launch)
 
     def recall(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
         """Recall work, after its queued launch has run."""
