@@ -40,7 +40,7 @@ class Credentials:
         self.folder = path_of(folder, "folder")
         self._stamp = self._stamp_now()
         try:
-            self._identity, self._expires, self._server, self._client = self._read()
+            self.identity, self._expires, self._server, self._client = self._read()
         except (OSError, ssl.SSLError) as error:
             raise InvalidConfig(
                 f"{self.folder} has no usable certificate: {error}; it needs {', '.join(_FILES)}, as `agentflow certs` makes them",
@@ -48,24 +48,19 @@ class Credentials:
             ) from None
 
     @property
-    def identity(self) -> Identity:
-        """The identity in the certificate."""
-        return self._identity
-
-    @property
     def name(self) -> str:
         """The name in the certificate."""
-        return self._identity.name
+        return self.identity.name
 
     @property
     def role(self) -> Role:
         """The role in the certificate."""
-        return self._identity.role
+        return self.identity.role
 
     @property
     def cluster(self) -> str:
         """The id of the cluster in the certificate."""
-        return self._identity.cluster
+        return self.identity.cluster
 
     @property
     def expires(self) -> float:
@@ -91,12 +86,12 @@ class Credentials:
             _log.warning("the certificate in %s was changed and cannot be used yet: %s", self.folder, error)
             return
         self._stamp = stamp
-        if identity != self._identity:
+        if identity != self.identity:
             _log.warning(
                 "the certificate in %s is now for %s; this process stays %s until it is restarted",
                 self.folder,
                 identity.uri,
-                self._identity.uri,
+                self.identity.uri,
             )
             return
         self._expires, self._server, self._client = expires, server, client
