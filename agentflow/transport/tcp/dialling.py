@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Final
+from collections.abc import Callable, Coroutine, Mapping
+from typing import Any, Final
 
 from agentflow.ids import NodeId
 from agentflow.transport.tcp.link import Link
@@ -34,7 +34,7 @@ class Dialler:
 
     def __init__(
         self,
-        dial: Callable[[NodeId], Awaitable[bool]],
+        dial: Callable[[NodeId], Coroutine[Any, Any, bool]],
         connected: Mapping[NodeId, Link],
         retry_s: tuple[float, float],
         rng: random.Random,
@@ -44,7 +44,7 @@ class Dialler:
         self._min_pause, self._max_pause = retry_s
         self._rng = rng
         self._kept: dict[NodeId, asyncio.Task[None]] = {}
-        self._renewals: set[asyncio.Task[None]] = set()
+        self._renewals: set[asyncio.Task[bool]] = set()
 
     def keep(self, peer: NodeId) -> None:
         """Connect to a peer, and reconnect whenever the connection is lost."""
@@ -60,7 +60,7 @@ class Dialler:
     def renew(self, peer: NodeId) -> None:
         """Open a replacement connection to a peer, if it is being kept."""
         if peer in self._kept:
-            task = asyncio.get_running_loop().create_task(self._renew(peer))
+            task = asyncio.get_running_loop().create_task(self._dial(peer))
             self._renewals.add(task)
             task.add_done_callback(self._renewals.discard)
 
@@ -88,6 +88,3 @@ class Dialler:
             longest = self._max_pause if is_listening else ABSENT_S
             await asyncio.sleep(min(pause, longest) * self._rng.uniform(0.5, 1.0))
             pause = min(2 * pause, self._max_pause)
-
-    async def _renew(self, peer: NodeId) -> None:
-        await self._dial(peer)
