@@ -119,19 +119,16 @@ class Requests:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _start_serving(self, link: Link, number: bytes, body: bytes) -> None:
-        serving = self._serving.setdefault(link, set())
-        if self._serve is None or len(serving) >= self._at_once:
+        if self._serve is None or len(self._serving.get(link, ())) >= self._at_once:
             why = (
                 "the peer does not handle requests"
                 if self._serve is None
                 else "the peer has too many in progress; retry later"
             )
             _fail(link, number, f"the request was refused: {why}", refused=True)
-            if not serving:
-                del self._serving[link]
             return
         task = asyncio.get_running_loop().create_task(self._answer(self._serve, link, number, body))
-        serving.add(task)
+        self._serving.setdefault(link, set()).add(task)
         task.add_done_callback(lambda done: self._served(link, done))
 
     def _served(self, link: Link, task: asyncio.Task[None]) -> None:
