@@ -109,7 +109,7 @@ class LockWaiter:
                 if isinstance(answer, Grant):
                     granted = True
                     return answer
-                pause_s = self._pause_or_raise(answer)
+                pause_s = self.pause(answer)
                 if self.released is not None:
                     await self.released.wait(pause_s)
         finally:
@@ -131,7 +131,7 @@ class LockWaiter:
                 if give_up is not None and give_up.is_set():
                     key = self.request.key
                     raise LockHeld(f"waiting for {key!r} was cancelled", key=key, owner=None)
-                pause_s = self._pause_or_raise(answer)
+                pause_s = self.pause(answer)
                 if self.released is not None:
                     self.released.event.wait(pause_s)
         finally:
@@ -158,11 +158,11 @@ class LockWaiter:
         self._database.start(call)
         return call
 
-    def pause(self, answer: Busy | Unknown) -> float | None:
-        """Return how long to sleep after a failed attempt, or None if the timeout has passed."""
+    def pause(self, answer: Busy | Unknown) -> float:
+        """Return how long to sleep after a failed attempt; raise `timeout_error` if the timeout has passed."""
         left_s = None if self._ends is None else self._ends - self.request.clock()
         if left_s is not None and left_s <= 0:
-            return None
+            raise self.timeout_error(answer)
         spans = [self._pause_s * self._rng.uniform(0.5, 1.5)]
         self._pause_s = min(2 * self._pause_s, self._poll_s)
         if isinstance(answer, Busy) and answer.info is not None and answer.first is None:
@@ -216,12 +216,6 @@ class LockWaiter:
         if self.request.fair and self.limit_s != 0 and not granted:
             with suppress(Closed):
                 self._database.submit("leaving the queue", self._leave, self._budget_s)
-
-    def _pause_or_raise(self, answer: Busy | Unknown) -> float:
-        pause_s = self.pause(answer)
-        if pause_s is None:
-            raise self.timeout_error(answer)
-        return pause_s
 
     def _checked(self, answer: Grant | Busy) -> Grant | Busy:
         """Return the result, but release a grant that has already expired and report it as `Busy`."""
