@@ -15,6 +15,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar, cast
 
@@ -396,7 +397,7 @@ class Database:
             begun = False
             try:
                 conn = conn or DriverConnection(self.engine, self._statements)
-                call.set_interrupt(self._interrupter(conn))
+                call.set_interrupt(partial(self.dialect.abort, conn.raw))
                 begun, conn.has_written = True, False
                 result = call.work(self.dialect, conn, maybe_applied)
             except self._errors as error:
@@ -439,9 +440,6 @@ class Database:
         except Exception:  # the lease will expire anyway
             return False
         return True
-
-    def _interrupter(self, conn: DriverConnection) -> Callable[[], None]:
-        return lambda: self.dialect.abort(conn.raw)
 
     def _classify(self, error: Exception, begun: bool) -> ErrorKind | AgentflowError:
         outcome = self.dialect.classify(error, self.where)
