@@ -15,7 +15,6 @@ import os
 import re
 import subprocess
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Final, NamedTuple
@@ -223,7 +222,9 @@ class Git:
         MissingExtra
             If git is not installed.
         """
-        with TemporaryFile() as out, TemporaryFile() as errors, _file_of(stdin_data) as input_:
+        with TemporaryFile() as out, TemporaryFile() as errors, TemporaryFile() as input_:
+            input_.write(stdin_data)
+            input_.seek(0)
             try:
                 process = start_detached(  # no terminal to prompt on, and one process group to kill
                     ["git", *args],
@@ -286,15 +287,6 @@ class Git:
         needs_login = any(word in reason for word in ("could not read Username", "Authentication failed"))
         advice = "; write https://USER:TOKEN@..., or let git store the password" if needs_login else ""
         return GitFailed(f"{self._repository.url} cannot be read: {reason}{advice}", reason=reason)
-
-
-@contextlib.contextmanager
-def _file_of(data: bytes) -> Iterator[int]:
-    """Yield a descriptor from which a process can read `data`."""
-    with TemporaryFile() as file:
-        file.write(data)
-        file.seek(0)
-        yield file.fileno()
 
 
 def _size_of(folder: Path) -> int:
