@@ -160,7 +160,7 @@ class Ledger:
         self._clock = 0
         self._pushed_at: dict[RecordKey, int] = {}
         for record in records:
-            self._table_of(record)[record.key] = record
+            self._table_of(type(record))[record.key] = record
             if isinstance(record, Job) and (record.is_open or record.run):
                 (self._open if record.is_open else self._kept)[record.key] = None
         self.changes: dict[tuple[type[Record], RecordKey], Record | None] = {}
@@ -180,7 +180,7 @@ class Ledger:
         self._clock += 1
         self._pushed_at[key] = self._clock
         if not commit:
-            self._drop(Head, self._heads, key)
+            self._drop(Head, key)
             return []
         self._put(Head(repository, branch, commit))
         return [
@@ -265,7 +265,7 @@ class Ledger:
         """Record that the forge has accepted a status."""
         self._busy.discard(("report", report.key))
         if self._reports.get(report.key) == report:
-            self._drop(Report, self._reports, report.key)
+            self._drop(Report, report.key)
 
     # --- effects ------------------------------------------------------------------------------------------
 
@@ -306,7 +306,7 @@ class Ledger:
                 if self._reports.get(report.key) != report:  # a newer status has replaced it
                     return
                 if now - report.since > REPORT_SECS:
-                    self._drop(Report, self._reports, report.key)
+                    self._drop(Report, report.key)
                     return
                 due_at = now + backoff_secs(report.tries)
                 self._put(msgspec.structs.replace(report, tries=report.tries + 1, due_at=due_at))
@@ -327,22 +327,20 @@ class Ledger:
 
     # --- records ------------------------------------------------------------------------------------------
 
-    def _table_of(self, record: Record) -> dict[RecordKey, Record]:
+    def _table_of(self, kind: type[Record]) -> dict[RecordKey, Record]:
         tables: dict[type, dict[RecordKey, Record]] = {
             Head: self._heads,  # type: ignore[dict-item]
             Job: self._jobs,  # type: ignore[dict-item]
             Report: self._reports,  # type: ignore[dict-item]
         }
-        return tables[type(record)]
+        return tables[kind]
 
     def _put(self, record: Record) -> None:
-        self._table_of(record)[record.key] = record
+        self._table_of(type(record))[record.key] = record
         self.changes[type(record), record.key] = record
 
-    def _drop(
-        self, kind: type[Record], table: dict[RecordKey, Head] | dict[RecordKey, Report], key: RecordKey
-    ) -> None:
-        if table.pop(key, None) is not None:
+    def _drop(self, kind: type[Record], key: RecordKey) -> None:
+        if self._table_of(kind).pop(key, None) is not None:
             self.changes[kind, key] = None
 
 
