@@ -22,14 +22,13 @@ from rich.panel import Panel
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
-from agentflow.cli.exit_status import report_error
 from agentflow.cli.output import TextConsole
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.cluster import Cluster
 from agentflow.cluster.runs.run import Run
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.record import Record
-from agentflow.errors import AgentflowError, InvalidConfig
+from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId, Term
 from agentflow.labs import stdlib
 from agentflow.notebook.pictures.report import check_writable, run_report
@@ -68,20 +67,17 @@ def run_demo(
 ) -> int:
     """Run the demo and return the exit status."""
     console = TextConsole(quiet=as_json)
-    try:
+    if report is not None:
+        check_writable(report)
+    if workers == 0:
+        raise InvalidConfig(
+            "--workers must be at least 1, because the demo's tasks would wait forever", field="workers"
+        )
+    with Cluster(masters=masters, workers=workers, seed=seed) as cluster:
+        summary, table = _run(cluster, console, faults, seed)
         if report is not None:
-            check_writable(report)
-        if workers == 0:
-            raise InvalidConfig(
-                "--workers must be at least 1, because the demo's tasks would wait forever", field="workers"
-            )
-        with Cluster(masters=masters, workers=workers, seed=seed) as cluster:
-            summary, table = _run(cluster, console, faults, seed)
-            if report is not None:
-                run_report(next(iter(cluster.runs.values())), report)
-                console.print(f"report written to {escape(str(report))}", highlight=False)
-    except AgentflowError as error:
-        return report_error(error)
+            run_report(next(iter(cluster.runs.values())), report)
+            console.print(f"report written to {escape(str(report))}", highlight=False)
     if as_json:
         print(json.dumps(msgspec.to_builtins(summary)))
     else:

@@ -21,9 +21,8 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from rich.table import Table
 
 from agentflow.cli import INTERRUPTED
-from agentflow.cli.exit_status import report_error
 from agentflow.cli.output import TextConsole
-from agentflow.errors import AgentflowError, InvalidConfig
+from agentflow.errors import InvalidConfig
 from agentflow.labs.fuzzing import Fuzz, Totals, check_seconds
 from agentflow.simulation.sweep import Trial, trials
 
@@ -42,17 +41,14 @@ def run_fuzz(
 ) -> int:
     """Run the seeds and return the exit status."""
     console = TextConsole(quiet=as_json)
-    try:
-        wanted = seed_range(seeds)
-        if nightly:
-            wanted = range(wanted.start, wanted.start + max(NIGHTLY_SEEDS, len(wanted)))
-        kinds = fuzz.kinds
-        # Validate the settings here, for a clear error before any process starts.
-        check_seconds(fuzz.seconds)
-        fuzz.scenario.func(wanted.start, masters=fuzz.masters, seconds=0.01, nemesis="none")
-        totals, seconds = _try_all(wanted, fuzz, processes, console)
-    except AgentflowError as error:
-        return report_error(error)
+    wanted = seed_range(seeds)
+    if nightly:
+        wanted = range(wanted.start, wanted.start + max(NIGHTLY_SEEDS, len(wanted)))
+    kinds = fuzz.kinds
+    # Validate the settings here, for a clear error before any process starts.
+    check_seconds(fuzz.seconds)
+    fuzz.scenario.func(wanted.start, masters=fuzz.masters, seconds=0.01, nemesis="none")
+    totals, seconds = _try_all(wanted, fuzz, processes, console)
     is_whole = totals.seeds == len(wanted)
     missed = totals.missed(kinds) if is_whole else []
     totals.violations.sort(key=lambda trial: trial.seed)

@@ -6,12 +6,20 @@ import sys
 from pathlib import Path
 
 import pytest
+import typer
 from typer.testing import CliRunner
 
 import agentflow
 from agentflow.cli import app
 from agentflow.cli.demo import run_demo
+from agentflow.cli.exit_status import exits_with_status
 from agentflow.labs import stdlib
+
+
+def demo(**settings):
+    with pytest.raises(typer.Exit) as ended:
+        exits_with_status(run_demo)(**settings)
+    return ended.value.exit_code
 
 
 def command(*args, module=True, check=True):
@@ -92,7 +100,7 @@ def test_the_demo_as_json_is_one_object_with_what_was_promised(installed, tmp_pa
 
 def test_the_demo_on_a_screen_tells_what_happens(monkeypatch, capsys):
     few(monkeypatch)
-    assert run_demo(faults=True, seed=1, masters=3, workers=4, as_json=False) == 0
+    assert demo(faults=True, seed=1, masters=3, workers=4, as_json=False) == 0
     shown = capsys.readouterr().out
     for words in (
         "killed master-",
@@ -107,7 +115,7 @@ def test_the_demo_on_a_screen_tells_what_happens(monkeypatch, capsys):
 
 def test_without_faults_nobody_is_killed(monkeypatch, capsys):
     sources = few(monkeypatch)
-    assert run_demo(faults=False, seed=0, masters=3, workers=4, as_json=True) == 0
+    assert demo(faults=False, seed=0, masters=3, workers=4, as_json=True) == 0
     found = printed(capsys)
     assert (found["killed"], found["rerun"], found["lost"]) == ([], 0, 0)
     assert found["attempts"] == found["tasks"] > len(sources)
@@ -116,7 +124,7 @@ def test_without_faults_nobody_is_killed(monkeypatch, capsys):
 @pytest.mark.parametrize(("masters", "workers"), [(1, 4), (1, 1), (3, 1)])
 def test_who_cannot_be_spared_is_not_killed(monkeypatch, capsys, masters, workers):
     few(monkeypatch)
-    assert run_demo(faults=True, seed=0, masters=masters, workers=workers, as_json=True) == 0
+    assert demo(faults=True, seed=0, masters=masters, workers=workers, as_json=True) == 0
     found = printed(capsys)
     kinds = {name.split("-")[0] for name in found["killed"]}
     assert kinds == {kind for kind, spare in (("master", masters > 2), ("worker", workers > 1)) if spare}
@@ -127,7 +135,7 @@ def test_a_result_that_differs_from_the_serial_one_fails_the_command(monkeypatch
     few(monkeypatch)
     serially = stdlib.serially
     monkeypatch.setattr(stdlib, "serially", lambda sources: {**serially(sources), "circles": ["wrong"]})
-    assert run_demo(faults=False, seed=0, masters=1, workers=2, as_json=True) == 1
+    assert demo(faults=False, seed=0, masters=1, workers=2, as_json=True) == 1
     assert printed(capsys)["equal_to_serial"] is False
 
 
@@ -146,7 +154,7 @@ def test_what_failed_is_told_to_its_root(monkeypatch, capsys):
         return flow
 
     monkeypatch.setattr(stdlib, "workflow", workflow)
-    assert run_demo(faults=False, seed=0, masters=1, workers=1, as_json=True) == 2
+    assert demo(faults=False, seed=0, masters=1, workers=1, as_json=True) == 2
     out = capsys.readouterr()
     assert out.out == ""
     assert "UpstreamFailed: " in out.err
@@ -187,7 +195,7 @@ def test_options_reach_the_demonstration(monkeypatch):
 )
 def test_what_cannot_work_ends_with_two_and_the_reason(capsys, settings, said):
     settings = {"faults": True, "seed": 0, "masters": 3, "workers": 4, "as_json": True, **settings}
-    assert run_demo(**settings) == 2
+    assert demo(**settings) == 2
     out = capsys.readouterr()
     assert out.out == ""
     assert out.err.startswith("InvalidConfig: ")
@@ -207,7 +215,7 @@ def test_words_that_mean_nothing_end_with_two(words):
 def test_the_demo_writes_a_report_that_needs_no_network(monkeypatch, tmp_path, capsys):
     few(monkeypatch)
     target = tmp_path / "demo.html"
-    assert run_demo(faults=False, seed=5, masters=1, workers=2, as_json=True, report=target) == 0
+    assert demo(faults=False, seed=5, masters=1, workers=2, as_json=True, report=target) == 0
     page = target.read_text(encoding="utf-8")
     for part in (
         "Slowest tasks",
@@ -226,7 +234,7 @@ def test_the_demo_writes_a_report_that_needs_no_network(monkeypatch, tmp_path, c
 @pytest.mark.parametrize("name", ["report.pdf", "no/such/folder/report.html"])
 def test_a_report_that_cannot_be_written_is_refused_before_the_work(tmp_path, capsys, name, monkeypatch):
     monkeypatch.setattr(stdlib, "modules", lambda: pytest.fail("the work has begun"))
-    status = run_demo(faults=False, seed=5, masters=1, workers=2, as_json=True, report=tmp_path / name)
+    status = demo(faults=False, seed=5, masters=1, workers=2, as_json=True, report=tmp_path / name)
     assert status == 2
     assert "InvalidConfig" in capsys.readouterr().err
 

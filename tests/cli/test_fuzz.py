@@ -7,7 +7,9 @@ import time
 
 import psutil
 import pytest
+import typer
 
+from agentflow.cli.exit_status import exits_with_status
 from agentflow.cli.fuzz import run_fuzz, seed_range
 from agentflow.core.raft.log import RaftLog
 from agentflow.errors import InvalidConfig
@@ -25,7 +27,9 @@ def command(*args):
 
 def fuzz(seeds="0:4", settings=None, **options):
     given = {"processes": 1, "nightly": False, "shrink": False, "as_json": False, **options}
-    return run_fuzz(seeds=seeds, fuzz=settings or Fuzz(seconds=8.0), **given)
+    with pytest.raises(typer.Exit) as ended:
+        exits_with_status(run_fuzz)(seeds=seeds, fuzz=settings or Fuzz(seconds=8.0), **given)
+    return ended.value.exit_code
 
 
 @pytest.mark.parametrize(
