@@ -15,14 +15,12 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-from rich.box import SIMPLE_HEAD
 from rich.live import Live
 from rich.markup import escape
 from rich.panel import Panel
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
-from rich.table import Table
 
-from agentflow.cli.output import TextConsole
+from agentflow.cli.output import TextConsole, titled_table
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.cluster import Cluster
 from agentflow.cluster.runs.run import Run
@@ -219,22 +217,14 @@ def _leaderless(records: list[Record]) -> dict[Term, float]:
 
 
 def _report(console: TextConsole, summary: Summary, frame: Any) -> None:
-    table = Table(
-        title="What the standard library imports most",
-        title_justify="left",
-        box=SIMPLE_HEAD,
-        padding=(0, 1),
-        pad_edge=False,
-    )
+    table = titled_table("What the standard library imports most")
     for column in frame.columns:
         words = column.replace("_", "\n", 1).replace("_", " ")
         table.add_column(words, justify="left" if column == "module" else "right", no_wrap=True)
     for row in frame.itertuples(index=False):
         table.add_row(*(f"{cell:,}" if isinstance(cell, int) else str(cell) for cell in row))
     console.print(table)
-    elections = Table(
-        title="Elections", title_justify="left", box=SIMPLE_HEAD, padding=(0, 1), pad_edge=False
-    )
+    elections = titled_table("Elections")
     for column in ("term", "candidate", "outcome", "votes counted in", "without a leader"):
         elections.add_column(column, justify="left" if column in ("candidate", "outcome") else "right")
     for each in summary.elections:

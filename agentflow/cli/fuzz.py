@@ -15,13 +15,11 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import msgspec
-from rich.box import SIMPLE_HEAD
 from rich.markup import escape
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
-from rich.table import Table
 
 from agentflow.cli import INTERRUPTED
-from agentflow.cli.output import TextConsole
+from agentflow.cli.output import TextConsole, titled_table
 from agentflow.errors import InvalidConfig
 from agentflow.labs.fuzzing import Fuzz, Totals, check_seconds
 from agentflow.simulation.sweep import Trial, trials
@@ -149,9 +147,7 @@ def _plain(trial: Trial) -> dict[str, Any]:
 
 
 def _report(console: TextConsole, totals: Totals, kinds: tuple[str, ...], seconds: float) -> None:
-    table = Table(
-        title="What happened", title_justify="left", box=SIMPLE_HEAD, padding=(0, 1), pad_edge=False
-    )
+    table = titled_table("What happened")
     table.add_column("")
     table.add_column("total", justify="right")
     table.add_column("per seed", justify="right")
@@ -171,13 +167,7 @@ def _report(console: TextConsole, totals: Totals, kinds: tuple[str, ...], second
         table.add_row(name, f"{value:,.0f}", each)
     console.print(table)
     if kinds:
-        faults = Table(
-            title="Effective faults",
-            title_justify="left",
-            box=SIMPLE_HEAD,
-            padding=(0, 1),
-            pad_edge=False,
-        )
+        faults = titled_table("Effective faults")
         faults.add_column("kind")
         faults.add_column("times", justify="right")
         for kind in kinds:

@@ -31,3 +31,8 @@ def table_of(rows: list[dict[str, Any]]) -> Table:
     for row in rows:
         table.add_row(*(Text(visible(str(value))) for value in row.values()))
     return table
+
+
+def titled_table(title: str) -> Table:
+    """Build an empty table for a report."""
+    return Table(title=title, title_justify="left", box=SIMPLE_HEAD, padding=(0, 1), pad_edge=False)
