@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -78,7 +77,7 @@ def _findings(snapshot: ClusterSnapshot, run_id: RunId, task_id: TaskId) -> list
         ]
     task = run.position[task_id]
     first = _finding(snapshot, run, task)
-    more = beside(snapshot, run, task, _finding) if first.cause == "running" else []
+    more = beside(snapshot, run, task) if first.cause == "running" else []
     if first.cause in ("no_worker", "no_group", "suspect", "alone"):
         more = unresponsive_nodes(snapshot)
     return [first, *more, *leaked(snapshot, run, task)]
@@ -295,17 +294,12 @@ def with_stack(found: Finding, stack: Stack) -> Finding:
     return Finding(found.cause, said, {**found.facts, "stack": tuple(lines)})
 
 
-def beside(
-    snapshot: ClusterSnapshot,
-    run: RunState,
-    task: int,
-    explain: Callable[[ClusterSnapshot, RunState, int], Finding],
-) -> list[Finding]:
-    """Report what slows a running task down. `explain` explains the tasks of runs that it waits for."""
+def beside(snapshot: ClusterSnapshot, run: RunState, task: int) -> list[Finding]:
+    """Report what slows a running task down."""
     name = run.ids[task]
     attempt, live = _attempt_of(snapshot.plane, run, task)
     silent = _silent(snapshot, name, live)
-    inside = waits_for_run(snapshot, attempt, lambda run, task: explain(snapshot, run, task))
+    inside = waits_for_run(snapshot, attempt, lambda run, task: _finding(snapshot, run, task))
     return (silent or inside or _shared_core(snapshot, live)) + _previous_leader(snapshot, name, live)
 
 
