@@ -16,15 +16,13 @@ from agentflow.errors import InvalidConfig, RequestTimeout
 from agentflow.observe.explaining.findings import Explanation, Finding
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
+_SEPARATED: Final = (
+    "lost_in_partition",
+    "a network partition separated the two agents. heal() reconnects them; then send it again.",
+)
 _LOST: Final = {
-    "partition": (
-        "lost_in_partition",
-        "a network partition separated the two agents. heal() reconnects them; then send it again.",
-    ),
-    "cut": (
-        "lost_in_partition",
-        "a network partition separated the two agents. heal() reconnects them; then send it again.",
-    ),
+    "partition": _SEPARATED,
+    "cut": _SEPARATED,
     "loss": (
         "lost_by_chance",
         "the network dropped it at random (network.loss). Use request() to confirm that a message arrived.",
@@ -42,10 +40,7 @@ _LOST_ANSWER: Final = {
 }
 _DEAD: Final = {
     Reason.NO_RESPONDERS: ("no_responders", "there is no such agent. agent.peers lists the names."),
-    Reason.UNREACHABLE: (
-        "receiver_down",
-        "its receiver was down, or had left. Restart it, and send it again.",
-    ),
+    Reason.UNREACHABLE: _LOST["down"],
     Reason.MAILBOX_FULL: (
         "mailbox_full",
         "its receiver's mailbox was full. Give it a larger capacity=, or send more slowly.",
