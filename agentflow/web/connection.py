@@ -190,14 +190,12 @@ class Outbox:
     def __init__(self) -> None:
         self._frames: OrderedDict[Hashable, bytes] = OrderedDict()
         self._bytes = 0
-        self._count = 0
         self._lock = threading.Lock()
 
     def put(self, frame: bytes, value: Hashable = None) -> bool:
         """Queue a frame, replacing any older frame for the same `value`. Return False if the queue is too large."""
         with self._lock:
-            self._count += 1
-            key = ("message", self._count) if value is None else ("value", value)
+            key = object() if value is None else value
             self._bytes += len(frame) - len(self._frames.pop(key, b""))
             self._frames[key] = frame
             return self._bytes <= MAX_QUEUED_BYTES

@@ -84,7 +84,6 @@ class Tail:
     """A summary of a cluster's recent trace, shared by its views."""
 
     def __init__(self) -> None:
-        self._trace: Trace | None = None
         self._reset(None)
 
     def _reset(self, trace: Trace | None) -> None:

@@ -464,7 +464,6 @@ class NodeLines:
         self.roles: set[NodeId] = set()
         self.marks: list[Incident] = []
         self.cuts: list[Cut] = []
-        self._seen: set[NodeId] = set()
         self._now: dict[NodeId, Stretch] = {}
         self._done: list[Stretch] = []
         self._custom = CustomMarks()
@@ -472,8 +471,7 @@ class NodeLines:
     def take(self, record: Record) -> None:
         """Read the next record."""
         node, kind = record.node, record.kind
-        if node and node not in self._seen:
-            self._seen.add(node)
+        if node and node not in self._now:
             self.order.append(node)
             self._now[node] = Stretch(node, record.time if record.seq else 0.0, self.finish)
         fact = record.payload
