@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from agentflow.core.record import Record
-from agentflow.ids import NodeId, Term
+from agentflow.ids import NodeId
 from agentflow.observe.tables.elections import Reign, reigns_of
 
 WORDS: Final = {
@@ -44,7 +44,6 @@ class Milestone(msgspec.Struct, frozen=True):
     kind: str
     text: str
     node: NodeId = ""
-    term: Term = 0
     ended: float | None = None
 
     @property
@@ -74,10 +73,7 @@ def milestones(records: Iterable[Record], now: float, closed: bool = False) -> l
     kept = [record for record in records if record.kind in WORDS or record.kind == "role"]
     reigns = reigns_of(kept)
     found = [Milestone(r.time, r.kind, event_label(r), r.node) for r in kept if r.kind in WORDS]
-    found += [
-        Milestone(reign.started, "elected", f"won term {reign.term}", reign.leader, reign.term)
-        for reign in reigns
-    ]
+    found += [Milestone(reign.started, "elected", f"won term {reign.term}", reign.leader) for reign in reigns]
     found += [
         Milestone(begin, "leaderless", "no leader", ended=None if end >= now else end)
         for begin, end in leaderless(reigns, now, closed)

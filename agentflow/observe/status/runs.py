@@ -79,7 +79,7 @@ def finished_attempt(
     stdout, output = final_output(row, telemetry)
     amounts = (1.0, None, None) if row.state is AttemptState.COMPLETED else _amounts(output)
     return AttemptStatus(
-        *(row.task, row.number, row.worker, row.state.name, row.started, end, row.assigned, error, row.cpu),
+        *(row.task, row.number, row.worker, row.state.name, row.started, end, error, row.cpu),
         *(stdout, *amounts, row.peak_bytes or None),
     )
 
@@ -136,7 +136,7 @@ def running_attempts(
             output = telemetry.output(live.worker.id, attempt)
             # It may have waited for admission long after it was assigned.
             began = max(live.assigned, telemetry.began_at(live.batch or attempt))
-            place = live.task, live.number, live.worker.id, "RUNNING", began, None, live.assigned
+            place = live.task, live.number, live.worker.id, "RUNNING", began, None
             found.append(
                 AttemptStatus(*place, "", 0.0, "" if output is None else output.text, *_amounts(output))
             )

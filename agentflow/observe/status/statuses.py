@@ -236,7 +236,6 @@ class AttemptStatus(msgspec.Struct, frozen=True, gc=False):
     state: str
     started: float
     finished: float | None = None
-    assigned: float = 0.0
     error: str = ""
     cpu_s: float = 0.0
     stdout: str = ""

@@ -141,7 +141,7 @@ def make_run(size=30, failed=(), name="numbers", ids=None, done=True):
         if i in failed:
             states[i] = FAILED
             tries.append(
-                AttemptStatus(i, 1, f"worker-{i % 4}", "FAILED", start, start + 0.05, 0.0, "ValueError: no")
+                AttemptStatus(i, 1, f"worker-{i % 4}", "FAILED", start, start + 0.05, "ValueError: no")
             )
             tries.append(AttemptStatus(i, 2, f"worker-{i % 4}", "LOST", start + 0.06, start + 0.09))
         else:
