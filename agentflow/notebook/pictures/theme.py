@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from agentflow.core.control.runs import StateCode
+
 TERMS: Final = (
     ("#345f96", "#ffffff"),
     ("#e09a3d", "#1c1d20"),
@@ -41,16 +43,7 @@ FUNCTION_INK: Final = "#1c1d20"
 NEUTRAL_INK: Final = "#6f7a86"
 """A text colour that is legible on both light and dark backgrounds."""
 
-STATES: Final = (
-    "PENDING",
-    "READY",
-    "RUNNING",
-    "COMPLETED",
-    "FAILED",
-    "RETRYING",
-    "CANCELLED",
-    "SKIPPED",
-)
+STATES: Final = tuple(state.name for state in StateCode)
 """The task states, in the order of `StateCode`."""
 
 WORDS: Final = {
@@ -76,9 +69,6 @@ MARKS: Final = {
     "RETRYING": "↻",
     "CANCELLED": "⊘",
     "SKIPPED": "⊘",
-    "LOST": "✗",
-    "TIMED_OUT": "✗",
-    "POSTPONED": "↻",
 }
 
 
