@@ -53,16 +53,7 @@ def run_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
     parts.append(svg.line(0, y, width, y, "edge"))
     chain = describe_critical_path(run)
     parts.append(svg.caption(PAD, y + 22, "graph" if any(run.needs) else "tasks", chain, room))
-    drawn, height = graph_part(
-        run.ids,
-        run.needs,
-        run.states,
-        run.critical,
-        room,
-        tries_of(run),
-        functions=run.functions,
-        cached=run.cached,
-    )
+    drawn, height = _graph(run, room)
     parts.append(svg.group(PAD, y + 36, drawn))
     y += 36 + height + 14
     parts.append(svg.line(0, y, width, y, "edge"))
@@ -116,12 +107,12 @@ def _header(run: RunStatus, width: float) -> str:
     return name + svg.text(x, 28, f"{run.id}, {plural(len(run.ids), 'task')}{commit}", "m", 12) + took
 
 
-def tries_of(run: RunStatus) -> dict[int, int]:
-    """Return the number of attempts of each task."""
-    found: dict[int, int] = {}
+def _graph(run: RunStatus, width: float) -> tuple[str, float]:
+    """Draw the graph, with the number of attempts of each task."""
+    tries: dict[int, int] = {}
     for each in run.tries:
-        found[each.task] = max(found.get(each.task, 0), each.number)
-    return found
+        tries[each.task] = max(tries.get(each.task, 0), each.number)
+    return graph_part(run.ids, run.needs, run.states, run.critical, width, tries, run.functions, run.cached)
 
 
 def describe_critical_path(run: RunStatus) -> str:
@@ -136,16 +127,7 @@ def describe_critical_path(run: RunStatus) -> str:
 
 def graph_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
     """Draw only the graph."""
-    drawn, height = graph_part(
-        run.ids,
-        run.needs,
-        run.states,
-        run.critical,
-        width - 2 * PAD,
-        tries_of(run),
-        functions=run.functions,
-        cached=run.cached,
-    )
+    drawn, height = _graph(run, width - 2 * PAD)
     head = svg.caption(PAD, 24, f"graph of {run.id}", describe_critical_path(run), width - 2 * PAD)
     return svg.document(width, height + 54, head + svg.group(PAD, 38, drawn), describe(run), theme)
 
