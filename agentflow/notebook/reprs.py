@@ -122,22 +122,15 @@ def master_rows(status: ClusterStatus) -> list[tuple[Any, ...]]:
     ]
 
 
-def worker_rows(status: ClusterStatus) -> list[tuple[Any, ...]]:
-    """Return (id, status, group, running, slots, load) for each worker."""
-    return [(w.id, w.status.lower(), w.group, w.running, w.slots, w.load) for w in status.workers]
+def _workers_table(status: ClusterStatus) -> str:
+    """Return a table with a row for each worker."""
+    rows = [(w.id, w.status.lower(), w.group, w.running, w.slots, w.load) for w in status.workers]
+    return table("workers", ("id", "status", "group", "running", "slots", "load"), rows, TABLE_ROWS)
 
 
 def run_rows(status: ClusterStatus) -> list[tuple[Any, ...]]:
     """Return (id, workflow, number of tasks, counts by state) for each run."""
-    return [(r.id, r.name, sum(r.counts), format_counts(r.counts)) for r in status.runs]
-
-
-def format_counts(counts: Sequence[int]) -> str:
-    """Format task counts by state."""
-    return (
-        ", ".join(f"{count:,} {WORDS[name]}" for name, count in zip(STATES, counts, strict=True) if count)
-        or "no tasks"
-    )
+    return [(r.id, r.name, sum(r.counts), runs.format_counts(r.counts)) for r in status.runs]
 
 
 @view("html", ClusterAPI)
@@ -150,9 +143,7 @@ def cluster_html(cluster: ClusterAPI) -> str:
         table(
             "masters", ("id", "role", "term", "commit", "applied", "last"), master_rows(status), TABLE_ROWS
         ),
-        table(
-            "workers", ("id", "status", "group", "running", "slots", "load"), worker_rows(status), TABLE_ROWS
-        ),
+        _workers_table(status),
     ]
     if status.runs:
         tables.append(table("runs", ("run", "workflow", "tasks", "state"), run_rows(status), TABLE_ROWS))
@@ -295,9 +286,7 @@ def registry_html(registry: WorkerRegistry) -> str:
     """Return a picture and a table of the workers."""
     found = registered(registry)
     status = ClusterStatus("registry", 0.0, workers=found)
-    rows = table(
-        "workers", ("id", "status", "group", "running", "slots", "load"), worker_rows(status), TABLE_ROWS
-    )
+    rows = _workers_table(status)
     return block(image(panel.workers_svg(status), f"{len(found)} workers"), folded("as a table", rows))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from typing import Final
 
 from agentflow._util.text import plural
@@ -24,11 +25,16 @@ OUTPUT_LINES: Final = 10
 
 def describe(run: RunStatus) -> str:
     """Describe the run in a sentence, for screen readers."""
-    counts = dict(zip(STATES, run.counts, strict=True))
-    text = ", ".join(f"{count:,} {WORDS[name]}" for name, count in counts.items() if count) or "no tasks"
+    text = format_counts(run.counts)
     took = "" if run.note else f", {svg.seconds(run.elapsed)}"
     source = f"; from {run.origin}" if run.origin else ""
     return f"{run.id} of {run.name}: {text}{took}{source}{run.provenance and '; '}{run.provenance}"
+
+
+def format_counts(counts: Sequence[int]) -> str:
+    """Format task counts by state."""
+    found = dict(zip(STATES, counts, strict=True))
+    return ", ".join(f"{count:,} {WORDS[name]}" for name, count in found.items() if count) or "no tasks"
 
 
 def run_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
