@@ -41,7 +41,7 @@ from agentflow.notebook.pictures.picture import Film, Picture, sized
 from agentflow.notebook.pictures.runs import flow as flows
 from agentflow.notebook.pictures.runs import run as runs
 from agentflow.notebook.pictures.svg import with_note
-from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
+from agentflow.observe.status import ClusterStatus, published, published_run
 from agentflow.observe.status.details import LeaseStatus, leases, mailboxes, waiting_in_cluster
 from agentflow.observe.status.field_selector import MISSING, FieldSelector
 from agentflow.observe.status.lease_chart import lease_chart
@@ -85,18 +85,14 @@ class ClusterPlots:
     def panel(self, width: float = panels.WIDE) -> Picture:
         """Draw an overview of the whole cluster. Below a width of 700 the parts are stacked."""
         status = published(backend_of(self._cluster))
-        return sized(
-            partial(panels.cluster_svg, status), panels.describe(status), width, as_of(self._cluster)
-        )
+        return self._picture(partial(panels.cluster_svg, status), panels.describe(status), width)
 
     def elections(self, ax: Any = None, width: float = panels.WIDE) -> Any:
         """Draw the leaders and candidates over time."""
         status = published(backend_of(self._cluster))
         if ax is not None:
             return matplotlib_axis.elections(status, ax)
-        return sized(
-            partial(panels.elections_svg, status), f"elections of {status.title}", width, as_of(self._cluster)
-        )
+        return self._picture(partial(panels.elections_svg, status), f"elections of {status.title}", width)
 
     def logs(self, width: float = panels.WIDE) -> Picture:
         """Draw the Raft logs, aligned by index. The log of a node that is down is read from its disk.
@@ -109,23 +105,19 @@ class ClusterPlots:
         if isinstance(cluster, Simulation):
             cluster = with_started_nodes(cluster)
         found = cluster.read(lambda: logs_of(cluster))
-        return sized(partial(logs.logs_svg, found), logs.describe(found), width, as_of(self._cluster))
+        return self._picture(partial(logs.logs_svg, found), logs.describe(found), width)
 
     def queue(self, ax: Any = None, width: float = panels.WIDE) -> Any:
         """Draw the depth of the queue over time, by priority."""
         status = published(backend_of(self._cluster))
         if ax is not None:
             return matplotlib_axis.queue(status, ax)
-        return sized(
-            partial(panels.queue_svg, status), f"queue of {status.title}", width, as_of(self._cluster)
-        )
+        return self._picture(partial(panels.queue_svg, status), f"queue of {status.title}", width)
 
     def waiting(self, width: float = details.WIDE) -> Picture:
         """Draw histograms of the queued tasks by score and by age."""
         status = waiting_in_cluster(self._cluster)
-        return sized(
-            partial(details.waiting_svg, status), details.describe_queue(status), width, as_of(self._cluster)
-        )
+        return self._picture(partial(details.waiting_svg, status), details.describe_queue(status), width)
 
     def spacetime(self, ax: Any = None, **options: Any) -> Any:
         """Draw the space-time diagram. The keyword arguments are those of `diagram()`, without `width` on an axis."""
@@ -177,9 +169,7 @@ class ClusterPlots:
     def mailboxes(self, width: float = details.WIDE) -> Picture:
         """Draw the fill level of each agent's mailbox."""
         found, title = mailboxes(backend_of(self._cluster)), published(backend_of(self._cluster)).title
-        return sized(
-            partial(details.mailboxes_svg, found, title), f"mailboxes of {title}", width, as_of(self._cluster)
-        )
+        return self._picture(partial(details.mailboxes_svg, found, title), f"mailboxes of {title}", width)
 
     def locks(self, infos: Iterable[Any] | None = None, width: float = details.WIDE) -> Picture:
         """Draw the locks that are currently held, or the leases in `infos` from `await lock.list_locks()`."""
@@ -202,20 +192,21 @@ class ClusterPlots:
         wanted = [checked_key(key) for key in keys]
         chart = lease_chart(backend_of(self._cluster), len(wanted) or LEASE_LANES, wanted, since)
         label = f"locks: {lease_lanes.summary(chart)}"
-        return sized(partial(lease_lanes.leases_svg, chart), label, width, as_of(self._cluster))
+        return self._picture(partial(lease_lanes.leases_svg, chart), label, width)
 
     def workers(self, width: float = 620) -> Picture:
         """Draw the workers' slots in use, by group if there are many workers."""
         status = published(backend_of(self._cluster))
-        return sized(
-            partial(panels.workers_svg, status), f"workers of {status.title}", width, as_of(self._cluster)
-        )
+        return self._picture(partial(panels.workers_svg, status), f"workers of {status.title}", width)
 
     def node(self, node: Any) -> Picture:
         """Draw one master or worker, given its id or handle."""
         return node_picture(
             published(backend_of(self._cluster)), getattr(node, "id", node), as_of(self._cluster)
         )
+
+    def _picture(self, draw: Callable[..., str], label: str, width: float) -> Picture:
+        return sized(draw, label, width, as_of(self._cluster))
 
 
 def node_picture(status: ClusterStatus, node_id: str, note: str = "") -> Picture:
@@ -307,15 +298,10 @@ class RunPlots:
         """Draw the state and attempts of one task, given its id or handle."""
         status = published_run(progress_of(self._run))
         name = getattr(task, "id", task)
-        return task_picture(status, name, as_of(self._run))
-
-
-def task_picture(status: RunStatus, name: str, note: str = "") -> Picture:
-    """Return the picture of one task."""
-    if name not in status.ids:
-        raise NoSuchTask(f"{status.id} has no task {name!r}; run.tasks lists them", task=name)
-    at = status.ids.index(name)
-    return Picture(lambda theme: with_note(runs.task_svg(status, at, theme=theme), note), f"task {name}")
+        if name not in status.ids:
+            raise NoSuchTask(f"{status.id} has no task {name!r}; run.tasks lists them", task=name)
+        at, note = status.ids.index(name), as_of(self._run)
+        return Picture(lambda theme: with_note(runs.task_svg(status, at, theme=theme), note), f"task {name}")
 
 
 def workflow_picture(flow: Workflow) -> Picture:
