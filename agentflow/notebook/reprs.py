@@ -391,12 +391,6 @@ def exploring_line(found: Exploration) -> Callable[[str], None] | None:
     return lambda line: display.publish({"text/plain": line}, update=next(lines) > 0)
 
 
-@view("text", Exploration)
-def exploration_text(found: Exploration) -> str:
-    """Return the result and the steps of the counterexample."""
-    return str(found)
-
-
 @view("html", Exploration)
 def exploration_html(found: Exploration) -> str:
     """Show a proof with a check mark, an incomplete search without one, and a counterexample as a diagram."""
@@ -460,6 +454,7 @@ view("plot", Run)(RunPlots)
 view("diagram", ClusterAPI)(lambda cluster: partial(diagram, cluster))
 view("film", ClusterAPI)(lambda cluster: partial(film, cluster))
 view("picture", Workflow)(workflow_picture)
+view("text", Exploration)(str)
 view("waiting", Run)(waiting_line)
 view("rich", ClusterAPI)(cluster_rich)
 view("rich", Run)(run_rich)

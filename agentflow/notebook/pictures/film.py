@@ -21,7 +21,7 @@ from agentflow.notebook.pictures.masters import disc
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import style_within, term_class
 from agentflow.notebook.pictures.time_axis import axis
-from agentflow.observe.status.narration import EntrySpan, FilmScript, TimerSpan, headline
+from agentflow.observe.status.narration import FilmScript, TimerSpan, headline
 from agentflow.observe.status.spacetime import Hop, SpaceTime
 
 WIDE: Final = 960.0
@@ -303,13 +303,11 @@ class _Film:
             parts.append(svg.text(names, 16, f"from entry {first:,}", "m", 10))
         row = {node: 24.0 + 27 * i for i, node in enumerate(self.masters)}
         parts += [svg.text(0, y + 15, node, "t", 12, width=names - 6) for node, y in row.items()]
-        parts += [
-            self.during(
-                each.start, each.end, _cell(each, names + (each.index - first) * CELL_PX, row[each.master])
-            )
-            for each in self.course.held
-            if each.index >= first and each.master in row
-        ]
+        for each in self.course.held:
+            if each.index >= first and each.master in row:
+                x, y = names + (each.index - first) * CELL_PX, row[each.master]
+                drawn = cell(Cell(each.index, each.term, each.committed), x, y)
+                parts.append(self.during(each.start, each.end, drawn))
         return "".join(parts), 24.0 + 27 * len(row)
 
     # --- captions and time axis -------------------------------------------------------------------------------------
@@ -374,10 +372,6 @@ def _message(hop: Hop, label: str, anchor: str) -> str:
         return shape
     look = "bad halo" if label == "no" else "t halo"
     return shape + svg.text(-8 if anchor else 8, 3.5, label, look, 10, anchor)
-
-
-def _cell(held: EntrySpan, x: float, y: float) -> str:
-    return cell(Cell(held.index, held.term, held.committed), x, y)
 
 
 # --- CSS animation ------------------------------------------------------------------------------------------

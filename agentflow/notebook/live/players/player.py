@@ -224,7 +224,8 @@ class PlayerScene(ClusterScene):
         make = ACTIONS.get(name)
         if make is not None:
             return make(self, given)
-        check_of_cluster(name)
+        if name in ("speed", "add_worker"):  # only a live cluster supports these
+            raise InvalidConfig(f"the player has no action {name!r}", field="do")
         action = super().action(name, given)
         return act(self, action.line.removeprefix(f"{self.variable_name}."), action.call)
 
@@ -439,12 +440,6 @@ def act(scene: PlayerScene, line: str, call: Callable[[], Any]) -> Action:
         return result if isinstance(result, Mapping) else None
 
     return Action(f"{variable}.{line}" if point is None else f"{variable}.rewind(to={point[0]}).{line}", do)
-
-
-def check_of_cluster(name: str) -> None:
-    """Reject the actions that only a live cluster supports."""
-    if name in ("speed", "add_worker"):
-        raise InvalidConfig(f"the player has no action {name!r}", field="do")
 
 
 # --- time -------------------------------------------------------------------------------------------------
