@@ -8,29 +8,22 @@ from __future__ import annotations
 import math
 import time
 import weakref
-from collections.abc import Mapping
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 
+from agentflow.notebook.live.agents import AgentsSection
+from agentflow.notebook.live.locks import LocksSection
 from agentflow.notebook.live.scene import BYTES_PER_SECOND, ClusterReading
 
 LEAST_SECS: Final = 0.25
 
 
-class Section(Protocol):
-    """A picture with a state of its own."""
-
-    def snapshot(self, reading: ClusterReading) -> dict[str, Any] | None:
-        """Return what the browser draws, or None if there is nothing to show."""
-        ...
-
-
 class Sections:
     """Updates the sections of one view within its bandwidth, on the feed's thread."""
 
-    def __init__(self, **sections: Section) -> None:
-        self._sections: Mapping[str, Section] = sections
+    def __init__(self, **sections: AgentsSection | LocksSection) -> None:
+        self._sections = sections
         self._due = -math.inf
         self._seen: weakref.WeakSet[ClusterReading] = weakref.WeakSet()
         self.data: dict[str, Any] = dict.fromkeys(sections)
