@@ -8,12 +8,12 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Callable
-from typing import Any, Final, Protocol, overload
+from typing import Any, Final, Protocol
 
 from agentflow.cluster.cluster import Cluster
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.notebook.custom_nodes import has_only_custom_nodes
-from agentflow.notebook.live.feed import feed_of
+from agentflow.notebook.live.feed import SYNCED, feed_of
 from agentflow.notebook.live.kinds import KINDS
 from agentflow.notebook.live.runs.run import RunScene
 from agentflow.notebook.live.scene import Scene, short
@@ -28,23 +28,6 @@ class Browser(Protocol):
     def show(self, address: str, name: str, value: bytes) -> None:
         """Send the latest value of a view's attribute."""
         ...
-
-
-class SyncedAttribute:
-    """A descriptor for an attribute whose changes are sent to all subscribed browsers."""
-
-    def __set_name__(self, owner: type, name: str) -> None:
-        self._name = name
-
-    @overload
-    def __get__(self, view: None, owner: type) -> SyncedAttribute: ...
-    @overload
-    def __get__(self, view: SharedView, owner: type) -> bytes: ...
-    def __get__(self, view: SharedView | None, owner: type) -> bytes | SyncedAttribute:
-        return self if view is None else view.values.get(self._name, b"")
-
-    def __set__(self, view: SharedView, value: bytes | str) -> None:
-        view.change(self._name, value.encode() if isinstance(value, str) else value)
 
 
 class SharedView:
@@ -63,10 +46,8 @@ class SharedView:
     has_still: Final = False
     may_change: Final = False
 
-    fixed = SyncedAttribute()
-    snapshot = SyncedAttribute()
-    failed = SyncedAttribute()
-    picture = ""
+    fixed = snapshot = b""
+    failed = picture = ""
 
     def __init__(self, address: str, scene: Scene, keep: Any = None) -> None:
         self.address = address
@@ -75,6 +56,11 @@ class SharedView:
         self.keep = keep
         self._browsers: set[Browser] = set()
         self._lock = threading.Lock()
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name in SYNCED:
+            self.change(name, value.encode() if isinstance(value, str) else value)
+        super().__setattr__(name, value)
 
     def change(self, name: str, value: bytes) -> None:
         """Store a value and, if it changed, send it to every browser."""

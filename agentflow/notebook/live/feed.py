@@ -31,6 +31,9 @@ from agentflow.notebook.live import outputs, session
 from agentflow.notebook.live.scene import BYTES_PER_SECOND, ClusterReading, Scene, short
 from agentflow.notebook.live.tail import Tail
 
+SYNCED: Final = frozenset({"fixed", "snapshot", "failed"})
+"""The attributes of a `View` that the browser draws."""
+
 
 class Requester(Protocol):
     """The sender of a message to a view, which receives the reply."""

@@ -6,16 +6,14 @@ Its messages travel through that widget, because not every front end lets one wi
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any
 
 from agentflow.cluster.runs.run import Run
 from agentflow.errors import AgentflowError, Closed
-from agentflow.notebook.live.feed import Feed, View
+from agentflow.notebook.live.feed import SYNCED, Feed, View
 from agentflow.notebook.live.frontend import module
 from agentflow.notebook.live.runs.run import RunScene
 from agentflow.notebook.live.scene import Scene, word
-
-_SYNCED: Final = frozenset({"fixed", "snapshot", "failed"})
 
 
 class RunOpener:
@@ -88,7 +86,7 @@ class _RunView:
         self._post = post
 
     def __setattr__(self, name: str, value: Any) -> None:
-        if name in _SYNCED and value != getattr(self, name):
+        if name in SYNCED and value != getattr(self, name):
             self._post({"set": name}, [value.encode() if isinstance(value, str) else value])
         super().__setattr__(name, value)
 
