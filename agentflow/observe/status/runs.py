@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -149,15 +149,18 @@ def _amounts(output: LiveOutput | None) -> tuple[float | None, float | None, flo
 
 def _client_parts(run: RunFacts) -> dict[str, Any]:
     """Read what the client knows without the masters: the tasks, and the states of those that have finished."""
-    ids, needs, _ = run.flow.parts()
-    position = {task: i for i, task in enumerate(run.ids)}
-    by_id: Mapping[str, Sequence[str]] = dict(zip(ids, needs, strict=False))
     return {
         "ids": tuple(run.ids),
         "states": bytes(run.states),
-        "needs": tuple(
-            tuple(position[need] for need in by_id.get(task, ()) if need in position) for task in run.ids
-        ),
+        "needs": tuple(submitted_needs(run)),
         "done": run.done,
         "note": "the masters have released this run" if run.done else "",
     }
+
+
+def submitted_needs(run: RunFacts) -> list[tuple[int, ...]]:
+    """Return the positions of each task's dependencies, as far as the run's workflow has them."""
+    ids, needs, _ = run.flow.parts()
+    position = {task: i for i, task in enumerate(run.ids)}
+    by_id = dict(zip(ids, needs, strict=False))
+    return [tuple(position[need] for need in by_id.get(task, ()) if need in position) for task in run.ids]

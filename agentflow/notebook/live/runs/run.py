@@ -35,7 +35,7 @@ from agentflow.observe.status.descriptions import Descriptions
 from agentflow.observe.status.milestones import Milestone, during
 from agentflow.observe.status.provenance import provenance, read_cache_hits
 from agentflow.observe.status.run_time.timeline import run_clock
-from agentflow.observe.status.runs import finished_attempt, running_attempts
+from agentflow.observe.status.runs import finished_attempt, running_attempts, submitted_needs
 from agentflow.observe.status.stale_results import recomputing_line, stale_ids, stale_note
 
 ROWS: Final = 1500
@@ -168,12 +168,7 @@ class RunScene(Scene):
         found: list[tuple[int, ...]] | None = cluster_of(run).read(look)
         if found is not None:
             return found[: len(run.tasks)] + [()] * max(0, len(run.tasks) - len(found))
-        ids, needs, _ = run.flow.parts()
-        position = {task: i for i, task in enumerate(run.tasks)}
-        by_id = dict(zip(ids, needs, strict=False))
-        return [
-            tuple(position[need] for need in by_id.get(task, ()) if need in position) for task in run.tasks
-        ]
+        return submitted_needs(progress_of(run))
 
     # --- snapshots --------------------------------------------------------------------------------------------
 
