@@ -216,7 +216,6 @@ def _master(node_id: str, machine: Any, state: str, now: float) -> MasterStatus:
         state,
         str(raft.role),
         raft.term,
-        raft.leader,
         raft.commit,
         raft.applied,
         raft.last_index,

@@ -225,7 +225,6 @@ def member(node: Any) -> MasterStatus:
             "up",
             str(status.role),
             status.term,
-            status.leader,
             status.commit_index,
             status.applied_index,
             status.last_index,

@@ -26,7 +26,6 @@ class MasterStatus(msgspec.Struct, frozen=True):
     state: str = "up"
     role: str = "follower"
     term: int = 0
-    leader: str | None = None
     commit: int = 0
     applied: int = 0
     last: int = 0

@@ -87,7 +87,6 @@ def make_cluster(masters=3, workers=4, terms=3, name="master", title="demo", **c
             "up",
             "leader" if i == 0 else "follower",
             terms,
-            ids[0],
             999,
             999,
             1001,
@@ -99,7 +98,7 @@ def make_cluster(masters=3, workers=4, terms=3, name="master", title="demo", **c
     ]
     if masters > 2:
         nodes[1] = MasterStatus(ids[1], "down")
-        nodes[2] = MasterStatus(ids[2], "up", "candidate", terms + 1, None, 990, 990, 991, tail, (ids[2],))
+        nodes[2] = MasterStatus(ids[2], "up", "candidate", terms + 1, 990, 990, 991, tail, (ids[2],))
     reigns = tuple(
         Reign(term, ids[term % masters], term - 1.0, None if term == terms else term - 0.2)
         for term in range(1, terms + 1)
