@@ -17,7 +17,7 @@ from agentflow.observe.status.run_time.measures import Setting
 from agentflow.observe.waits import stretches_of
 
 
-def setting_of(backend: BackendView, run_id: RunId, places: Places | None = None) -> Setting | None:
+def setting_of(backend: BackendView, run_id: RunId, places: Places | None) -> Setting | None:
     """Return a run's setting, or None if the masters have released it. Call it inside `BackendView.read`."""
     plane, telemetry = backend.plane(), backend.telemetry()
     run = plane.runs.get(run_id)

@@ -141,6 +141,14 @@ def test_a_cancelled_and_an_empty_run_are_shown(sim):
     assert data["done"]
 
 
+def test_the_verdict_says_where_the_calls_ran_as_explain_does():
+    with af.Cluster(masters=1, workers=1) as cluster:
+        run = cluster.map(abs, range(4), executor="processes").wait()
+        _, data = look(RunScene(run), cluster)
+        assert "ran in processes" in data["verdict"]
+        assert data["verdict"] in str(run.explain())
+
+
 def test_states_and_counts_agree(sim):
     run = sim.submit(af.Workflow("two", tasks=[("a", []), ("b", ["a"])]))
     scene = RunScene(run)
