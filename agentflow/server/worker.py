@@ -108,7 +108,7 @@ class WorkerProcess(NodeProcess):
     def lock_tally(self) -> LockTally | None:
         """The statistics of its tasks' lock requests."""
         launcher = self._launcher
-        return None if launcher is None or launcher.locks is None else launcher.locks.tally
+        return None if launcher is None else launcher.locks.tally
 
     def set_masters(self, masters: tuple[NodeId, ...]) -> None:
         """Set the masters to connect to and to accept tasks from."""
