@@ -1,4 +1,4 @@
-"""The faults that only a simulation offers: on disks, at scheduled times, and from a nemesis.
+"""The faults that only a simulation offers: on clocks and disks, at scheduled times, and from a nemesis.
 
 Every fault is either in the journal or derived from the seed, so a replay repeats it.
 """
@@ -28,6 +28,14 @@ class FaultPlan:
         self._backend = backend
         self._node_id = membership.node_id
 
+    def skew(self, node: Any, offset: float | None, rate: float | None) -> None:
+        """Change the offset or rate of a node's clock."""
+        self._backend.world.host.skew(self._node_id(node), offset=offset, rate=rate)
+
+    def cut(self, source: Any, destination: Any) -> None:
+        """Cut a link in one direction."""
+        self._backend.network.cut(self._node_id(source), self._node_id(destination))
+
     def slow_disk(self, node: Any, ms: float) -> None:
         """Add latency to a node's writes."""
         delay = validate.number("ms", ms, minimum=0, unit="milliseconds")
@@ -42,6 +50,10 @@ class FaultPlan:
                 field="how",
             )
         self._backend.world.fail_disk(self._node_id(node), DiskFault(how))
+
+    def make_room(self, node: Any) -> None:
+        """Make a full disk writable again."""
+        self._backend.world.make_room(self._node_id(node))
 
     def schedule(
         self, kind: str, nodes: Iterable[Any], at: float | None, seconds: float, amount: float

@@ -771,7 +771,7 @@ class Simulation(ClusterAPI):
         rate : float, optional
             Seconds that pass on its clock per virtual second; 1 is accurate.
         """
-        self._backend.world.host.skew(self._membership.node_id(node), offset=offset, rate=rate)
+        self._faults.skew(node, offset, rate)
 
     @_recorded
     def cut(self, source: Any, destination: Any) -> None:
@@ -789,7 +789,7 @@ class Simulation(ClusterAPI):
         >>> sim.run_for(1).node("b").greetings
         0
         """
-        self._backend.network.cut(self._membership.node_id(source), self._membership.node_id(destination))
+        self._faults.cut(source, destination)
 
     @_recorded
     def slow_disk(self, node: Any, ms: float) -> None:
@@ -839,7 +839,7 @@ class Simulation(ClusterAPI):
         >>> sim.run_for(30).diagnose().cause
         'well'
         """
-        self._backend.world.make_room(self._membership.node_id(node))
+        self._faults.make_room(node)
 
     @_recorded
     def fault(
