@@ -56,9 +56,9 @@ from agentflow.objects.value_files import (
     is_whole,
     pack_value,
     pickle_value,
-    plain_dumps,
     read_value,
 )
+from agentflow.serialization.numpy_nan import plain_dumps
 
 _log = logging.getLogger("agentflow")
 

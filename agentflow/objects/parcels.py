@@ -35,7 +35,7 @@ class Parcel:
 
     Examples
     --------
-    >>> from agentflow.objects.value_files import plain_dumps
+    >>> from agentflow.serialization.numpy_nan import plain_dumps
     >>> parcel = Parcel.of([[1], [2]], plain_dumps)
     >>> parcel.open().clear()
     >>> parcel.open(), parcel.item(1)

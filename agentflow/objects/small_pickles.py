@@ -33,8 +33,11 @@ SPARE_BYTES: Final = 128
 SPARE_STRINGS: Final = 16
 """The most shared strings beyond those of the latest sample. Each adds to the time of every dump and load."""
 
-_NAN_OR_SET: Final = re.compile(rb"G[\x7f\xff]\xf8|\x8f\x94|\x91\x94")
-"""Loading changes the identity of NaN, on which `[nan] == [nan]` depends, and may change the order of a set."""
+_NAN: Final = re.compile(rb"G[\x7f\xff]\xf8")
+"""Loading changes the identity of NaN, on which `value is np.nan` and `[nan] == [nan]` depend."""
+
+_SET: Final = re.compile(rb"[\x8f\x91]\x94")
+"""Loading may change the order of a set, as sending it to another process does in any case."""
 
 _LOAD_SHARED: Final = pickle.NEXT_BUFFER + pickle.MEMOIZE
 
@@ -113,8 +116,9 @@ class Snapshots:
         if self._count > self._next_sample or len(data) > self._longest:
             data = self._sample(value)
         # Looking for one byte is much faster than the pattern.
-        may_change = not self._is_sent and (0xF8 in data or 0x8F in data or 0x91 in data)
-        if not data or (may_change and _NAN_OR_SET.search(data)):
+        has_nan = 0xF8 in data and _NAN.search(data)
+        may_reorder = not self._is_sent and (0x8F in data or 0x91 in data) and _SET.search(data)
+        if not data or has_nan or may_reorder:
             return small_copy(value)
         return SmallPickle(data, self._shared), len(data)
 

@@ -32,6 +32,7 @@ from agentflow.objects.value_files import (
     read_value,
     unpack_value,
 )
+from agentflow.serialization.numpy_nan import BufferCallback, dump_all
 
 _BY_REFERENCE: Final = (type, types.FunctionType, types.ModuleType, types.CodeType)
 
@@ -145,10 +146,11 @@ def spill(
                 raise pickle.PicklingError(f"pickling might change a {type(obj).__name__}")
             return NotImplemented
 
-    def dumps(value: Any, /, *, buffer_callback: Callable[[pickle.PickleBuffer], Any]) -> bytes:
-        file = io.BytesIO()
-        Pickler(file, protocol=5, buffer_callback=buffer_callback).dump(value)
-        return file.getvalue()
+    def new_pickler(file: io.BytesIO, buffer_callback: BufferCallback | None) -> Pickler:
+        return Pickler(file, protocol=5, buffer_callback=buffer_callback)
+
+    def dumps(value: Any, /, *, buffer_callback: BufferCallback) -> bytes:
+        return dump_all(new_pickler, [value], buffer_callback)[0]
 
     try:
         pickled, buffers = pickle_value(kept.value, dumps)

@@ -22,6 +22,7 @@ from agentflow._util.system.garbage import gc_paused
 from agentflow.errors import Unpicklable
 from agentflow.objects.lending import LARGE_BUFFER_BYTES
 from agentflow.objects.shared_memory import ALIGNED, Pages, map_file
+from agentflow.serialization.numpy_nan import plain_dumps
 
 _MAGIC: Final = b"agentfl1"
 _MAGIC_WITH_BUFFERS: Final = b"agentfl2"
@@ -53,15 +54,10 @@ class Dumps(Protocol):
         ...
 
 
-def plain_dumps(value: Any, /, *, buffer_callback: Callable[[pickle.PickleBuffer], Any]) -> bytes:
-    """Pickle a value with the standard pickler."""
-    return pickle.dumps(value, protocol=5, buffer_callback=buffer_callback)
-
-
 def pickle_value(value: Any, dumps: Dumps) -> tuple[bytes, list[memoryview]]:
     """Return a value's pickle and its out-of-band buffers. The buffers are views of the value's memory."""
     if type(value) in _PLAIN:  # the common case; cloudpickle takes ten times as long
-        return pickle.dumps(value, protocol=5), []
+        return plain_dumps(value), []
     buffers: list[memoryview] = []
 
     def is_small(buffer: pickle.PickleBuffer) -> bool:

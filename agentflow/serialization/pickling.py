@@ -34,6 +34,8 @@ from agentflow.introspection.late_annotations import cloud_pickler
 from agentflow.introspection.lazy_imports import LAZY_IMPORT, resolve_lazy_imports, resolved
 from agentflow.introspection.lookup import find_named
 from agentflow.introspection.memoized import MEMOIZED
+from agentflow.serialization.numpy_nan import BufferCallback as BufferCallback
+from agentflow.serialization.numpy_nan import dump_all
 from agentflow.serialization.sent_classes import reading_calls, reduce_class
 from agentflow.serialization.tensors import reduce_weights
 from agentflow.serialization.versions import check_bytecode, python_here
@@ -42,8 +44,6 @@ _T = TypeVar("_T")
 
 _MAX_FORMULA_CHARS = 2000
 """A longer string is taken for a document, and is not searched for names."""
-
-BufferCallback: TypeAlias = Callable[[pickle.PickleBuffer], Any]
 
 Reducer: TypeAlias = Callable[[Any, Callable[[Any], Any]], Any]
 """A function of an object and the default reducer, which returns the same as a pickler's `reducer_override`."""
@@ -118,22 +118,22 @@ def dumps(
     value: Any, buffer_callback: BufferCallback | None = None, links: PickleLinks | None = None
 ) -> bytes:
     """Pickle a value. Errors are raised unchanged."""
-    buffer = io.BytesIO()
-    pickler = _pickler()(buffer, buffer_callback=buffer_callback)
-    if links is not None:
-        pickler.persistent_id, pickler.globals_ref = links.persistent_id, links.globals_ref
-    pickler.dump(value)
-    return buffer.getvalue()
+
+    def new_pickler(file: io.BytesIO, callback: BufferCallback | None) -> Any:
+        pickler = _pickler()(file, buffer_callback=callback)
+        if links is not None:
+            pickler.globals_ref = links.globals_ref
+        return pickler
+
+    return dump_all(new_pickler, [value], buffer_callback, links.persistent_id if links else None)[0]
 
 
 def dumps_with(reduce: Reducer, value: Any, /, *, buffer_callback: BufferCallback) -> bytes:
     """Pickle a value, with a reducer of its own for functions, classes and modules."""
-    buffer = io.BytesIO()
-    pickler_with(_only_for_code(reduce), buffer, buffer_callback).dump(value)
-    return buffer.getvalue()
+    return dump_all(functools.partial(pickler_with, _only_for_code(reduce)), [value], buffer_callback)[0]
 
 
-def pickler_with(reduce: Reducer, file: Any, buffer_callback: BufferCallback) -> pickle.Pickler:
+def pickler_with(reduce: Reducer, file: Any, buffer_callback: BufferCallback | None) -> pickle.Pickler:
     """Return a pickler that passes every object but built-in data to a reducer."""
     pickler = _with_own_reducer(_pickler())(file, buffer_callback=buffer_callback)
     pickler.own_reducer = reduce

@@ -9,7 +9,7 @@ import pandas as pd
 from agentflow.objects.copying import LARGE_ARRAY_BYTES
 from agentflow.objects.parcels import Parcel
 from agentflow.objects.shared_memory import MANY_READERS
-from agentflow.objects.value_files import plain_dumps
+from agentflow.serialization.numpy_nan import plain_dumps
 
 
 def sent(parcel):

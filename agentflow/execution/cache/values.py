@@ -7,7 +7,6 @@ that digest, so it passes `isinstance` after a restart.
 from __future__ import annotations
 
 import functools
-import pickle
 import random
 import sys
 from collections.abc import Callable, Mapping
@@ -27,6 +26,7 @@ from agentflow.objects.copying import register_shared
 from agentflow.objects.lending import StoredValue, keep
 from agentflow.objects.read_cache import CACHE_BYTES, ReadCache
 from agentflow.objects.value_files import Damaged, pack_value, pickle_value, unpack_value
+from agentflow.serialization.numpy_nan import plain_dumps
 from agentflow.serialization.pickling import dumps_with
 
 _REFERENCE_BYTES: Final = 200
@@ -195,7 +195,7 @@ class Packed(msgspec.Struct, frozen=True, gc=False):
 def pack(value: Any, digests: Mapping[int, bytes], *, is_built_in: bool = False) -> Packed:
     """Pickle a value. `digests` has those of the run's classes, by `id`. A class's own code may raise anything."""
     if is_built_in:  # creating our pickler takes longer than pickling a small value
-        return Packed(pack_value(pickle.dumps(value, protocol=5), []))
+        return Packed(pack_value(plain_dumps(value), []))
     packages: set[str] = set()
     classes: list[bytes] = []
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 import io
-import itertools
 import pickle
 import threading
 from collections.abc import Callable, Sequence
@@ -25,6 +24,7 @@ from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.lending import LARGE_BUFFER_BYTES
 from agentflow.objects.temporary_values import TemporaryValue
 from agentflow.objects.value_files import pickle_value
+from agentflow.serialization.numpy_nan import dump_all
 from agentflow.serialization.pickling import BufferCallback, pickler_with, with_class_versions
 from agentflow.serialization.sent_classes import add_classes, reading_calls
 
@@ -71,7 +71,6 @@ class Snapshot:
         self._numbers = {id(obj): at for at, obj in enumerate(objects)}
         self._is_in_arguments, self._is_nested = bool(contents.passed), contents.has_nested_code
         self._copies: dict[int, list[Any]] = {}
-        file, ends = io.BytesIO(), [0]
         buffers: list[memoryview] = []
 
         def is_small(buffer: pickle.PickleBuffer) -> bool:
@@ -79,15 +78,13 @@ class Snapshot:
                 buffers.append(raw)
             return len(raw) < LARGE_BUFFER_BYTES
 
-        pickler = pickler_with(contents.visit, file, is_small)
         with with_class_versions():
-            for value in (*contents.large_variables(), objects):
-                pickler.dump(value)
-                ends.append(file.tell())
-        pickles = (file.getbuffer()[start:end] for start, end in itertools.pairwise(ends))
-        self.private_bytes, self.size_bytes = ends[-1], ends[-1] + sum(map(len, buffers))
+            values = [*contents.large_variables(), objects]
+            pickles = dump_all(functools.partial(pickler_with, contents.visit), values, is_small)
+        self.private_bytes = sum(map(len, pickles))
+        self.size_bytes = self.private_bytes + sum(map(len, buffers))
         self._parts = _Pickles(
-            pickles=[self._own(blobs.add(data)) for data in pickles],
+            pickles=[self._own(blobs.add(memoryview(data))) for data in pickles],
             buffers=[self._own(blobs.add(data)) for data in buffers],
         )
         self._blobs, self._is_kept = blobs, is_kept or bool(self.files)
@@ -131,8 +128,7 @@ class Snapshot:
         def refer(obj: Any, usual: Callable[[Any], Any]) -> Any:
             return (_object_at, (self._numbers[id(obj)],)) if id(obj) in self._numbers else usual(obj)
 
-        pickler_with(refer, file := io.BytesIO(), buffer_callback).dump(value)
-        return file.getvalue()
+        return dump_all(functools.partial(pickler_with, refer), [value], buffer_callback)[0]
 
     # --- For this process -----------------------------------------------------------------------------------
 

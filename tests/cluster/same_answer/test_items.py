@@ -179,3 +179,11 @@ def test_a_relative_file_stays_the_file_that_was_found(cluster, tmp_path):
         assert run.result("read", timeout=SOON) == ["june", "written"]
         assert read(run.result("write")) == ["written"]
         assert cluster.map(read, [file] * 2, chunksize=2).result(timeout=SOON) == [["june"]] * 2
+
+
+def test_a_missing_value_is_np_nan_in_globals_arguments_and_results(way):
+    labels = {np.nan: "none"}
+    items = [np.nan, float("nan")] * 20
+    assert way.map(lambda item: labels.get(item), items) == ["none", None] * 20
+    assert [each is np.nan for each in way.map(lambda item: item, items)] == [True, False] * 20
+    assert [each[0] is np.nan for each in way.map(lambda item: [item], items)] == [True, False] * 20
