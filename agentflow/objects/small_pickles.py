@@ -3,7 +3,8 @@
 That pickle is also the message from a worker process and the stored value. Only a reader loads it, and gets a private copy.
 
 Loading a pickle creates all of its strings again, whereas copies share theirs. So the strings that recur in a batch, such as
-the keys of records, stay outside its pickles, and a result that is mostly other text is copied instead.
+the keys of records, stay outside its pickles, and a result that is mostly other text is copied instead. The constants of
+the function stay outside too, since the program may look for them with `is`.
 Numbers are always created again, which costs a reader about 24 bytes for each that a copy would share.
 """
 
@@ -13,7 +14,7 @@ import io
 import pickle
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -23,6 +24,7 @@ from agentflow.core.values.references import other_references
 from agentflow.core.values.value_copies import ATOMS
 from agentflow.objects.copying import IMMUTABLE, CopyContext
 from agentflow.objects.small_results import MAX_BYTES, small_copy
+from agentflow.serialization.constants import MEMOIZE_BUFFER, memo_of
 
 MAX_GAP: Final = 256
 """The most results between two that are examined."""
@@ -39,19 +41,16 @@ _NAN: Final = re.compile(rb"G[\x7f\xff]\xf8")
 _SET: Final = re.compile(rb"[\x8f\x91]\x94")
 """Loading may change the order of a set, as sending it to another process does in any case."""
 
-_LOAD_SHARED: Final = pickle.NEXT_BUFFER + pickle.MEMOIZE
-
 
 class SmallPickle(msgspec.Struct, frozen=True, gc=False):
-    """A pickle that expects the `shared` strings at the beginning of its memo."""
+    """A pickle that expects the `shared` strings and constants at the beginning of its memo."""
 
     data: bytes
-    shared: tuple[str | bytes, ...]
+    shared: tuple[Any, ...]
 
     def load(self) -> Any:
         """Return a new copy of the value."""
-        # The unpickler takes its out-of-band buffers as they are, whatever their type.
-        return pickle.loads(_LOAD_SHARED * len(self.shared) + self.data, buffers=self.shared)
+        return pickle.loads(MEMOIZE_BUFFER * len(self.shared) + self.data, buffers=self.shared)
 
 
 def values_of(snapshots: Iterable[Any]) -> list[Any]:
@@ -84,6 +83,8 @@ class Snapshots:
     ----------
     is_sent : bool
         Whether the results leave this process, and so are pickled in any case.
+    constants : sequence
+        The immutable objects that a reader gets themselves.
 
     Examples
     --------
@@ -93,18 +94,21 @@ class Snapshots:
     ({'number': 2}, ('number',))
     """
 
-    def __init__(self, *, is_sent: bool) -> None:
+    def __init__(self, *, is_sent: bool, constants: Sequence[Any] = ()) -> None:
         self._is_sent = is_sent
+        self._constants = constants
         self._file = _LatestPickle()
         self._pickler = _BuiltInPickler(self._file, 4)
         self._primed = pickle.Pickler(self._file, 4)
         """Only holds the memo of the shared strings, which is copied faster than a dict is read."""
-        self._shared: tuple[str | bytes, ...] = ()
+        self._recurring: list[str | bytes] = []
+        self._shared: tuple[Any, ...] = ()
         self._seen: dict[int, str | bytes] = {}
         """The strings of all samples, by `id`."""
         self._count = self._next_sample = 0
         self._longest = 0
         """The longest pickle that resembles the latest sample; 0 while results are copied."""
+        self._share([])
 
     def take(self, value: Any) -> tuple[Any, int]:
         """Return the snapshot of a small result and its size in bytes. For any other value the size is 0."""
@@ -137,7 +141,7 @@ class Snapshots:
         self._longest, self._next_sample = 0, min(self._count**4, self._count + MAX_GAP)
         if not self._dump(value):
             return b""
-        strings, copy_bytes = _strings_and_size(value)
+        strings, copy_bytes = _strings_and_size(value, self._constants)
         # Beside its container, this list and the variable, an argument or a global may refer to a string.
         borrowed = [] if self._is_sent else [each for each in strings if other_references([each]) > 3]
         string_bytes = sum([sys.getsizeof(each) for each in borrowed if id(each) not in self._seen])
@@ -149,20 +153,22 @@ class Snapshots:
         return data
 
     def _share(self, strings: list[str | bytes]) -> None:
-        """Share those strings of a sample that an earlier one had too."""
-        shared = {id(each): each for each in strings if id(each) in self._seen}
-        earlier = [each for each in self._shared if id(each) not in shared]
+        """Share the constants, and those strings of a sample that an earlier one had too."""
+        recurring = {id(each): each for each in strings if id(each) in self._seen}
+        earlier = [each for each in self._recurring if id(each) not in recurring]
         self._seen |= {id(each): each for each in strings}
-        self._shared = (*shared.values(), *earlier[:SPARE_STRINGS])
-        self._primed.memo = {id(each): (at, each) for at, each in enumerate(self._shared)}
+        self._recurring = [*recurring.values(), *earlier[:SPARE_STRINGS]]
+        self._shared = (*self._constants, *self._recurring)
+        self._primed.memo = memo_of(self._shared)
         self._pickler.memo = self._primed.memo
 
 
-def _strings_and_size(value: Any) -> tuple[list[str | bytes], int]:
-    """Return the strings in built-in data, and the bytes of its containers, which a copy would take."""
+def _strings_and_size(value: Any, constants: Sequence[Any]) -> tuple[list[str | bytes], int]:
+    """Return the other strings in built-in data, and the bytes of its containers, which a copy would take."""
     pickler = _BuiltInPickler(io.BytesIO(), 4)
+    pickler.memo = memo_of(constants)
     pickler.dump(value)
-    parts = [part for _, part in pickler.memo.copy().values()]
+    parts = [part for at, part in pickler.memo.copy().values() if at >= len(constants)]
     size = sum([sys.getsizeof(part) for part in parts if type(part) not in ATOMS])
     return [part for part in parts if type(part) in ATOMS], size
 

@@ -14,6 +14,7 @@ from typing import Any
 from agentflow._util.text import a_kind
 from agentflow.errors import Unpicklable
 from agentflow.introspection.reach import SCALARS, Links, Part, parts_of
+from agentflow.serialization.constants import NO_CONSTANTS, Constants
 from agentflow.serialization.pickling import BufferCallback, PickleLinks, dumps, is_picklable
 
 _SHOWN_STEPS = 6
@@ -35,6 +36,7 @@ def pack(
     advice: str = ADVICE,
     buffer_callback: BufferCallback | None = None,
     links: PickleLinks | None = None,
+    constants: Constants = NO_CONSTANTS,
 ) -> bytes:
     """Pickle a value, or raise `Unpicklable` with the path to the part that fails.
 
@@ -50,6 +52,8 @@ def pack(
         As for `pickle.dumps`.
     links : PickleLinks, optional
         Refers to the objects of other pickles.
+    constants : Constants, optional
+        The objects that keep their identity.
 
     Examples
     --------
@@ -63,7 +67,7 @@ def pack(
     of a process), or use af.Cluster(executor='threads')
     """
     try:
-        return dumps(value, buffer_callback, links)
+        return dumps(value, buffer_callback, links, constants)
     except Unpicklable as error:  # a part raised its own explanation
         raise Unpicklable(
             f"{subject} cannot be sent to another process: {error}", culprit=error.culprit

@@ -34,6 +34,7 @@ from agentflow.introspection.late_annotations import cloud_pickler
 from agentflow.introspection.lazy_imports import LAZY_IMPORT, resolve_lazy_imports, resolved
 from agentflow.introspection.lookup import find_named
 from agentflow.introspection.memoized import MEMOIZED
+from agentflow.serialization.constants import NO_CONSTANTS, Constants
 from agentflow.serialization.numpy_nan import BufferCallback as BufferCallback
 from agentflow.serialization.numpy_nan import dump_all
 from agentflow.serialization.sent_classes import reading_calls, reduce_class
@@ -115,9 +116,12 @@ def find_pickled(value: Any, kind: type[_T], skipped: tuple[type, ...] = ()) -> 
 
 
 def dumps(
-    value: Any, buffer_callback: BufferCallback | None = None, links: PickleLinks | None = None
+    value: Any,
+    buffer_callback: BufferCallback | None = None,
+    links: PickleLinks | None = None,
+    constants: Constants = NO_CONSTANTS,
 ) -> bytes:
-    """Pickle a value. Errors are raised unchanged."""
+    """Pickle a value, either with `links` or with `constants`. Errors are raised unchanged."""
 
     def new_pickler(file: io.BytesIO, callback: BufferCallback | None) -> Any:
         pickler = _pickler()(file, buffer_callback=callback)
@@ -125,7 +129,9 @@ def dumps(
             pickler.globals_ref = links.globals_ref
         return pickler
 
-    return dump_all(new_pickler, [value], buffer_callback, links.persistent_id if links else None)[0]
+    if links is None:
+        return constants.dumps(value, buffer_callback, new_pickler)
+    return dump_all(new_pickler, [value], buffer_callback, links.persistent_id)[0]
 
 
 def dumps_with(reduce: Reducer, value: Any, /, *, buffer_callback: BufferCallback) -> bytes:

@@ -16,7 +16,7 @@ import functools
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -35,6 +35,7 @@ class _Identity(NamedTuple):
 class _Scope(NamedTuple):
     classes: dict[str, type]
     is_calls: bool
+    is_private: bool = False
 
 
 _lock: Final = free_in_children(threading.RLock())
@@ -67,6 +68,14 @@ def reading_inputs(classes: Classes) -> Iterator[None]:
         yield
 
 
+def copying_classes(classes: dict[str, type]) -> AbstractContextManager[None]:
+    """Enter a scope for unpickling calls with private copies of their classes, even where those were defined.
+
+    The copies are collected in `classes`, and those that it has already are used again.
+    """
+    return setting(_scope, _Scope(classes, is_calls=True, is_private=True))
+
+
 def add_classes(classes: Classes) -> None:
     """Add classes that were unpickled earlier to the enclosing `reading_calls`."""
     if (scope := _scope.get()) is not None:
@@ -82,6 +91,12 @@ def classes_in_use() -> Classes:
 def is_copy(cls: type) -> bool:
     """Return whether a class came from another process, by value."""
     return cls in _identities
+
+
+def original_of(cls: type) -> type:
+    """Return the class of which this is a copy if that was defined in this process, and otherwise the class itself."""
+    identity = _identities.get(cls)
+    return cls if identity is None else _originals.get(identity.definition, cls)
 
 
 def definition_of(cls: type) -> str:
@@ -164,6 +179,13 @@ def _set_enum_state(
 
 def _find_class(make: Callable[..., type], args: tuple[Any, ...], definition: str, version: bytes) -> type:
     identity = _Identity(definition, version)
+    if (scope := _scope.get()) is not None and scope.is_private:
+        if definition not in scope.classes:
+            scope.classes[definition] = make(*args)
+            with _lock:
+                _identities[scope.classes[definition]] = identity
+                _empty.add(scope.classes[definition])
+        return scope.classes[definition]
     with _lock:
         for found in (_originals.get(definition), classes_in_use().get(definition), _copies.get(identity)):
             if found is not None:

@@ -6,6 +6,7 @@ import functools
 import itertools
 import math
 import sys
+from collections import Counter
 from collections.abc import Callable, Sequence
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
@@ -21,7 +22,7 @@ from agentflow.errors import Unpicklable
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.engines.dask_tasks import DaskData, DaskNode
 from agentflow.execution.engines.future_arguments import FutureArgument, future_types
-from agentflow.execution.submission.arguments import Wrapper, shared_part
+from agentflow.execution.submission.arguments import Wrapper, shared_part, unwrapped
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import Links, reach
@@ -29,6 +30,7 @@ from agentflow.objects.arrays import is_file
 from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.sizes import UNKNOWN_BYTES, is_pandas, size_bytes
 from agentflow.serialization.pickling import is_found_by_name, pickler_with
+from agentflow.serialization.sent_classes import definition_of, regard_as_copy
 
 _CODE: Final = (FunctionType, MEMOIZED, OncePerProcess, type)
 
@@ -58,6 +60,19 @@ def is_sent_by_value(code: Any) -> bool:
     if isinstance(code, type) and not is_local(code.__module__):
         return False
     return isinstance(code, _CODE) and not is_found_by_name(code)
+
+
+def large_variables(objects: Sequence[Any]) -> list[Any]:
+    """Return the large data that the pickle of some objects will contain, the largest first."""
+
+    def links_of(value: Any) -> Links:
+        is_copied = type(value) is FunctionType and is_sent_by_value(value)
+        return Links({"closure", "default", "global"} if is_copied else {"function", "argument", "owner"})
+
+    # An instance of the user's class would bring along the variables of its methods.
+    data = [value for value in reach(objects, links_of) if not is_local(type(value).__module__)]
+    large = [value for value in data if size_bytes(value) >= _LARGE_BYTES]
+    return sorted(large, key=size_bytes, reverse=True)
 
 
 class Contents:
@@ -97,6 +112,8 @@ class Contents:
         self.modules: set[str] = set()
         self.namespaces: set[type] = set()
         self._is_strict = is_strict
+        self._uses: Counter[int] = Counter()
+        """How many calls have an object as their function or as an argument, by `id`."""
         # A longer-lived cache would keep the user's classes alive.
         self._is_local_type: Callable[[type], bool] = functools.cache(_is_local_type)
 
@@ -105,20 +122,14 @@ class Contents:
         """What a snapshot has to contain."""
         return list((self.callees | self.passed).values())
 
-    def large_variables(self) -> list[Any]:
-        """Return the large data that the pickle of the `objects` will contain, the largest first."""
-
-        def links_of(value: Any) -> Links:
-            is_copied = type(value) is FunctionType and is_sent_by_value(value)
-            return Links({"closure", "default", "global"} if is_copied else {"function", "argument", "owner"})
-
-        # An instance of the user's class would bring along the variables of its methods.
-        data = [value for value in reach(self.objects, links_of) if not is_local(type(value).__module__)]
-        large = [value for value in data if size_bytes(value) >= _LARGE_BYTES]
-        return sorted(large, key=size_bytes, reverse=True)
+    def used_once(self) -> list[Any]:
+        """Return the functions and callable objects that each belong to one call, if there are several."""
+        found = [obj for obj in self.objects if self._uses[id(obj)] == 1 and not isinstance(obj, type)]
+        return found if len(found) > 1 else []
 
     def add_calls(self, calls: Sequence[Call]) -> None:
         """Find the functions of some calls, and search their arguments."""
+        has_several_calls = len(calls) > 1
         columns = calls.columns if type(calls) is CallColumns else []
         calls = [calls.shared] if type(calls) is CallColumns else calls
         bound = list(map(self._add_callee, {id(call.fn): call.fn for call in calls}.values()))
@@ -132,6 +143,11 @@ class Contents:
         except Exception:  # otherwise only the call that has this argument fails, when it is sent
             if self._is_strict:
                 raise
+        if has_several_calls and len(self.objects) > 1:
+            parts = [*(unwrapped(call.fn) for call in calls), *arguments_of(calls)]
+            if columns:  # all calls of a map have its other parts
+                parts = [*parts, *parts, *itertools.chain(*columns)]
+            self._uses.update(map(id, filter(callable, parts)))
 
     def write(self, data: Any) -> None:
         """Count a part of the pickled arguments."""
@@ -141,7 +157,7 @@ class Contents:
         """Note a part of the functions while they are pickled, and return its usual reduction."""
         if type(obj) is type and obj in self.namespaces:
             settings = {name: value for name, value in vars(obj).items() if name not in _SLOTS}
-            return type, (obj.__name__, (), settings)
+            return _copy_of_namespace, (obj.__name__, settings, definition_of(obj))
         self._note(obj)
         self.has_objects |= not isinstance(obj, _CODE) and type(obj).__module__ != "builtins"
         return usual(obj)
@@ -194,6 +210,12 @@ class Contents:
         if culprit and self._is_strict:
             raise Unpicklable(f"{culprit} works only in this process", culprit=culprit)
         return bool(culprit)
+
+
+def _copy_of_namespace(name: str, settings: dict[str, Any], definition: str) -> type:
+    copy = type(name, (), settings)
+    regard_as_copy(copy, definition)
+    return copy
 
 
 def _is_local_type(kind: type) -> bool:

@@ -17,11 +17,13 @@ from agentflow.errors import InvalidConfig, Unpicklable
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.placement.blobs import Blobs
+from agentflow.execution.placement.call_constants import constants_in
 from agentflow.execution.placement.choice import Choice, Job
 from agentflow.execution.placement.contents import Contents, is_sent_by_value
 from agentflow.execution.placement.places import Place, Places
 from agentflow.execution.placement.sharing import SharedState, namespaces_in
 from agentflow.execution.placement.snapshot import Snapshot
+from agentflow.execution.placement.thread_copies import ThreadCopies
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.execution.submission.compile import CallTable, options_at
@@ -80,8 +82,8 @@ class Placer:
         classes: dict[int, type] = {}
         for place in table.places.own if table.places else ():
             place.is_as_submitted = False
-            if place.is_captured:
-                self._capture(place, table, classes)
+            if place.is_captured and (contents := self._capture(place, table, classes)) is not None:
+                _give_thread_copies(place, contents)
 
     def close(self) -> None:
         """Free what the threads' copies of memoized functions have remembered, as the end of a process does."""
@@ -121,6 +123,7 @@ class Placer:
         if place.is_captured and (contents := self._capture(place, table, classes)) is not None:
             if asked:
                 self._examine(place, contents, table, options)
+            _give_thread_copies(place, contents)
             place.is_as_submitted = not place.may_share and all(map(stays_on_machine, sending))
         if asked == "auto" and place.may_copy and all(executor == "processes" for executor in executors):
             place.settle("processes", "their workers have only processes")
@@ -135,7 +138,7 @@ class Placer:
         calls: Any = table.calls if has_all_calls else table.calls_at([*place.positions])
         is_auto = place.asked == "auto"
         contents = Contents(is_strict=is_auto)
-        place.snapshot = None
+        place.drop_snapshot()
         try:
             contents.add_calls(calls)
             if calls[-1].has_handles:
@@ -145,7 +148,9 @@ class Placer:
                 contents.namespaces = {cls for cls in namespaces if id(cls) not in contents.passed}
             # A thread keeps its copy, so a process does too: a table that the calls fill as a memo stays filled.
             is_kept = is_auto and len(calls) > 1
-            snapshot = Snapshot(contents, self._blobs, is_kept=is_kept) if contents.objects else None
+            constants = constants_in(calls[:1])
+            is_needed = contents.objects or constants
+            snapshot = Snapshot(contents, constants, self._blobs, is_kept=is_kept) if is_needed else None
             if snapshot and is_auto and contents.has_objects:
                 snapshot.check()
         except Exception as error:  # a class's own `__reduce__` may raise anything
@@ -162,7 +167,9 @@ class Placer:
         classes |= {key: code for key, code in contents.code.items() if _has_copied_methods(code)}
         if snapshot and snapshot.files:
             self._latest_files = snapshot.files
-        place.snapshot, place.argument_bytes = snapshot, contents.argument_bytes / len(calls)
+        place.snapshot = snapshot
+        place.constants = constants
+        place.argument_bytes = contents.argument_bytes / len(calls)
         snapshot_bytes = snapshot.size_bytes if snapshot else 0
         place.job = place.job._replace(shared_bytes=contents.argument_bytes + snapshot_bytes)
         return contents
@@ -178,12 +185,14 @@ class Placer:
                 *state.imports(),
                 *(module for module in contents.modules if module in sys.modules and not is_local(module)),
             ]
-            shared = "the variables of the initializer" if initializer else state.beyond_copies()
+            class_state = state.of_classes()
+            shared = "the variables of the initializer" if initializer else state.beyond_copies(class_state)
+            place.copies_classes = bool(class_state)
             if initializer and not is_picklable(initializer):
                 _share_variables(place, "the initializer cannot be sent to a process")
             elif in_module := next(filter(written.get, written), ""):
                 _share_variables(place, f"they write to `{in_module}` of an imported module")
-            elif shared and options.share:
+            elif (shared or class_state) and options.share:
                 _share_variables(place, "they are coroutines on one event loop")
             elif shared:
                 place.settle("processes", f"threads cannot have their own copy of {shared}")
@@ -261,7 +270,20 @@ def fixed_executor(asked: str) -> InvalidConfig:
 def _share_variables(place: Place, why: str) -> None:
     """Run all calls on threads, with the program's own variables."""
     place.settle("threads", why)
-    place.snapshot, place.is_captured, place.may_copy, place.may_share = None, False, False, True
+    place.drop_snapshot()
+    place.is_captured = False
+    place.may_copy = False
+    place.may_share = True
+
+
+def _give_thread_copies(place: Place, contents: Contents) -> None:
+    if place.snapshot and contents.objects and not place.may_share:
+        place.thread_copies = ThreadCopies(
+            place.snapshot,
+            is_in_arguments=bool(contents.passed),
+            is_nested=contents.has_nested_code,
+            copies_classes=place.copies_classes,
+        )
 
 
 def _culprit(call: Call, error: Exception) -> str:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -15,6 +13,8 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import calls_of
 from agentflow.execution.placement.choice import Job
 from agentflow.execution.placement.snapshot import Snapshot
+from agentflow.execution.placement.thread_copies import ThreadCopies
+from agentflow.serialization.constants import NO_CONSTANTS, Constants
 
 
 @dataclass(eq=False)
@@ -37,6 +37,12 @@ class Place:
     """Whether it gets a snapshot, provided that it has code which cannot be imported."""
     why: str = "executor= says so"
     snapshot: Snapshot | None = None
+    thread_copies: ThreadCopies | None = None
+    """Set if its calls on threads have copies of the program's variables."""
+    constants: Constants = NO_CONSTANTS
+    """Those of the snapshot. They outlast it, because a result in a file refers to them when it is read."""
+    copies_classes: bool = False
+    """Whether its threads need copies of the program's classes too."""
     is_as_submitted: bool = False
     """Whether every call has the variables of the submission. A retry takes them afresh."""
     argument_bytes: float = 0.0
@@ -57,10 +63,11 @@ class Place:
         """Run all further calls in one place."""
         self.executor, self.why = executor, why
 
-    def on_thread(self, call: functools.partial[Any]) -> functools.partial[Any]:
-        """Return a call as this thread should make it."""
-        snapshot = self.snapshot
-        return snapshot.on_thread(call) if snapshot and not self.may_share else call
+    def drop_snapshot(self) -> None:
+        """Free the snapshot and its copies."""
+        self.is_as_submitted = False
+        self.snapshot = None
+        self.thread_copies = None
 
     @property
     def is_mostly_in_processes(self) -> bool:
@@ -90,6 +97,10 @@ class Places:
             return self.own
         return list(filter(None, dict.fromkeys(map(self.at, calls_of(orders)))))
 
+    def constants_of(self, orders: Sequence[Order]) -> Constants:
+        """Return the constants of a batch's functions."""
+        return Constants.union(place.constants for place in self.of(orders))
+
     def rules_for(self, run: SubmitRun) -> Rules:
         """Return the rules by which the masters should batch the calls."""
         if len({place.batch_key for place in self.own}) > 1:
@@ -109,4 +120,4 @@ class Places:
     def close(self) -> None:
         """Free the snapshots, because the run has ended."""
         for place in self.of_run:
-            place.is_as_submitted, place.snapshot = False, None
+            place.drop_snapshot()

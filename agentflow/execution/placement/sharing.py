@@ -1,7 +1,6 @@
-"""Finds the state that a snapshot cannot separate from the program: that of its classes and of its imported modules.
+"""Reads the code of a function for the state that is not among its own variables: that of classes and of imported modules.
 
-A thread uses the program's own classes, so that results and exceptions are their instances. Modules are imported, so a
-thread shares them and a process has its own.
+Modules are imported, so a thread shares them with the program, and a process has its own.
 """
 
 from __future__ import annotations
@@ -22,6 +21,9 @@ from agentflow.objects.sizes import is_pandas
 
 _WRITERS: Final = frozenset({"add", "append", "appendleft", "extend", "insert", "update"})
 
+_PLAIN_MODULES: Final = ("abc", "builtins", "enum", "typing")
+"""Their metaclasses and base classes keep no registry of classes by name."""
+
 _PICKLERS: Final = ("joblib.dump", "pickle.dump", "pickle.dumps", "torch.save")
 
 
@@ -32,21 +34,31 @@ class SharedState:
         self._code = [
             obj for obj in code if isinstance(obj, FunctionType | type) and is_local(obj.__module__)
         ]
+        self._copied = list(filter(is_sent_by_value, self._code))
+        self._copied_classes = [obj for obj in self._copied if isinstance(obj, type)]
         functions = functions_in(code)
         self._uses = list(uses_in(functions))
         self._names = {name for fn in functions for name in reading_of(fn.__code__).names}
 
-    def beyond_copies(self) -> str:
-        """Describe something of the program that the calls would use on a thread in spite of a snapshot, or return ""."""
-        copied = list(filter(is_sent_by_value, self._code))
-        for cls in copied:
-            if isinstance(cls, type) and (names := [*self._attributes_of(cls), *_variables_of(cls)]):
+    def of_classes(self) -> str:
+        """Describe a variable or a data attribute of a class that the calls may use, or return ""."""
+        for cls in self._copied_classes:
+            if names := [*self._attributes_of(cls), *_variables_of(cls)]:
                 return f"`{names[0]}` of the class {cls.__name__}"
-        # Pickle refuses a function that is not the one which its module has under that name.
-        if sum(type(code) is FunctionType for code in copied) > 1:
+        return ""
+
+    def beyond_copies(self, class_state: str) -> str:
+        """Describe something of the program of which a thread cannot have a copy, or return "".
+
+        `class_state` is the result of `of_classes`. If there is any, a thread needs copies of the classes.
+        """
+        if class_state and not all(map(_can_be_defined_again, self._copied_classes)):
+            return class_state
+        # Pickle refuses a function or a class that is not the one which its module has under that name.
+        if class_state or sum(type(code) is FunctionType for code in self._copied) > 1:
             for _, use, value in self._uses:
                 if type(value) is ModuleType and f"{value.__name__}.{'.'.join(use.path or ())}" in _PICKLERS:
-                    return f"the functions that {value.__name__} saves"
+                    return f"the code that {value.__name__} saves"
         return ""
 
     def _attributes_of(self, cls: type) -> Iterator[str]:
@@ -104,6 +116,15 @@ def namespaces_in(code: Sequence[Any]) -> set[type]:
     uses = [(value, use.path) for _, use, value in uses_in(functions_in(code)) if type(value) is type]
     found = {cls for cls, path in uses if path} - {cls for cls, path in uses if not path}
     return set(filter(_is_namespace, found))
+
+
+def _can_be_defined_again(cls: type) -> bool:
+    """Return whether copying a class leaves the program as it is. A metaclass or an imported base may register the copy."""
+    imported_bases = [base for base in cls.__mro__ if not is_sent_by_value(base)]
+    has_hook = any(
+        "__init_subclass__" in vars(base) and base.__module__ not in _PLAIN_MODULES for base in imported_bases
+    )
+    return not has_hook and (type(cls).__module__ in _PLAIN_MODULES or is_sent_by_value(type(cls)))
 
 
 def _variables_of(cls: type) -> Iterator[str]:

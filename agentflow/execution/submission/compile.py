@@ -41,6 +41,7 @@ from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.reused_items import ReusedItems
 from agentflow.execution.cache.run_facts import RunHints
 from agentflow.execution.cache.unchanged import CodeMarks
+from agentflow.execution.placement.call_constants import constants_in
 from agentflow.execution.placement.places import Place, Places
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
 from agentflow.execution.submission.batches import JOINED_SUFFIX
@@ -146,6 +147,14 @@ class CallTable:
     with_futures: set[int] | None = None
     _names: list[TaskId] = field(default_factory=list)
     _reader_counts: Counter[int] | None = None
+    _constants: Sequence[Any] | None = None
+
+    def constants(self) -> Sequence[Any]:
+        """Return the sentinels, strings and tuples that the functions can name."""
+        if self._constants is None:
+            calls = _one_of_each(self.calls, function_numbers(self.calls))
+            self._constants = constants_in(filter(None, calls)).values
+        return self._constants
 
     def count_readers(self, at: int) -> int:
         """Return the number of tasks that receive a task's result as an argument. A dynamic map counts as many."""
@@ -465,10 +474,15 @@ def two_of_each(run: SubmitRun) -> Iterable[list[int]]:
 
 def _function_names(calls: Sequence[Call | None], numbers: Sequence[int]) -> tuple[str, ...]:
     """Return the name of each function, by its number."""
-    one_of_each = dict(zip(numbers, calls, strict=True)).values() if numbers else calls[:1]
     return tuple(
-        "" if call is None else sendable(shorten(str(name_of(call.fn)), NAME_CHARS)) for call in one_of_each
+        "" if call is None else sendable(shorten(str(name_of(call.fn)), NAME_CHARS))
+        for call in _one_of_each(calls, numbers)
     )
+
+
+def _one_of_each(calls: Sequence[Call | None], numbers: Sequence[int]) -> Iterable[Call | None]:
+    """Return one call of each function, given the `function_numbers`."""
+    return dict(zip(numbers, calls, strict=True)).values() if numbers else calls[:1]
 
 
 def _streams(flow: Workflow) -> Iterator[tuple[TaskId, TaskId]]:

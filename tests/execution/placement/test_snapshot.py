@@ -202,3 +202,57 @@ def test_a_result_is_not_cached_if_the_environment_has_changed(
         with pytest.warns(UserWarning, match="changed after"):  # noqa: PT031
             gate.open()
             run.result(timeout=SOON)
+
+
+SHARDS = """
+    import gc
+    class Shard:
+        def __init__(self, number, table):
+            self.number, self.table = number, table
+        def look(self):
+            loaded = sum(type(each) is Shard for each in gc.get_objects())
+            return self.number, self.table is TABLE, loaded
+    def closure_over(shard):
+        return lambda: shard.look()
+    TABLE = {"rate": 1}
+    shards = [Shard(number, TABLE) for number in range(30)]
+"""
+
+
+@pytest.mark.parametrize("function", ["shard.look", "closure_over(shard)"])
+def test_an_object_that_one_call_uses_goes_only_with_that_call_as_it_was_submitted(notebook, gate, function):
+    notebook.run(SHARDS + f"\n    functions = [{function} for shard in shards]")
+    flow = af.Workflow("shards")
+    for fn in notebook.functions:
+        flow.add(fn, resources={"cpu": 1})  # so that they are not batched
+    with af.Cluster(masters=1, max_workers=1, executor="processes") as cluster:
+        cluster.submit(gate.passed)
+        run = cluster.submit(flow)
+        notebook.shards[-1].number = -1
+        gate.open()
+        numbers, has_the_global, loaded = zip(*run.wait(SOON).results().values(), strict=True)
+    assert (numbers, set(has_the_global), min(loaded)) == (tuple(range(30)), {True}, 1)
+
+
+@pytest.mark.parametrize("executor", ["processes", "auto"])
+def test_an_item_that_is_also_in_a_long_global_list_is_one_object(notebook, threads, executor):
+    notebook.run("steps = [lambda n=n: n for n in range(50)]\ndef find(step): return steps.index(step)")
+    assert threads.map(notebook.find, notebook.steps, executor=executor).result(timeout=SOON) == [*range(50)]
+
+
+@pytest.mark.parametrize("executor", ["processes", "auto"])
+def test_closures_that_are_sent_apart_have_the_globals_of_their_helpers(notebook, threads, executor):
+    notebook.run("""
+        def read(): return __name__, rate
+        def closure_over(n):
+            def call():
+                global rate
+                rate = n
+                return read()
+            return call
+        rate = None
+    """)
+    flow = af.Workflow("closures")
+    for n in range(3):
+        flow.add(notebook.closure_over(n), executor=executor)
+    assert list(threads.submit(flow).wait(SOON).results().values()) == [("__main__", n) for n in range(3)]

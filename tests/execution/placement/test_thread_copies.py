@@ -1,0 +1,74 @@
+"""What a thread of `executor="auto"` has in place of the notebook's objects behaves like them."""
+
+import pytest
+from polling import SOON
+
+import agentflow as af
+
+CLIENT = """
+    import dataclasses, enum
+    BASE_URL, HEADERS = "https://shop.example", {"region": "north"}
+    class Kind(enum.Enum): PAGE = 1
+    class NotFound(Exception): pass
+    @dataclasses.dataclass
+    class Page:
+        url: str
+        kind: Kind
+        is_here: bool
+    class Client:
+        pause = 0.02
+        def get(self, page):
+            time.sleep(self.pause)
+            if page is None:
+                raise NotFound(Kind.PAGE)
+            return Page(f"{BASE_URL}/{HEADERS['region']}/{page}", Kind.PAGE, is_here())
+        async def get_later(self, page):
+            return self.get(page)
+        def is_own(self, page):
+            return isinstance(page, Page) and page.kind is Kind.PAGE and bool(BASE_URL)
+    client = Client()
+"""
+
+
+@pytest.mark.parametrize("method", ["get", "get_later"])
+def test_a_client_whose_methods_read_globals_waits_on_threads(notebook, auto, method):
+    notebook.run(CLIENT)
+    run = auto.map(getattr(notebook.client, method), range(20))
+    notebook.BASE_URL, notebook.Client.pause = "changed after the submission", None
+    wanted = [notebook.Page(f"https://shop.example/north/{n}", notebook.Kind.PAGE, True) for n in range(20)]
+    assert run.result(timeout=SOON) == wanted
+
+
+@pytest.mark.parametrize("method", ["get", "get_later"])
+def test_its_errors_are_of_the_notebooks_classes_and_are_retried(notebook, auto, method):
+    notebook.run(CLIENT)
+    run = auto.submit(getattr(notebook.client, method), None, retries=1, retry_on=notebook.NotFound)
+    error = run.exception(SOON)
+    assert (type(error), error.args) == (notebook.NotFound, (notebook.Kind.PAGE,))
+    assert len(run.frames.attempts()) == 2
+
+
+def test_its_arguments_and_inputs_are_instances_of_the_classes_that_it_sees(notebook, auto):
+    notebook.run(CLIENT)
+    pages = [notebook.client.get(1), auto.submit(notebook.client.get, 2)]
+    assert [auto.submit(notebook.client.is_own, page).result(timeout=SOON) for page in pages] == [True, True]
+
+
+def test_a_class_that_its_base_would_register_again_is_copied_only_to_processes(
+    notebook, auto, tmp_path, monkeypatch
+):
+    source = "PLUGINS = {}\nclass Plugin:\n def __init_subclass__(cls): PLUGINS[cls.__name__] = cls"
+    (tmp_path / "own_plugins.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    notebook.run("""
+        import own_plugins
+        class Reader(own_plugins.Plugin):
+            def read(self): return is_here()
+    """)
+    assert auto.submit(notebook.Reader().read).result(timeout=SOON) is False
+    assert notebook.own_plugins.PLUGINS == {"Reader": notebook.Reader}
+
+
+def test_a_call_can_pickle_an_instance_of_a_class_that_reads_globals(notebook, auto):
+    notebook.run(CLIENT + "\n    import pickle\n    def save(): return pickle.dumps([client, Client])")
+    assert b"Client" in auto.submit(notebook.save).result(timeout=SOON)
