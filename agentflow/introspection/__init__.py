@@ -7,4 +7,5 @@
 - `lookup` finds classes and functions by name.
 - `late_annotations` reads signatures, and `cells` the source of notebook cells.
 - `slots`, `memoized` and `global_generators` recognize attributes in slots, cached functions and the global random generators.
+- `attributes` tells the state of an object from its caches.
 """

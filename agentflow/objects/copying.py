@@ -34,6 +34,7 @@ from agentflow._util.system.forks import free_in_children
 from agentflow._util.text import a_kind
 from agentflow.core.values.plain_data import PlainScan, are_immutable
 from agentflow.errors import Unpicklable
+from agentflow.introspection.attributes import is_library_class, lost_attributes, own_attributes
 from agentflow.introspection.global_generators import module_of_generator
 from agentflow.objects.bulk_copies import CopyLayout
 from agentflow.objects.shared_memory import Pages
@@ -398,7 +399,26 @@ def _copy_instance(context: CopyContext, value: Any) -> Any:
     parts = parts_of(value)
     if isinstance(parts, str) or (is_plain and _is_constant(value, parts)):
         return pinned(context, value)
-    return _build(context, value, *context.keep_alive(parts))
+    copied = _build(context, value, *context.keep_alive(parts))
+    if not is_plain and kind.__dictoffset__:
+        _restore_attributes(value, copied)
+    return copied
+
+
+def _restore_attributes(value: Any, copied: Any) -> None:
+    """Give a copy the attributes that a library's pickling knows nothing of, as those of a subclass of its class."""
+    if type(copied) is not type(value) or not lost_attributes(value, kept := own_attributes(copied)):
+        return
+    hooked = [base for base in type(value).__mro__ if not vars(base).keys().isdisjoint(_REDUCING)]
+    if not all(map(is_library_class, hooked)):
+        return  # the user's own class leaves them out on purpose
+    # In a context of its own, an attribute that cannot be copied is shared without the rest of the object.
+    context = CopyContext()
+    context.one_shots = []
+    context.memo[id(value)] = copied
+    for name, attribute in own_attributes(value).items():
+        if name not in kept:
+            vars(copied)[name] = context.copy(attribute)
 
 
 def copy_by_parts(context: CopyContext, value: Any) -> Any:

@@ -35,6 +35,7 @@ from agentflow.introspection.lazy_imports import LAZY_IMPORT, resolve_lazy_impor
 from agentflow.introspection.lookup import find_named
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.serialization.constants import NO_CONSTANTS, Constants
+from agentflow.serialization.memo_tokens import memo_token
 from agentflow.serialization.numpy_nan import BufferCallback as BufferCallback
 from agentflow.serialization.numpy_nan import dump_all
 from agentflow.serialization.sent_classes import reading_calls, reduce_class
@@ -276,7 +277,7 @@ def _reduce_cached(cached: Any) -> str | tuple[Any, ...]:
     return _with_kept_cache, (
         function,
         f"{cached.__module__}.{cached.__qualname__}",
-        _digest(function),
+        _digest(function) + memo_token(cached),
         *settings,
     )
 

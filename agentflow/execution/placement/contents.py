@@ -24,12 +24,14 @@ from agentflow.execution.engines.dask_tasks import DaskData, DaskNode
 from agentflow.execution.engines.future_arguments import FutureArgument, future_types
 from agentflow.execution.submission.arguments import Wrapper, shared_part, unwrapped
 from agentflow.execution.task_context.once_per_process import OncePerProcess
+from agentflow.introspection.attributes import lost_attributes, own_attributes
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import Links, reach
 from agentflow.objects.arrays import is_file
-from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.copying import IMMUTABLE, parts_of, reduces_as
 from agentflow.objects.sizes import UNKNOWN_BYTES, is_pandas, size_bytes
-from agentflow.serialization.pickling import is_found_by_name, pickler_with
+from agentflow.serialization.memo_tokens import follow_memo
+from agentflow.serialization.pickling import dumps, is_found_by_name, pickler_with, unpack
 from agentflow.serialization.sent_classes import definition_of, regard_as_copy
 
 _CODE: Final = (FunctionType, MEMOIZED, OncePerProcess, type)
@@ -116,6 +118,9 @@ class Contents:
         """How many calls have an object as their function or as an argument, by `id`."""
         # A longer-lived cache would keep the user's classes alive.
         self._is_local_type: Callable[[type], bool] = functools.cache(_is_local_type)
+        self._pickles_itself: Callable[[type], bool] = functools.cache(_pickles_itself)
+        self._whole_shapes: set[tuple[object, ...]] = set()
+        """The classes, each with the names of some attributes, whose instances have been examined."""
 
     @property
     def objects(self) -> list[Any]:
@@ -158,6 +163,8 @@ class Contents:
         if type(obj) is type and obj in self.namespaces:
             settings = {name: value for name, value in vars(obj).items() if name not in _SLOTS}
             return _copy_of_namespace, (obj.__name__, settings, definition_of(obj))
+        if type(obj) is MEMOIZED and is_sent_by_value(obj):
+            follow_memo(obj)
         self._note(obj)
         self.has_objects |= not isinstance(obj, _CODE) and type(obj).__module__ != "builtins"
         return usual(obj)
@@ -207,9 +214,25 @@ class Contents:
             culprit = module if module.startswith(_LOCAL_MODULES) else ""
         elif self._is_local_type(kind) or _is_outside_memory(obj):
             culprit = a_kind(obj)
+        elif self._is_strict and (lost := self._lost_attribute(obj)):
+            culprit = f"{a_kind(obj)}, whose pickle lacks its attribute `{lost}`,"
         if culprit and self._is_strict:
             raise Unpicklable(f"{culprit} works only in this process", culprit=culprit)
         return bool(culprit)
+
+    def _lost_attribute(self, obj: Any) -> str:
+        """Name an attribute that the copy of an object would lack, or return "". One object stands for all like it."""
+        if not self._pickles_itself(type(obj)):
+            return ""
+        shape = (type(obj), *own_attributes(obj))
+        if shape in self._whole_shapes or not lost_attributes(obj, ()):
+            return ""
+        self._whole_shapes.add(shape)
+        match parts_of(obj):
+            case (_, _, dict(state), *_) if not lost_attributes(obj, state):
+                return ""
+        # Its constructor or its `__setstate__` may make them again.
+        return next(iter(lost_attributes(obj, own_attributes(unpack(dumps(obj))))), "")
 
 
 def _copy_of_namespace(name: str, settings: dict[str, Any], definition: str) -> type:
@@ -223,6 +246,11 @@ def _is_local_type(kind: type) -> bool:
     if issubclass(kind, (LiveHandle, DaskData, DaskNode, FutureArgument, *future_types())):
         return True
     return hasattr(kind, "__del__") or library_of(kind) == "asyncio" or kind.__module__ == "matplotlib.figure"
+
+
+def _pickles_itself(kind: type) -> bool:
+    """Return whether a class decides which attributes its instances keep. Exceptions have a mechanism of their own."""
+    return bool(kind.__dictoffset__) and not (reduces_as(kind, object) or issubclass(kind, BaseException))
 
 
 def _is_outside_memory(obj: Any) -> bool:

@@ -66,9 +66,75 @@ def test_a_class_that_its_base_would_register_again_is_copied_only_to_processes(
             def read(self): return is_here()
     """)
     assert auto.submit(notebook.Reader().read).result(timeout=SOON) is False
-    assert notebook.own_plugins.PLUGINS == {"Reader": notebook.Reader}
+    assert notebook.own_plugins.PLUGINS["Reader"] is notebook.Reader
 
 
 def test_a_call_can_pickle_an_instance_of_a_class_that_reads_globals(notebook, auto):
     notebook.run(CLIENT + "\n    import pickle\n    def save(): return pickle.dumps([client, Client])")
     assert b"Client" in auto.submit(notebook.save).result(timeout=SOON)
+
+
+SESSIONS = """
+    import functools, requests
+    class Shop(requests.Session):
+        def __init__(self):
+            super().__init__()
+            self._region = "north"
+        def region(self): return self._region
+    shop, patched = Shop(), requests.Session()
+    patched.region = functools.partial(str.lower, "NORTH")
+"""
+
+
+@pytest.mark.parametrize("name", ["shop", "patched"])
+def test_a_global_whose_pickle_drops_attributes_is_not_copied(notebook, auto, name):
+    notebook.run(SESSIONS + f"\n    def fetch(_): return {name}.region(), id({name})")
+    run = auto.map(notebook.fetch, range(3))
+    assert run.result(timeout=SOON) == [("north", id(vars(notebook)[name]))] * 3
+    assert "whose pickle lacks its attribute" in str(run.explain())
+
+
+@pytest.mark.parametrize("executor", ["threads", "auto"])
+@pytest.mark.parametrize("name", ["shop", "patched"])
+def test_such_an_argument_is_copied_with_its_attributes(notebook, threads, name, executor):
+    notebook.run(
+        SESSIONS + "\n    def fetch(_, session): return session.region(), session.headers.pop('Accept')"
+    )
+    run = threads.map(notebook.fetch, range(3), session=vars(notebook)[name], executor=executor)
+    assert run.result(timeout=SOON) == [("north", "*/*")] * 3
+    assert executor == "threads" or "cannot be sent to a process" in str(run.explain())
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "import requests\nthing = requests.Session()",
+        "import scipy.stats\nthing = scipy.stats.norm(1, 2)",
+        "import pandas as pd\nthing = pd.Series(['a'])\nthing.str, thing.index.is_unique",
+        "class Thing:\n def __getstate__(self): return 1\n def __setstate__(self, _): self.made = 1\n"
+        "thing = Thing()\nthing.made = 2",
+    ],
+)
+def test_an_object_that_drops_only_what_it_makes_again_is_copied(notebook, auto, source):
+    notebook.run(source + "\ndef identify(): return id(thing)")
+    assert auto.submit(notebook.identify).result(timeout=SOON) != id(notebook.thing)
+
+
+@pytest.mark.parametrize("executor", ["auto", "processes"])
+def test_a_memo_lasts_until_the_notebook_clears_it_or_defines_its_function_again(
+    notebook, tmp_path, executor
+):
+    definition = "import functools\n@functools.cache\ndef load(): return pathlib.Path(FLAG).read_text()"
+    notebook.run(definition + "\ndef read(): return load()")
+    with af.Cluster(masters=1, max_workers=1, executor=executor) as cluster:
+
+        def read_after(text, cell=""):
+            (tmp_path / "moved").write_text(text)
+            notebook.run(cell)
+            return cluster.submit(notebook.read).result(timeout=SOON)
+
+        assert [read_after("a"), read_after("b")] == ["a", "a"]
+        assert [read_after("c", "load.cache_clear()"), read_after("d", definition)] == ["c", "d"]
+    assert notebook.load() == "d"
+    notebook.load.cache_clear()
+    assert notebook.load.cache_info().currsize == 0

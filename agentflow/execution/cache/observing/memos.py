@@ -351,9 +351,13 @@ def _remedy(memo: Memo) -> str:
 
 
 def _clearing(memo: Memo) -> str:
-    if memo.helper is None:  # the program cannot clear the cache of another process
-        return "restart the workers' processes"
-    return f"call {memo.display_name}.{'release' if memo.loader else 'cache_clear'}() first"
+    if memo.helper is not None:
+        return f"call {memo.display_name}.{'release' if memo.loader else 'cache_clear'}() first"
+    restart = "restart the workers' processes"
+    is_sent_by_value = not memo.loader and kept_cache(f"{memo.module}.{memo.name}") is not None
+    if is_sent_by_value:
+        return f"call {memo.display_name}.cache_clear() first, or at a home or on an engine {restart}"
+    return restart  # the program cannot clear what another process has imported
 
 
 def _counts(cache: Any) -> tuple[int, int]:
