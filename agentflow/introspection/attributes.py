@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Container
 from typing import Any
 
@@ -23,11 +22,10 @@ def is_library_class(kind: type) -> bool:
 
 def is_cache(kind: type, name: str) -> bool:
     """Return whether an attribute is a cached property, or one that a library calls a cache."""
-    on_class = next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), None)
-    if isinstance(on_class, functools.cached_property):
-        return True
-    descriptor = type(on_class).__name__.lower()
-    return "cache" in descriptor or ("cache" in name.lower() and is_library_class(kind))
+    descriptor = type(next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), None))
+    if "cache" in descriptor.__name__.lower():  # `functools.cached_property`, or a library's own
+        return not hasattr(descriptor, "__set__")
+    return "cache" in name.lower() and is_library_class(kind)
 
 
 def lost_attributes(value: Any, kept: Container[str]) -> list[str]:

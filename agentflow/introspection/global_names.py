@@ -39,6 +39,11 @@ def assigned_globals(code: types.CodeType, *, nested: bool = True) -> tuple[str,
     return tuple(step.argval for step in steps if step.opname == "STORE_GLOBAL")
 
 
+def attribute_names(code: types.CodeType) -> set[str]:
+    """Return the names of all globals and attributes in code, also in its inner functions."""
+    return {name for part in nested_code(code) for name in part.co_names}
+
+
 def assigned_outside(code: types.CodeType) -> list[str]:
     """Return the globals and closure variables that code assigns, inner functions included."""
     return [step.argval for step in all_instructions(code) if step.opname in ("STORE_GLOBAL", "STORE_DEREF")]
@@ -71,7 +76,7 @@ def _quoted_names(code: types.CodeType) -> tuple[str, ...]:
     These are the `@name`s of code that calls `DataFrame.query` or `eval`, and all words of code that uses the builtins
     `eval`, `exec` or `globals`. A string that is built at run time can name others.
     """
-    mentioned = {name for part in nested_code(code) for name in part.co_names}
+    mentioned = attribute_names(code)
     if mentioned & _EVALUATING_BUILTINS and _EVALUATING_BUILTINS.intersection(loaded_globals(code)):
         pattern = _IDENTIFIER
     elif mentioned & _QUERY_METHODS:

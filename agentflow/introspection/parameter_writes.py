@@ -1,4 +1,4 @@
-"""Finds the parameters that a function writes to and never reads."""
+"""Finds how code writes to its variables, where a write cannot be observed."""
 
 from __future__ import annotations
 
@@ -8,24 +8,26 @@ from collections.abc import Sequence
 from types import CodeType
 from typing import Final, NamedTuple
 
-from agentflow.introspection.bytecode import Instruction, instructions
+from agentflow.introspection.bytecode import Instruction, instructions, nested_code
 from agentflow.introspection.code_reading import FRAME_READERS
 
 _ASSIGNMENT: Final = "[]="
 _IN_PLACE_OPERATOR: Final = "+="
 _IN_PLACE_METHOD: Final = "inplace=True"
 FRAME_WRITES: Final = frozenset({_ASSIGNMENT, _IN_PLACE_OPERATOR, _IN_PLACE_METHOD, "insert", "update"})
-_WRITES: Final = FRAME_WRITES | {
-    *("add", "append", "appendleft", "extend"),
+WRITES: Final = FRAME_WRITES | {
+    *("add", "append", "appendleft", "extend", "put", "setdefault", "write"),
     *("clear", "discard", "fill", "reverse", "sort"),
 }
+"""The operations and methods that change their object. The keys of the cache have their own list, which cannot change."""
+
 _INDEXERS: Final = frozenset({"at", "iat", "iloc", "loc"})
 _FIRST_IN_PLACE_OPERATOR: Final = 13
 """The argument of `BINARY_OP` for `+=`. The other augmented assignments follow it."""
 
 
 class Write(NamedTuple):
-    """One of `_WRITES`, and whether its target is an item of the parameter, as in `out[key].append(value)`."""
+    """One of `WRITES`, and whether its target is an item of the variable, as in `out[key].append(value)`."""
 
     operation: str
     is_nested: bool
@@ -50,6 +52,18 @@ def written_only(code: CodeType) -> dict[str, set[Write]]:
     return {name: found for name, found in writes.items() if found}
 
 
+def writes_to(code: CodeType, name: str) -> set[Write]:
+    """Return how code writes to a global, a variable of its closure or an attribute with this name."""
+    loads = ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR")
+    found = (
+        _write_in(steps[at + 1 :])
+        for steps in map(instructions, nested_code(code))
+        for at, step in enumerate(steps)
+        if step.opname in loads and step.argval == name
+    )
+    return set(filter(None, found))
+
+
 def _write_in(steps: Sequence[Instruction]) -> Write | None:
     """Return how these instructions write to the value on top of the stack, or None if they may read it."""
     above, is_nested = 0, False
@@ -63,7 +77,7 @@ def _write_in(steps: Sequence[Instruction]) -> Write | None:
         if place == ("LOAD_ATTR", 0):
             if step.argval not in _INDEXERS:
                 method = _IN_PLACE_METHOD if _is_in_place_call(steps[at:]) else step.argval
-                return Write(method, is_nested) if method in _WRITES else None
+                return Write(method, is_nested) if method in WRITES else None
         elif place == ("BINARY_SUBSCR", 1):
             above, is_nested = 0, True
         else:

@@ -159,4 +159,5 @@ NO_CONSTANTS: Final = Constants()
 
 def _value_getter(pickled: bytes) -> Callable[[], Any]:
     """Return a function that gives the next value of some pickled `Constants` at each call."""
-    return iter(pickle.loads(pickled).values).__next__
+    constants: Constants = pickle.loads(pickled)
+    return iter(constants.values).__next__

@@ -157,6 +157,12 @@ class Capture:
         if len(self.warnings) < MAX_WARNINGS and warning not in self.warnings:
             self.warnings += (warning,)
 
+    def warn(self, warning: TaskWarning) -> None:
+        """Add a warning of ours to the output. It is then shown once for all calls, whatever their filters are."""
+        _, category = warning.classes[0]
+        self.write(f"{warning.file}:{warning.line}: {category}: {warning.text}\n")
+        self.add_warning(warning)
+
     def take(self) -> str:
         """Return the captured text, clear it, and stop publishing."""
         text = self._text()

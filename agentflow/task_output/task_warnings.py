@@ -48,6 +48,13 @@ class UnseededWarning(SuspectResults):
 UNSEEDED: Final = ((__name__, UnseededWarning.__name__),)
 
 
+class ChangedCopy(SuspectResults):
+    """Calls have changed their copies of the program's variables."""
+
+
+CHANGED_COPY: Final = ((__name__, ChangedCopy.__name__),)
+
+
 def printed_warning() -> TaskWarning | None:
     """Return the warning that is being written to the caller's stream, if any.
 
@@ -119,10 +126,12 @@ class ShownWarnings:
 
     def show(self, warning: TaskWarning, *, is_filtered: bool) -> None:
         """Show a new warning. If it `is_filtered`, its task ran with this program's filters."""
-        texts = self._texts.setdefault((warning.classes, warning.file, warning.line), set())
+        # Such a text begins with the name of its function, and functions without a file may have the same line.
+        function = warning.text.partition(" ")[0] if warning.classes == CHANGED_COPY else ""
+        texts = self._texts.setdefault((warning.classes, warning.file, warning.line, function), set())
         if warning.text in texts or len(texts) == MAX_WARNINGS:
             return
-        if warning.classes in (NOT_CACHED, MIXED, UNSEEDED):
+        if warning.classes in (NOT_CACHED, MIXED, UNSEEDED, CHANGED_COPY):
             if texts:  # one reason for each function is enough
                 return
             is_filtered = False  # the worker made it without the module `warnings`

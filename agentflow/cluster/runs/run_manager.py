@@ -316,7 +316,7 @@ class RunManager:
             command = msgspec.structs.replace(command, rules=table.places.rules_for(command))
         self.lost_writes.check_all(table.calls)
         self._shortage.check(command)
-        warn_of_copied_generators(command, table, sends_functions=self.backend.sends_functions)
+        warn_of_copied_generators(command, table)
 
         run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id
         progress = progress_of(run)

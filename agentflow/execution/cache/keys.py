@@ -19,6 +19,7 @@ import itertools
 import math
 import os
 import platform
+import threading
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
@@ -253,6 +254,24 @@ class RunKeys(msgspec.Struct, dict=True):
     def former_keys(self) -> dict[bytes, tuple[bytes, CallKey, Sequence[bytes]]]:
         """The former key, the call and its inputs, by the current key. `lookup.key_to_find` adds them."""
         return self._shared("former_keys", {})
+
+    @functools.cached_property
+    def changed_copies(self) -> set[int]:
+        """The code whose calls have changed their copy of a variable, by the `id` of its `reaches`."""
+        return self._shared("changed_copies", set())
+
+    def note_stored_from_copies(self, entries: Iterable[tuple[int, bytes]]) -> None:
+        """Remember written entries of calls that had copies, each as its code and its key. Remove those of changed ones.
+
+        A change may be found many calls after the one that made it, so all of the run's entries for that code are suspect.
+        """
+        stored: dict[int, list[bytes]] = self._shared("_stored_from_copies", {})
+        with self._shared("_stored_lock", threading.Lock()):
+            for code, key in entries:
+                stored.setdefault(code, []).append(key)
+            suspect = [key for code in self.changed_copies.copy() for key in stored.pop(code, ())]
+        if suspect:
+            self.folder.remove(*suspect)
 
     def note_completed(self, tasks: Iterable[TaskId]) -> None:
         """Finish the watches that no other task of the run still needs."""

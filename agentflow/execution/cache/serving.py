@@ -48,6 +48,7 @@ from agentflow.execution.cache.observing.memos import detached
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.pending import PendingEntries, Staged, why_unwritten
 from agentflow.execution.cache.survey import CodeWatch
+from agentflow.execution.cache.unstored import CHANGES_COPY
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
 from agentflow.execution.placement.contents import is_sent_by_value
 from agentflow.execution.submission.arguments import unwrapped
@@ -110,6 +111,7 @@ class _CheckedCode(msgspec.Struct, frozen=True):
 
     fn: Any
     is_chunk: bool
+    may_have_copies: bool
     uncacheable_reason: str
     parts: dict[str, int]
     guards: list[CodeWatch]
@@ -123,6 +125,7 @@ class _Storable(msgspec.Struct, frozen=True, gc=False):
     guards: list[CodeWatch]
     fn: Any = None
     is_built_in: bool = False
+    copied_code: int | None = None
 
 
 class Serving:
@@ -309,6 +312,8 @@ class Serving:
         if not key or self._missing[at]:
             return Receipt(digest, unstored_reason=self._why_no_key(at, inputs))
         code = self._codes.get(id(call.reaches)) or self._check(at, secs)
+        if findings.uncacheable_reason.startswith(CHANGES_COPY):
+            self._keys.changed_copies.add(id(call.reaches))
         reason = code.uncacheable_reason or findings.uncacheable_reason
         if reason := reason or _why_not_value(value, findings, code):
             stale_reason = lookup.pop_stale_reason(self._keys, key)
@@ -325,7 +330,8 @@ class Serving:
             facts=findings.facts and _undeclared(findings.facts, files, call),
         )
         fn_to_warn_of = None if value is None else code.fn
-        return _Storable(entry, value, code.guards, fn=fn_to_warn_of, is_built_in=is_built_in)
+        copied_code = id(call.reaches) if code.may_have_copies else None
+        return _Storable(entry, value, code.guards, fn_to_warn_of, is_built_in, copied_code)
 
     def _examine_items(self, at: int, result: Any) -> Receipt | _Storable:
         call, (_, source) = self._calls[at], self._source(at)
@@ -377,6 +383,7 @@ class Serving:
         code = _CheckedCode(
             fn=fn,
             is_chunk=isinstance(fn, InBatches),
+            may_have_copies=self._table.is_copy or bool(place and place.may_copy),
             uncacheable_reason=self._why_not_code(call, watches, secs),
             parts=call.checksums(()).parts,
             guards=[watch for watch in watches if not watch.is_frozen],
@@ -408,7 +415,7 @@ class Serving:
 
     def _stage(self, at: int, storable: _Storable, result: Any) -> Receipt:
         """Pickle the plain value of a result for the cache, and return its receipt."""
-        entry, value, guards, fn, is_built_in = msgspec.structs.astuple(storable)
+        entry, value, guards, fn, is_built_in, copied_code = msgspec.structs.astuple(storable)
         keys = self._keys
         written = value if type(value) is Written else None
         token = written.entry.token if written else new_token()
@@ -442,7 +449,7 @@ class Serving:
             return _unstored_receipt(entry, reason, stale_reason)
         attempt = self._attempts[at]
         receipt = Receipt(whole.digest, token, entry.items, stale_reason=stale_reason)
-        self._staged[entry.key] = Staged(record, attempt, receipt, fn=fn, watches=guards, ended=self._ended)
+        self._staged[entry.key] = Staged(record, attempt, receipt, fn, guards, self._ended, copied_code)
         if type(result) is EngineValue:
             cached = CachedValue(receipt, keys.path, entry.key, classes=keys.classes)
             result.load_cached = functools.partial(cached.load, attempt)

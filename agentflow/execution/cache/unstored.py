@@ -15,7 +15,11 @@ from agentflow.errors.user_code import is_ours
 from agentflow.execution.cache.fingerprints.cache_key import function_in, how_to_ignore
 from agentflow.task_output.task_warnings import MIXED, NOT_CACHED, NotCached
 
+CHANGES_COPY: Final = "it changes its copy of "
+"""The beginning of the reason that `copy_writes` gives, with a warning of its own."""
+
 _INTENDED: Final = (
+    CHANGES_COPY,
     "it has cache=False",
     "it returned ",
     "it appends to ",
@@ -37,9 +41,7 @@ def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> t
     """Return the warning, at its definition, that a function's result was not stored, unless it is in `warned`."""
     if is_intended(reason):
         return ()
-    inner = inspect.unwrap(function_in(fn))
-    name, code = name_of(fn), getattr(inner, "__code__", None)
-    file, line = (code.co_filename, code.co_firstlineno) if code else (f"<{name}>", 0)
+    name, (file, line, _) = name_of(fn), _definition_of(fn)
     # A task of ours, such as the one that joins the chunks of a map, only passes the user's results on.
     if (name, file, line) in warned or is_ours(file):
         return ()
@@ -54,8 +56,22 @@ def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> t
     text = (
         f"{name}() is not stored in the cache: {reason}. If it is meant to run every time, pass cache=False"
     )
+    return (warning_at(fn, text, classes),)
+
+
+def warning_at(fn: Any, text: str, classes: tuple[tuple[str, str], ...]) -> TaskWarning:
+    """Return a warning at the definition of a task's function."""
+    file, line, module = _definition_of(fn)
+    return TaskWarning(sendable(text), classes, sendable(file), line, module)
+
+
+def _definition_of(fn: Any) -> tuple[str, int, str]:
+    """Return the file, the line and the module of a task's function."""
+    inner = inspect.unwrap(function_in(fn))
     module = str(getattr(inner, "__module__", ""))
-    return (TaskWarning(sendable(text), classes, sendable(file), line, module),)
+    if (code := getattr(inner, "__code__", None)) is None:
+        return f"<{name_of(fn)}>", 0, module
+    return code.co_filename, code.co_firstlineno, module
 
 
 def warn_of_no_cache() -> None:

@@ -14,7 +14,6 @@ from agentflow.core.control.commands import Grown, SubmitRun, TaskOptions
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig, Unpicklable
-from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.placement.blobs import Blobs
 from agentflow.execution.placement.call_constants import constants_in
@@ -55,7 +54,6 @@ class Placer:
         self._cores = core_count()
         self._latest_files: list[TemporaryValue] = []
         """They outlast their run, so that the next need not write the same variables again."""
-        self._warned: set[str] = set()
 
     def place(self, run: SubmitRun | Grown, table: CallTable, parent: Places | None = None) -> None:
         """Set the `places` of a table, or raise if an option cannot be honoured."""
@@ -121,7 +119,7 @@ class Placer:
             is_captured=any(map(stays_on_machine, sending)),
         )
         if place.is_captured and (contents := self._capture(place, table, classes)) is not None:
-            if asked:
+            if asked == "auto":
                 self._examine(place, contents, table, options)
             _give_thread_copies(place, contents)
             place.is_as_submitted = not place.may_share and all(map(stays_on_machine, sending))
@@ -175,36 +173,27 @@ class Placer:
         return contents
 
     def _examine(self, place: Place, contents: Contents, table: CallTable, options: TaskOptions) -> None:
-        """Settle the place of "auto" if no measurement could change it, and warn of writes that will be lost."""
+        """Settle the place of "auto" if no measurement could change it."""
         code, initializer = list(contents.code.values()), table.settings.initializer
         state = SharedState(code)
-        written = dict(state.written())
-        if place.asked == "auto":
-            place.why, place.modules = Choice.UNMEASURED.value, state.of_modules()
-            place.imports = [
-                *state.imports(),
-                *(module for module in contents.modules if module in sys.modules and not is_local(module)),
-            ]
-            class_state = state.of_classes()
-            shared = "the variables of the initializer" if initializer else state.beyond_copies(class_state)
-            place.copies_classes = bool(class_state)
-            if initializer and not is_picklable(initializer):
-                _share_variables(place, "the initializer cannot be sent to a process")
-            elif in_module := next(filter(written.get, written), ""):
-                _share_variables(place, f"they write to `{in_module}` of an imported module")
-            elif (shared or class_state) and options.share:
-                _share_variables(place, "they are coroutines on one event loop")
-            elif shared:
-                place.settle("processes", f"threads cannot have their own copy of {shared}")
-            elif why := self._why_threads(code, options):
-                place.settle("threads", why)
-        if initializer or not place.may_copy:
-            return
-        for name in written:
-            self._warn(
-                f"{place.name} writes to `{name}`, but with executor={place.asked!r} the calls have copies of it, so "
-                "yours will not change; return the value instead, or write executor='threads'"
-            )
+        place.why, place.modules = Choice.UNMEASURED.value, state.of_modules()
+        place.imports = [
+            *state.imports(),
+            *(module for module in contents.modules if module in sys.modules and not is_local(module)),
+        ]
+        class_state = state.of_classes()
+        place.copies_classes = bool(class_state)
+        shared = "the variables of the initializer" if initializer else state.beyond_copies(class_state)
+        if initializer and not is_picklable(initializer):
+            _share_variables(place, "the initializer cannot be sent to a process")
+        elif log := state.log_in_module():
+            _share_variables(place, f"they write to `{log}` of an imported module")
+        elif (shared or class_state) and options.share:
+            _share_variables(place, "they are coroutines on one event loop")
+        elif shared:
+            place.settle("processes", f"threads cannot have their own copy of {shared}")
+        elif why := self._why_threads(code, options):
+            place.settle("threads", why)
 
     def _why_threads(self, code: Sequence[Any], options: TaskOptions) -> str:
         if self._cores == 1:
@@ -215,11 +204,6 @@ class Placer:
             return "they have a lock, a rate limit or a shared event loop"
         loader = next((fn for fn in code if type(fn) is OncePerProcess), None)
         return "" if loader is None else f"every process would have to call {name_of(loader)}() again"
-
-    def _warn(self, text: str) -> None:
-        if text not in self._warned:
-            warn_of_results(text)
-            self._warned.add(text)
 
 
 def _group_calls(run: SubmitRun | Grown, table: CallTable) -> Collection[Sequence[int]]:

@@ -14,12 +14,11 @@ from typing import Any, Final
 
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.placement.contents import is_sent_by_value
-from agentflow.execution.submission.definitions import functions_in, is_named, uses_in
+from agentflow.execution.submission.definitions import functions_in, uses_in
 from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.parameter_writes import WRITES
 from agentflow.introspection.reach import ABSENT, CONTAINERS, imported_name, members_along
 from agentflow.objects.sizes import is_pandas
-
-_WRITERS: Final = frozenset({"add", "append", "appendleft", "extend", "insert", "update"})
 
 _PLAIN_MODULES: Final = ("abc", "builtins", "enum", "typing")
 """Their metaclasses and base classes keep no registry of classes by name."""
@@ -93,22 +92,20 @@ class SharedState:
             if use.path is None and value is not ABSENT
         ]
 
-    def written(self) -> Iterator[tuple[str, bool]]:
-        """Yield each container or counter that the calls only write, and whether it belongs to an imported module."""
-        writes: dict[str, bool] = {}
+    def log_in_module(self) -> str:
+        """Name a container or a counter of an imported module that the calls only write, or return ""."""
+        writes: list[str] = []
         reads = set()
         for fn, use, variable in self._uses:
             members, path = members_along(variable, use.path or ()), use.path or ()
             name, value = (path[len(members) - 1], members[-1][1]) if members else (use.name, variable)
-            is_write = use.is_store or not _WRITERS.isdisjoint(path[len(members) :][:1])
+            is_write = use.is_store or not WRITES.isdisjoint(path[len(members) :][:1])
             is_array_store = use.is_store and _is_array(value)
-            if is_array_store or (is_write and isinstance(value, (*CONTAINERS, int, float))):
-                is_imported = bool(members) or not is_sent_by_value(fn)
-                if is_imported or is_named(fn, self._names):  # the calls need not use every method of a class
-                    writes[name] = is_imported
-            else:
+            if not (is_array_store or (is_write and isinstance(value, (*CONTAINERS, int, float)))):
                 reads.add(name)
-        return ((name, is_imported) for name, is_imported in writes.items() if name not in reads)
+            elif members or not is_sent_by_value(fn):
+                writes.append(name)
+        return next((name for name in writes if name not in reads), "")
 
 
 def namespaces_in(code: Sequence[Any]) -> set[type]:

@@ -29,7 +29,7 @@ from agentflow.serialization.numpy_nan import BufferCallback, dump_all
 from agentflow.serialization.pickling import Reducer, pickler_with, with_class_versions
 from agentflow.serialization.sent_classes import add_classes, reading_calls
 
-_MODULE_ATTRIBUTES: Final = ("__package__", "__name__", "__path__", "__file__")
+_MODULE_ATTRIBUTES: Final[tuple[str, ...]] = ("__package__", "__name__", "__path__", "__file__")
 
 _PADDING: Final = [object() for _ in range(32)]
 """Fills up the constants in the memo. Their number would otherwise change the pickle of an unchanged large variable."""

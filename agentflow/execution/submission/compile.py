@@ -107,6 +107,8 @@ class CallTable:
         Without a cache, the results that its dynamic maps may take from an earlier run.
     hints : RunHints or None
         The hints for observing its calls, if they may use files.
+    is_copy : bool
+        Whether it was unpickled, so that its functions have copies of the program's variables.
     classes : dict
         In an unpickled table, the user's classes that were pickled with it.
     code : bytes
@@ -137,6 +139,7 @@ class CallTable:
     cache: RunKeys | None = None
     reused: ReusedItems | None = None
     hints: RunHints | None = None
+    is_copy: bool = False
     classes: Classes = field(default_factory=dict)
     code: bytes = b""
     shipped: dict[object, Any] = field(default_factory=dict)
@@ -267,7 +270,7 @@ def _read_table(
     reused: ReusedItems | None = None,
     hints: RunHints | None = None,
 ) -> CallTable:
-    table = CallTable(calls, position, retry_on, ends, store_unpickled_calls(calls, changeable))
+    table = CallTable(calls, position, retry_on, ends, store_unpickled_calls(calls, changeable), is_copy=True)
     table.about, table.traceparent, table.cache, table.reused = about, traceparent, cache, reused
     table.settings, table.classes, table.hints = settings or table.settings, classes_in_use(), hints
     return table

@@ -1,7 +1,7 @@
 """Warns when several tasks get copies of one random generator, and would therefore draw the same numbers.
 
-It looks at the arguments, and at the variables and attributes that the function reaches. A container is left out, since it
-usually has a generator for each task.
+It looks at the arguments. A container is left out, since it usually has a generator for each task. A draw from a copy of a
+global is observed instead; see `task_context.copy_writes`.
 """
 
 from __future__ import annotations
@@ -10,33 +10,24 @@ import functools
 import itertools
 import random
 import sys
-import types
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors.suspect_results import SuspectResults, warn_of_results
-from agentflow.errors.user_code import is_library
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.compile import CallTable, two_of_each
 from agentflow.introspection.global_generators import module_of_generator
-from agentflow.introspection.reach import CALLED, VARIABLES, Links, reach
 
 
 class CopiedGenerator(SuspectResults):
     """Several tasks get copies of one random generator."""
 
 
-def warn_of_copied_generators(
-    run: SubmitRun, table: CallTable, *, sends_functions: Callable[[], bool]
-) -> None:
-    """Warn once if two tasks of a run would get copies of the same generator.
-
-    Arguments are always copied. The objects that a function refers to are copied only if its place says so, or
-    without one if `sends_functions()`.
-    """
+def warn_of_copied_generators(run: SubmitRun, table: CallTable) -> None:
+    """Warn once if two tasks of a run take the same generator as an argument."""
     late = {at for at, _ in run.expands}
     seen: set[int] = set()
     for at in itertools.chain.from_iterable(two_of_each(run)):
@@ -46,9 +37,8 @@ def warn_of_copied_generators(
         is_chunk = isinstance(call.fn, InBatches) and len(call.args[0]) > 1
         if len(table.calls) == 1 and not is_chunk:
             return  # a single call has no other to share a generator with
-        is_copied = place.may_copy if (place := table.place_at(at)) else sends_functions()
-        reached = _generators_among(call.fn, call.args, call.kwargs, is_copied)
-        is_repeated = at in late or (is_chunk and _generators_among(call.fn, (), call.kwargs, False))
+        reached = _generators_among(call.fn, call.args, call.kwargs)
+        is_repeated = at in late or (is_chunk and _generators_among(call.fn, (), call.kwargs))
         if reached and (is_repeated or not seen.isdisjoint(reached)):
             warn_of_results(
                 f"the tasks of {name_of(call.fn)}() get copies of one random generator, so they draw the same numbers; "
@@ -59,15 +49,13 @@ def warn_of_copied_generators(
         seen |= reached
 
 
-def _generators_among(fn: Any, args: Sequence[Any], kwargs: dict[str, Any], with_function: bool) -> set[int]:
-    """Return the ids of the generators that a call can reach."""
+def _generators_among(fn: Any, args: Sequence[Any], kwargs: dict[str, Any]) -> set[int]:
+    """Return the ids of the generators among the arguments of a call."""
     values = [*args, *kwargs.values()]
     while isinstance(fn, Wrapper):
         fn = fn.fn
     while type(fn) is functools.partial:
         fn, values = fn.func, [*values, *fn.args, *fn.keywords.values()]
-    if with_function:
-        values += reach([fn], _links_sent)
     return {id(value) for value in values if _is_generator(value)}
 
 
@@ -76,10 +64,3 @@ def _is_generator(value: Any) -> bool:
     kinds = (random.Random, getattr(numpy, "Generator", ()), getattr(numpy, "RandomState", ()))
     has_state = issubclass(type(value), kinds) and not issubclass(type(value), random.SystemRandom)
     return has_state and not module_of_generator(value)
-
-
-def _links_sent(value: Any) -> Links:
-    if type(value) is types.FunctionType:
-        return Links({"closure"}) if is_library(value.__code__.co_filename) else VARIABLES
-    is_ours = str(type(value).__module__).startswith("agentflow.")  # a cluster has generators for its timers
-    return Links() if is_ours or issubclass(type(value), type) else CALLED | {"attribute"}

@@ -9,24 +9,18 @@ from __future__ import annotations
 import functools
 import threading
 import weakref
-from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Sequence
 from types import FunctionType, MethodType
-from typing import Any, Final
+from typing import Any
 
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.core.values.plain_data import PlainScan
-from agentflow.core.values.value_copies import library_of
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.worker.lazy_arguments import is_named_in_text
-from agentflow.introspection.parameter_writes import FRAME_WRITES, Write, written_only
-from agentflow.objects.arrays import is_file
-from agentflow.objects.copying import CopyContext, is_scalar
-
-_CONTAINERS: Final = frozenset({Counter, OrderedDict, bytearray, defaultdict, deque, dict, list, set})
-"""Types that hold their data themselves, unlike a proxy or a client."""
+from agentflow.introspection.parameter_writes import written_only
+from agentflow.objects.container_writes import change_container
+from agentflow.objects.copying import CopyContext
 
 
 class LostWrites:
@@ -81,24 +75,9 @@ def _lost_parameter(fn: FunctionType, call: Call) -> str | None:
         if name in positions and not is_named_in_text(fn, name):
             others = arguments.copy()
             value = others.pop(positions[name])
-            if _change_only_the_copy(writes, value) and not _is_part_of(value, others):
+            if change_container(writes, value) and not _is_part_of(value, others):
                 return name
     return None
-
-
-def _change_only_the_copy(writes: set[Write], value: Any) -> bool:
-    kind, is_nested = type(value), any(write.is_nested for write in writes)
-    if kind in _CONTAINERS:
-        if not is_nested:
-            return True
-        # An item may be a client, whose `update` has an effect elsewhere.
-        return kind in (dict, defaultdict, list) and PlainScan(is_scalar).is_plain(value)
-    match library_of(kind), kind.__name__:
-        case "numpy", "ndarray":
-            return not is_file(value) and not (is_nested and value.dtype.hasobject)
-        case "pandas", "DataFrame" | "Series":  # whose `add` returns a sum
-            return not is_nested and all(write.operation in FRAME_WRITES for write in writes)
-    return False
 
 
 def _is_part_of(value: Any, others: list[Any]) -> bool:

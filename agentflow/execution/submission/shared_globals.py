@@ -39,14 +39,12 @@ from agentflow.execution.submission.settings_dicts import (
 )
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_names import assigned_globals
+from agentflow.introspection.parameter_writes import WRITES
 from agentflow.introspection.reach import ABSENT, CONTAINERS, cells_of, value_of, walk
 from agentflow.task_output.task_warnings import show_filtered
 
 CHECKED_CALLS: Final = 64
 """Models and generators are compared after this many calls of a function, and then after one call in this many."""
-
-_FILLS: Final = frozenset({"add", "append", "extend", "put", "setdefault", "update", "write"})
-"""The methods by which calls fill a log, a memo or a progress bar, whose contents are no input."""
 
 _FITS: Final = frozenset({"fit", "fit_predict", "fit_transform", "partial_fit", "set_params"})
 
@@ -250,7 +248,8 @@ class _Code:
     def variables(self) -> list[tuple[dict[str, Any], str]]:
         """The globals that it only reads, each with its namespace."""
         uses = [(fn.__globals__, use) for fn in self.functions for use in reading_of(fn.__code__).uses]
-        filled = {use.name for _, use in uses if use.is_store or not _FILLS.isdisjoint(use.path or ())}
+        # The contents of a log, a memo or a progress bar are no input.
+        filled = {use.name for _, use in uses if use.is_store or not WRITES.isdisjoint(use.path or ())}
         found = {
             (id(space), use.name): (space, use.name)
             for space, use in uses

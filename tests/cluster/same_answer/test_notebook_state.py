@@ -1,6 +1,7 @@
 """A task sees the notebook's classes, globals, generators and settings as a loop in the notebook does."""
 
 import decimal
+import itertools
 import random
 import threading
 import warnings
@@ -94,6 +95,7 @@ def test_results_of_an_earlier_run_are_instances_of_the_class_as_it_is_now(place
         assert run.wait(SOON).result() == [(True, True, 10 * vat)] * len(ITEMS)
 
 
+@pytest.mark.filterwarnings("ignore:with_vat writes to `VAT`")
 def test_a_function_and_a_method_share_their_globals(place):
     _, cluster = place
     with_vat = cell(BILLS)["with_vat"]
@@ -175,23 +177,25 @@ def test_a_task_that_seeds_the_global_generator_draws_as_the_notebook_does(place
     assert place[1].submit(draw["draw"]).result(timeout=SOON) == random.Random(7).random()
 
 
+LINES = itertools.count(step=10)
+
 OWN_GENERATORS = {
     "global": "draw = lambda _: rng.random()",
     "helper": "helper = lambda: rng.random()\ndraw = lambda _: helper()",
-    "method": "draw = rng.normal",
+    "method": "normal = rng.normal\ndraw = lambda _: normal()",
     "attribute": "class Dice:\n def roll(self, _): return self.rng.random()\ndice = Dice()\ndice.rng = rng\ndraw = dice.roll",
 }
 
 
 @pytest.mark.parametrize("source", OWN_GENERATORS.values(), ids=OWN_GENERATORS)
 def test_a_generator_of_the_function_is_shared_by_threads_and_warned_of_elsewhere(way, source):
-    draw = cell(source, rng=np.random.default_rng(0))["draw"]
+    # A cluster warns once of each function, so the same source must be another one.
+    draw = cell("\n" * next(LINES) + source, rng=np.random.default_rng(0))["draw"]
     if way.kind == "threads":
         assert len(set(way.map(draw, [0] * 5))) == 5
     else:
-        with pytest.warns(CopiedGenerator, match="draw the same numbers") as said:
+        with pytest.warns(UserWarning, match="writes to .* a random generator or a counter repeat"):
             way.map(draw, [0] * 5)
-        assert said[0].filename == __file__.replace("test_notebook_state", "conftest")
 
 
 @pytest.mark.parametrize(

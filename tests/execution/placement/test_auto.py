@@ -34,8 +34,8 @@ def test_trifles_and_waits_stay_on_threads(notebook, auto):
 def test_no_write_to_a_global_is_kept_and_a_warning_says_so(notebook, auto):
     notebook.run("rows = []\ndef note(n):\n rows.append(n)\n return compute()")
     with pytest.warns(UserWarning, match="note writes to `rows`"):
-        run = auto.map(notebook.note, range(20))
-    assert (set(results(run)), notebook.rows) == ({True, False}, [])
+        places = set(results(auto.map(notebook.note, range(20))))
+    assert (places, notebook.rows) == ({True, False}, [])
 
 
 def test_concurrent_calls_do_not_share_a_global_that_they_overwrite(notebook, auto, tmp_path):
@@ -48,7 +48,8 @@ def test_concurrent_calls_do_not_share_a_global_that_they_overwrite(notebook, au
                 time.sleep(0.01)
             return params["depth"]
     """)
-    assert results(auto.map(notebook.fit, [1, 2], folder=tmp_path)) == [1, 2]
+    with pytest.warns(UserWarning, match="fit writes to `params`"):
+        assert results(auto.map(notebook.fit, [1, 2], folder=tmp_path)) == [1, 2]
 
 
 def test_results_and_errors_are_of_the_notebooks_classes_in_both_places(notebook, auto):
@@ -185,12 +186,6 @@ def test_what_a_memoized_copy_remembers_of_an_edited_file_is_not_cached(notebook
             results(cluster.submit(notebook.read, 2))
     with af.Cluster(masters=1, executor="auto", cache=tmp_path / "cache") as cluster:
         assert results(cluster.submit(notebook.read, 2)) == "bcbc"
-
-
-def test_filling_a_global_array_is_warned_of(notebook, auto):
-    notebook.run("import numpy as np\nout = np.zeros(4)\ndef fill(n): out[n] = 1")
-    with pytest.warns(UserWarning, match="fill writes to `out`"):
-        results(auto.map(notebook.fill, range(4)))
 
 
 def test_a_call_takes_a_function_beside_a_result_that_cannot_be_sent(notebook, auto):

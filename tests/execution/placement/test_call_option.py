@@ -143,8 +143,8 @@ def test_calls_on_threads_are_warned_of_beside_workers_with_processes(notebook, 
 
 def test_a_generator_that_a_call_copies_to_processes_is_warned_of(notebook, threads):
     notebook.run("import random\nrng = random.Random(1)\ndef draw(_): return rng.random()")
-    with pytest.warns(UserWarning, match="copies of one random generator"):
-        threads.map(notebook.draw, range(2), executor="processes").cancel()
+    with pytest.warns(UserWarning, match="draw writes to `rng`"):
+        threads.map(notebook.draw, range(2), executor="processes").result(timeout=SOON)
 
 
 def test_calls_that_only_wait_in_processes_are_advised_to_use_threads(threads):

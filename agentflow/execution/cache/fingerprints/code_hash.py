@@ -356,7 +356,7 @@ class CodeHash(ValueHash):
             if path:
                 used = part_used(value, path[0])
             else:
-                used = _entries_read(value) if use.is_lookup else value
+                used = entries_read(value) if use.is_lookup else value
             if used is value:
                 done.add(variable)
             self.variables.append(used)
@@ -493,7 +493,7 @@ def _defaults(fn: types.FunctionType) -> tuple[Any, Any]:
     return defaults, tuple(pair for pair in (fn.__kwdefaults__ or {}).items() if pair[0] not in own)
 
 
-def _entries_read(table: Any) -> Any:
+def entries_read(table: Any) -> Any:
     """Return what `table[key]` depends on. Reading a `defaultdict` inserts defaults, which change no later answer."""
     if type(table) is not defaultdict or table.default_factory not in (int, float, str, list, set, dict):
         return table

@@ -73,17 +73,17 @@ def without_derived(value: Any, parts: tuple[Any, ...]) -> tuple[Any, ...] | Non
     names = _derived_in(_installed_base(type(value)))
     if "id" in names and (value.id is None or "id" in getattr(value, "model_fields_set", names)):
         return None  # the id was not generated
-    return _without(parts, names) if names else None
+    return without_attributes(parts, names) if names else None
 
 
-def _without(part: Any, names: tuple[str, ...]) -> Any:
+def without_attributes(part: Any, names: tuple[str, ...]) -> Any:
     """Drop attributes from a pickled state, and from the pairs that the user's subclass adds to that."""
     if type(part) is tuple and not _attribute_name(part):
-        return tuple(_without(item, names) for item in part if _attribute_name(item) not in names)
+        return tuple(without_attributes(item, names) for item in part if _attribute_name(item) not in names)
     if type(part) is not dict:
         return part
     if "__dict__" in part:  # the state of a pydantic model
-        return part | {"__dict__": _without(part["__dict__"], names)}
+        return part | {"__dict__": without_attributes(part["__dict__"], names)}
     return {name: value for name, value in part.copy().items() if name not in names}
 
 

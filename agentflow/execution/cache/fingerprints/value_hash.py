@@ -36,6 +36,7 @@ from agentflow.execution.cache.fingerprints.value_parts import (
     METHODS,
     ArrayData,
     Incomparable,
+    Parts,
     TensorPlace,
     TooLarge,
     has_identity,
@@ -279,13 +280,17 @@ class ValueHash:
             _templates[type(value)] = NumberTemplate(type(value))
         self._add_parts(value)
 
+    def parts_of(self, value: Any) -> Parts:
+        """Return the parts of an object that count."""
+        return parts_of(value)
+
     def _add_parts(self, value: Any) -> None:
         if not has_identity(value) or self.is_new(value):
             self._budget.require(least_bytes(value))
             self.write(b"object")
             if library_of(type(value)) != "pytz":  # pytz creates a class for each zone; the parts identify it
                 self.add(named_class(type(value)))
-            parts = parts_of(value)
+            parts = self.parts_of(value)
             if not self.counts_extras and (unused := without_derived(value, parts)):
                 parts, self.may_have_extras = unused, True
             if not self.has_whole_clients and (filtered := client_parts(type(value), parts)):

@@ -18,7 +18,7 @@ from agentflow.execution.cache.observing.patches import divert
 from agentflow.execution.cache.observing.randomness import NUMPY_SEED_BITS, is_unseeded_generator
 from agentflow.execution.global_state.calls import RunningCall, call_here
 from agentflow.task_output import captured_output
-from agentflow.task_output.task_warnings import UNSEEDED, UnseededWarning
+from agentflow.task_output.task_warnings import UNSEEDED
 
 
 def watch_new_generators(call: RunningCall) -> None:
@@ -38,8 +38,6 @@ def _check(original: Any, args: tuple[Any, ...], _kwargs: dict[str, Any]) -> Any
         )
         frame = stack.user or stack.between[-1]
         capture = captured_output.current() or output  # a thread that the call has started has none
-        # As a part of the output it is shown once for all calls, whatever their processes and filters are.
-        file, line = sendable(frame.f_code.co_filename), frame.f_lineno
-        capture.write(f"{file}:{line}: {UnseededWarning.__name__}: {text}\n")
-        capture.add_warning(TaskWarning(sendable(text), UNSEEDED, file, line, module_of(frame)))
+        file = sendable(frame.f_code.co_filename)
+        capture.warn(TaskWarning(sendable(text), UNSEEDED, file, frame.f_lineno, module_of(frame)))
     return original

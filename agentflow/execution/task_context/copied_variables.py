@@ -1,0 +1,168 @@
+"""Lists the variables of a function that are copies, so that a write to one does not reach the program."""
+
+from __future__ import annotations
+
+import enum
+import functools
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from types import FunctionType, MethodType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from agentflow.execution.cache.fingerprints.cache_key import ALL_GLOBALS, ignored_by
+from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.execution.placement.contents import is_sent_by_value
+from agentflow.execution.submission.arguments import shared_part
+from agentflow.execution.submission.definitions import is_users_function
+from agentflow.execution.task_context.once_per_process import OncePerProcess
+from agentflow.introspection.attributes import own_attributes
+from agentflow.introspection.global_names import assigned_globals, attribute_names, global_names
+from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.reach import (
+    ABSENT,
+    CALLED,
+    CONTAINERS,
+    Links,
+    content_of,
+    defaults_of,
+    parts_of,
+    walk,
+)
+from agentflow.objects.copying import IMMUTABLE
+from agentflow.serialization.sent_classes import is_copy
+from agentflow.task_output import captured_output
+
+SEARCHED_ITEMS: Final = 32
+"""A longer container is not searched for functions."""
+
+_OF_FUNCTION: Final = Links({"closure", "default", "global", "wrapped"})
+
+
+class Copied(enum.Enum):
+    """How much of the program a call has copies of."""
+
+    NOTHING = enum.auto()
+    FUNCTIONS = enum.auto()
+    """Those that were pickled by value, with their variables. Modules are the program's own."""
+    MODULES = enum.auto()
+    """The user's modules too, because the call runs in another process."""
+
+
+def copied_when_unpickled() -> Copied:
+    """Return what a call has copies of that was unpickled here. An engine may have workers in the program's process."""
+    capture = captured_output.current()
+    is_remote = captured_output.is_worker_process() or (capture is not None and capture.is_remote)
+    return Copied.MODULES if is_remote else Copied.FUNCTIONS
+
+
+class Variable(NamedTuple):
+    """A global, a variable of a closure, a default, an attribute of a class or a module, or the object of a method.
+
+    `key` stays the same for one copy. `name` is that in the code, and is empty for the object of a method.
+    """
+
+    key: tuple[int, str]
+    name: str
+    read: Callable[[], Any]
+
+
+class CopiedVariables:
+    """What a copy of a callable reaches. The thread that makes it owns it.
+
+    Attributes
+    ----------
+    functions : list
+        The user's functions among that.
+    variables : list of Variable
+        Those that a call could change.
+    """
+
+    def __init__(self, callee: Any, arguments: Sequence[Any], copied: Copied) -> None:
+        self._has_modules = copied is Copied.MODULES
+        self._names: set[str] = set()
+        """The names in the code so far, which select the members of modules."""
+        functions = [value for value in arguments if type(value) is FunctionType]
+        reached = list(walk([callee, *functions], self._following, id))
+        self.functions = [value for value in reached if is_users_function(value) and self._is_copy(value)]
+        found = [variable for value in reached for variable in self._variables_of(value)]
+        owner = getattr(callee, "__self__", callee)
+        is_variable = any(variable.read() is owner for variable in found)
+        if shared_part(callee) is not None and _is_data(owner) and not is_variable:
+            found.append(Variable((id(owner), ""), "", lambda: owner))
+        self.variables = list({variable.key: variable for variable in found}.values())
+
+    def is_in_cache_key(self, name: str) -> bool:
+        """Return False for a variable that `cache_key` leaves out."""
+        return all({name, ALL_GLOBALS}.isdisjoint(ignored_by(fn)) for fn in self.functions)
+
+    def _is_copy(self, code: Any) -> bool:
+        if isinstance(code, type):
+            return is_copy(code) or (self._has_modules and is_local(code.__module__))
+        if self._has_modules:
+            return True
+        if type(code) is FunctionType:
+            module = sys.modules.get(str(code.__globals__.get("__name__")))
+            if code.__globals__ is getattr(module, "__dict__", None):
+                return False
+        return is_sent_by_value(code)
+
+    def _following(self, value: Any) -> list[Any]:
+        kind, links = type(value), Links()
+        if kind is ModuleType:
+            return [vars(value).get(name) for name in self._members_of(value)]
+        if kind is FunctionType:
+            if self._is_copy(value):
+                self._names.update(attribute_names(value.__code__))
+                links = _OF_FUNCTION if is_users_function(value) else _OF_FUNCTION - {"global"}
+        elif kind is MEMOIZED:
+            links = Links({"wrapped"} if self._is_copy(value) else ())
+        elif kind is MethodType:  # its function is a copy only if its class is
+            links = Links({"owner"})
+        elif issubclass(kind, type):
+            links = Links({"attribute", "class"} if self._is_copy(value) else ())
+        elif kind in CONTAINERS:
+            links = Links({"item"} if len(value) <= SEARCHED_ITEMS else ())
+        elif kind not in IMMUTABLE and kind is not OncePerProcess:  # a loader is meant to set up its process
+            links = CALLED | {"class", "attribute"} if is_local(kind.__module__) else CALLED
+        return [part.value for part in parts_of(value, links)] if links else []
+
+    def _members_of(self, module: ModuleType) -> list[str]:
+        if not (self._has_modules and is_local(module.__name__)):
+            return []
+        return sorted(self._names & vars(module).keys())
+
+    def _variables_of(self, value: Any) -> Iterator[Variable]:
+        if type(value) is ModuleType:
+            yield from _entries(value, vars(value), self._members_of(value))
+        elif isinstance(value, type):
+            # An enum remembers the combinations of its flags.
+            if self._is_copy(value) and not issubclass(value, enum.Enum):
+                yield from _entries(value, vars(value), list(vars(value)))
+        elif is_users_function(value) and self._is_copy(value):
+            yield from _variables_of_function(value)
+
+
+def _variables_of_function(fn: FunctionType) -> Iterator[Variable]:
+    space, code = fn.__globals__, fn.__code__
+    mutable = [name for name in global_names(code) if type(space.get(name)) not in IMMUTABLE]
+    yield from _entries(space, space, [*mutable, *assigned_globals(code)])
+    yield from _entries(fn, vars(fn), list(own_attributes(fn)))
+    for name, cell in zip(code.co_freevars, fn.__closure__ or (), strict=True):
+        if _is_data(content_of(cell)):
+            yield Variable((id(cell), name), name, functools.partial(content_of, cell))
+    defaults = dict(defaults_of(fn)) | (fn.__kwdefaults__ or {})
+    yield from _entries(fn, defaults, [name for name in defaults if type(defaults[name]) not in IMMUTABLE])
+
+
+def _entries(owner: Any, space: Any, names: Sequence[str]) -> Iterator[Variable]:
+    """Yield the variables with these names in a mapping, unless they are code or Python's own."""
+    for name in names:
+        if not name.startswith(("__", "_abc_")) and _is_data(space.get(name)):
+            yield Variable((id(owner), name), name, functools.partial(space.get, name, ABSENT))
+
+
+def _is_data(value: Any) -> bool:
+    """Return False for modules, classes, functions and descriptors. A method and a partial hold data."""
+    kind = type(value)
+    is_code = issubclass(kind, type | ModuleType) or hasattr(kind, "__get__")
+    return not is_code or kind in (MethodType, functools.partial)
