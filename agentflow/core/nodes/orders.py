@@ -88,6 +88,7 @@ def _order(
         timeout=run.option(task).timeout,
         priority=run.priority(task),
         place=run.place(task),
+        opened=_opened(run),
     )
 
 
@@ -96,6 +97,7 @@ def _plain_orders(
 ) -> list[Order]:
     """Return the orders for a run in which every task is a call with all its inputs. This is the fast path."""
     value, options, option_of, dependencies = run.value, run.options, run.option_of, run.dependencies
+    opened = _opened(run)
     orders = []
     for start in starts:
         task = start.task
@@ -126,9 +128,17 @@ def _plain_orders(
                 asked.timeout,
                 run.lifted.get(task, asked.priority),
                 run.order[task] if run.order else 0,
+                (),
+                False,
+                (),
+                opened,
             )
         )
     return orders
+
+
+def _opened(run: RunState) -> tuple[float, int]:
+    return run.submitted_at, len(run.reopened)
 
 
 def _last_reads(

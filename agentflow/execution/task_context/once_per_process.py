@@ -6,6 +6,8 @@ reads counts as an edit. Redefining a function unchanged keeps the values.
 
 A worker process unpickles a task's function and globals for every task. The values are therefore cached in
 this module, and the function finds them by a digest that is pickled with it.
+
+A loader that has failed is not run again in the same `_Round`, whose other calls get copies of its exception.
 """
 
 from __future__ import annotations
@@ -16,20 +18,23 @@ import math
 import threading
 import weakref
 from collections.abc import Callable, Hashable
-from typing import Any, Final, Generic, ParamSpec, TypeAlias, TypeVar
+from typing import Any, Final, Generic, NamedTuple, ParamSpec, TypeAlias, TypeVar
 
 from agentflow._util.context_variables import setting
 from agentflow._util.system.forks import free_in_children
+from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.errors import InvalidConfig
+from agentflow.errors import InvalidConfig, NotYet
 from agentflow.execution.cache.fingerprints.calls import CODE_BYTES
 from agentflow.execution.cache.fingerprints.loader_inputs import LoaderInputs
 from agentflow.execution.cache.observing.patches import listener
-from agentflow.execution.global_state.calls import call_here
+from agentflow.execution.global_state.calls import RunningCall, call_here
 from agentflow.executors.leaks import detector
 from agentflow.introspection.cells import program_path
 from agentflow.objects.copying import register_shared
+from agentflow.serialization.exceptions import pack_exception, unpack_exception
 from agentflow.serialization.pickling import is_found_by_name
+from agentflow.task_output import captured_output
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -37,6 +42,19 @@ T = TypeVar("T")
 Name: TypeAlias = tuple[str, ...]
 
 _REMEMBERED_RUNS: Final = 1024
+_REMEMBERED_FAILURES: Final = 64
+
+
+class _Round(NamedTuple):
+    """The attempts of a run that have the same number, up to the next `run.retry()`."""
+
+    run: str
+    opened: tuple[float, int]
+    number: int
+
+    @classmethod
+    def of(cls, order: Order) -> _Round:
+        return cls(order.run, order.opened, order.number)
 
 
 class _Value:
@@ -53,17 +71,33 @@ class _Value:
 class _Version:
     """One version of a function, with its cached results by arguments. Any thread adds a value, in one operation."""
 
-    __slots__ = ("has_uncacheable", "has_unobserved", "loads", "mark", "token", "values")
+    __slots__ = ("failures", "has_uncacheable", "has_unobserved", "loads", "mark", "token", "values")
 
     def __init__(self, mark: bytes) -> None:
         self.mark = mark
         self.token = object()
         """Stands for the version without keeping its values alive."""
         self.values: dict[Hashable, _Value] = {}
+        self.failures: dict[tuple[_Value, _Round], bytes] = {}
+        """The latest exceptions of the function, pickled so that they keep no frames alive. `_lock` guards changes."""
         self.loads = 0
         """How often the function has been called. It only ever grows, and `_lock` guards that."""
         self.has_unobserved = self.has_uncacheable = False
         """Whether a value was made outside an observed task, or in one whose result could not be stored."""
+
+    def note_failure(self, value: _Value, call: RunningCall, error: Exception) -> None:
+        """Keep an exception for the other calls of a round."""
+        with setting(listener, None):  # the files that this looks at are not the task's
+            packed = pack_exception(error)
+        with _lock:
+            self.failures[value, _Round.of(call.order)] = packed
+            if len(self.failures) > _REMEMBERED_FAILURES:
+                del self.failures[next(iter(self.failures))]
+
+    def forget_failures(self, value: _Value) -> None:
+        """Free the exceptions of a value that has been made."""
+        with _lock:
+            self.failures = {key: packed for key, packed in self.failures.items() if key[0] is not value}
 
 
 _versions: Final[dict[Name, _Version]] = {}
@@ -116,11 +150,12 @@ class OncePerProcess(Generic[P, T]):
         if not kept.is_made:
             with kept.lock:
                 if not kept.is_made:  # another thread may have computed it while this one waited
-                    kept.value = self._load(version, args, kwargs)
+                    kept.value = self._load_unless_failed(version, kept, args, kwargs)
                     observation = listener.get()
                     version.has_unobserved |= observation is None
                     version.has_uncacheable |= bool(observation and observation.uncacheable_reason)
                     kept.is_made = True
+                    version.forget_failures(kept)
         made: T = kept.value
         return made
 
@@ -163,6 +198,27 @@ class OncePerProcess(Generic[P, T]):
         with _lock:
             self._renew()
             return self._name, self._mark
+
+    def _load_unless_failed(self, version: _Version, value: _Value, args: Any, kwargs: Any) -> T:
+        """Call the function, or raise what it has raised for another call of this round."""
+        call = call_here()
+        # A simulated task has no capture. It must replay alike, whatever an earlier simulation has left here.
+        if call is None or captured_output.current() is None:
+            return self._load(version, args, kwargs)
+        is_own_retry = value in call.failed_loads
+        packed = None if is_own_retry else version.failures.get((value, _Round.of(call.order)))
+        if packed is not None:
+            call.failed_loads += (value,)
+            raise unpack_exception(packed)
+        try:
+            return self._load(version, args, kwargs)
+        except NotYet:  # the task is called again under the same number, and must find out whether to wait on
+            raise
+        except Exception as error:
+            call.failed_loads += (value,)
+            if call.is_wanted:  # otherwise the error may come from the cancellation of this call
+                version.note_failure(value, call, error)
+            raise
 
     def _load(self, version: _Version, args: Any, kwargs: Any) -> T:
         with _lock:
@@ -247,7 +303,11 @@ def once_per_process(fn: Callable[P, T]) -> OncePerProcess[P, T]:
     process.
 
     The value is cached by the function's arguments until the process exits, `release()` is called, or the
-    function, a helper, a global or an environment variable that it reads changes. If the function raises, the next call tries again.
+    function, a helper, a global or an environment variable that it reads changes.
+
+    If the function raises, the other tasks of that run in the process get a copy of the exception without calling it.
+    It is called again for each of the `retries=`, after `run.retry()`, in another run, outside a task, and by a task
+    that catches the exception and asks again.
 
     Parameters
     ----------

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import contextlib
 import functools
 import gc
 import sys
@@ -9,7 +10,7 @@ import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from polling import until
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.errors import InvalidConfig
@@ -255,3 +256,157 @@ def test_a_retry_after_correcting_a_name_uses_the_other_model(space):
         run = cluster.submit(space["check"]).wait()
         space["NAME"] = "large"
         assert run.retry().result() == 1
+
+
+# --- a loader that fails ----------------------------------------------------------------------------------------
+
+FLAKY = """
+import os
+import agentflow as af
+
+class HubDown(OSError):
+    pass
+
+@af.once_per_process
+def model(name="small"):
+    with open(LOG, "a") as log:
+        log.write("x")
+    if os.path.getsize(LOG) <= FAILURES:
+        raise HubDown("no hub") from KeyError(name)
+    return 10
+
+def classify(number):
+    return model() + number
+"""
+
+
+@pytest.fixture
+def flaky(tmp_path):
+    """Make a notebook whose loader fails so many times, and which counts its loads in all processes."""
+
+    def make(failures):
+        log = tmp_path / "loads"
+        space = {"__name__": "__main__", "LOG": str(log), "FAILURES": failures}
+        exec(FLAKY, space)
+        return types.SimpleNamespace(**space, loads=lambda: log.stat().st_size)
+
+    return make
+
+
+@pytest.fixture(params=["threads", "processes"])
+def one_process(request):
+    workers = 3 if request.param == "threads" else 1
+    with af.Cluster(masters=1, workers=workers, max_tasks=1, executor=request.param) as cluster:
+        yield cluster
+
+
+def test_a_failed_loader_runs_once_in_a_run_and_each_task_gets_its_own_error(one_process, flaky):
+    cell = flaky(failures=1)
+    errors = one_process.map(cell.classify, range(30)).results(errors="return", timeout=SOON).values()
+    assert cell.loads() == 1
+    for error in errors:
+        assert isinstance(error, cell.HubDown)
+        assert isinstance(error.__cause__.__cause__, KeyError)
+        assert ", in model" in error.traceback
+    assert len({id(error.__cause__) for error in errors}) == 30
+    assert one_process.map(cell.classify, range(3)).result(timeout=SOON) == [10, 11, 12]
+
+
+def test_retries_run_a_failed_loader_once_for_each_attempt_number(one_process, flaky):
+    cell = flaky(failures=2)
+    run = one_process.map(cell.classify, range(20), retries=2, retry_on=cell.HubDown)
+    assert run.result(timeout=SOON) == list(range(10, 30))
+    assert cell.loads() == 3
+
+
+def test_each_retry_of_a_run_runs_a_failed_loader_once_more(one_process, flaky):
+    cell = flaky(failures=3)
+    run = one_process.map(cell.classify, range(5)).wait(SOON)
+    assert not run.retry().wait(SOON).ok
+    assert cell.loads() == 2
+    run.retry(tasks=["classify[0]"]).wait(SOON)
+    assert run.retry(tasks=["classify[1]"]).result("classify[1]", timeout=SOON) == 11, (
+        "though its attempt is the third too"
+    )
+
+
+def test_a_task_that_catches_the_error_of_a_loader_can_try_it_again(one_process, flaky):
+    cell = flaky(failures=2)
+    model = cell.model
+
+    def patient(number):
+        for _ in range(2):
+            with contextlib.suppress(OSError):
+                return model() + number
+        return model() + number
+
+    assert one_process.map(patient, range(6)).result(timeout=SOON) == list(range(10, 16))
+
+
+def test_a_failed_loader_still_runs_for_other_arguments_and_for_the_program(flaky):
+    cell = flaky(failures=2)
+    with af.Cluster(masters=1, workers=1) as cluster:
+        cluster.map(cell.model, ["small", "large"] * 3).wait(SOON)
+    assert cell.loads() == 2
+    assert cell.model("small") == 10
+
+
+@pytest.mark.parametrize("make", [af.Cluster, af.Simulation])
+def test_the_same_run_on_another_cluster_runs_a_failed_loader_again(flaky, make):
+    cell = flaky(failures=1)
+    outcomes = []
+    for _ in range(2):
+        with make(masters=1, workers=1) as cluster:
+            outcomes.append(cluster.submit(cell.classify, 1).wait(SOON).ok)
+    assert outcomes == [False, True]
+
+
+def test_a_loader_that_is_not_ready_yet_is_asked_again():
+    answers = iter([False, True])
+
+    @af.once_per_process
+    def model():
+        if not next(answers):
+            raise af.NotYet("the download", wait_secs=0.01)
+        return "model"
+
+    with af.Cluster(masters=1, workers=1) as cluster:
+        assert cluster.submit(lambda: model()).result(timeout=SOON) == "model"
+
+
+def test_a_failed_loader_keeps_none_of_its_variables_alive():
+    made = weakref.WeakSet()
+
+    @af.once_per_process
+    def model():
+        weights = threading.Event()
+        made.add(weights)
+        raise OSError("no hub")
+
+    def classify(number):
+        with contextlib.suppress(OSError):
+            model()
+
+    with af.Cluster(masters=1, workers=1) as cluster:
+        cluster.map(classify, range(3)).result(timeout=SOON)
+        gc.collect()
+        assert not made
+
+
+def test_a_result_from_the_copy_of_a_loaders_error_is_not_reused_once_the_file_exists(tmp_path):
+    path = tmp_path / "model.txt"
+
+    @af.once_per_process
+    def model():
+        return path.read_text()
+
+    def classify(number):
+        try:
+            return model()
+        except FileNotFoundError:
+            return "default"
+
+    with af.Cluster(masters=1, workers=1, cache=tmp_path / "cache") as cluster:
+        assert cluster.map(classify, range(4)).result(timeout=SOON) == ["default"] * 4
+        path.write_text("trained")
+        assert cluster.map(classify, range(4)).result(timeout=SOON) == ["trained"] * 4
