@@ -6,6 +6,7 @@ pandas' `apply` would give it: a row, a value of a Series, or a group.
 
 from __future__ import annotations
 
+import functools
 import inspect
 import math
 import string
@@ -28,6 +29,7 @@ from agentflow.core.scheduling.workflow import map_columns
 from agentflow.errors import InvalidConfig
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.errors.tracebacks import level_of_caller
+from agentflow.errors.user_code import is_library_module
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.batches import EveryItem, map_in_batches
 from agentflow.ids import TaskId
@@ -177,7 +179,7 @@ def _takes_columns(
     if "axis" in options and (first.kind in _VARIADIC or not takes_keyword(fn, "axis")):
         return False
     if first.name in available:
-        return True
+        return not _is_axis_of_pandas(fn, parameters, frame, options)
     if not _is_required(first):
         # `float` has a default, but nobody applies it to a Series in order to ignore the values.
         takes_rest = parameters[-1].kind is first.VAR_KEYWORD and all(type(each) is str for each in frame)
@@ -188,6 +190,29 @@ def _takes_columns(
     names = [each for each in available if isinstance(each, str)]
     is_row = is_series or "axis" in options or first.name == "row" or any(each in used for each in names)
     return not is_row and nearest(first.name, names) is not None
+
+
+def _is_axis_of_pandas(
+    fn: Callable[..., Any], parameters: list[inspect.Parameter], frame: pd.DataFrame, options: dict[str, Any]
+) -> bool:
+    """Return whether `axis=1` asks for the row, although the function takes both that keyword and a column."""
+    if options.get("axis") not in (1, "columns") or not _is_from_library(fn):
+        return False
+    needs_axis = any(each.name == "axis" and _is_required(each) for each in parameters)
+    return not needs_axis and not any(map(_is_matrix, _values(frame.head(1), parameters[0].name)))
+
+
+def _is_matrix(cell: Any) -> bool:
+    """Return whether a cell has an axis 1 of its own."""
+    is_nested = isinstance(cell, list | tuple) and any(isinstance(row, list | tuple) for row in cell[:1])
+    return is_nested or getattr(cell, "ndim", 0) > 1
+
+
+def _is_from_library(fn: Callable[..., Any]) -> bool:
+    """Return whether a function's parameters were named without the user's columns in mind."""
+    while isinstance(fn, functools.partial):
+        fn = fn.func
+    return is_library_module(getattr(fn, "__module__", None) or type(fn).__module__)
 
 
 def _is_required(parameter: inspect.Parameter) -> bool:
@@ -271,6 +296,7 @@ def _flow_of_columns(
         # `**kwargs` stands for the columns here, so only a parameter that no column fills takes the keyword.
         if (option in named or option not in about.names) and not isinstance(options[option], Option):
             options[option] = Option(options[option])
+    _warn_of_single_column(fn, frame, named)
     columns = [*positional, *named.values()]
     call, flow = WithColumns(fn, tuple(named)), Workflow(f"apply {name_of(fn)}")
     if chunksize is not None:
@@ -344,6 +370,19 @@ def _arguments(
                 field=name,
             )
     return positional, {name: _values(frame, name) for name in names}
+
+
+def _warn_of_single_column(fn: Callable[..., Any], frame: pd.DataFrame, keywords: Collection[str]) -> None:
+    """Warn if a library's function gets one of several columns as its first argument, where pandas passes the row."""
+    parameters = list(signature_of(fn).parameters)
+    taken = {*keywords, *parameters}.intersection(_names_in(frame))
+    ignores_columns = any(each not in taken for each in frame.columns)
+    if len(taken) == 1 and taken == set(parameters[:1]) and ignores_columns and _is_from_library(fn):
+        name, column = name_of(fn), parameters[0]
+        warn_of_results(
+            f"{name} gets only the column {column!r}, because its first parameter has that name; for the whole row, "
+            f"pass axis=1 or write lambda row: {name}(row), and for that column alone, pass rows[[{column!r}]]"
+        )
 
 
 def _warn_of_misspelt(fn: Any, unused: list[Any], defaults: list[str]) -> None:

@@ -2,7 +2,9 @@
 
 import copy
 import enum
+import functools
 import itertools
+import math
 import pickle
 import warnings
 
@@ -130,6 +132,37 @@ def test_a_parameter_that_names_a_column_gets_it_unless_axis_is_given(sim):
     assert sim.apply(lambda x, orders: x + orders, frame, axis=1).result() == [3]
     assert sim.apply(lambda x, axis: axis, frame, axis=0).result() == [0]
     assert sim.apply(float, frame.orders).result() == [2.0]
+
+
+NAMED_LIKE_PARAMETERS = pd.DataFrame({"a": [3.0, 6.0], "x": [4.0, 8.0]})
+
+
+@pytest.mark.parametrize("axis", [1, "columns"])
+@pytest.mark.parametrize("fn", [np.sum, np.linalg.norm, functools.partial(np.percentile, q=50)])
+def test_with_axis_1_a_function_of_a_library_gets_the_row_whatever_the_columns_are_called(sim, fn, axis):
+    expected = [fn(row) for row in NAMED_LIKE_PARAMETERS.to_numpy()]
+    assert sim.apply(fn, NAMED_LIKE_PARAMETERS, axis=axis).result() == expected
+
+
+@pytest.mark.parametrize(("fn", "column"), [(np.sum, "a"), (np.linalg.norm, "x"), (math.fabs, "x")])
+def test_without_axis_a_function_of_a_library_gets_the_column_with_a_warning(sim, fn, column):
+    with pytest.warns(UserWarning, match=f"gets only the column '{column}'.*axis=1") as shown:
+        run = sim.apply(fn, NAMED_LIKE_PARAMETERS)
+    assert [each.filename for each in shown] == [__file__]
+    assert run.result() == NAMED_LIKE_PARAMETERS[column].tolist()
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_function_of_a_library_gets_an_only_column_or_several_columns_without_a_warning(sim):
+    assert sim.apply(np.sum, NAMED_LIKE_PARAMETERS[["a"]]).result() == [3, 6]
+    assert sim.apply(np.round, af.grid(a=[1.26], decimals=[1], label=["x"])).result() == [1.3]
+
+
+@pytest.mark.parametrize("matrix", [np.ones((2, 3)), [[1, 1, 1], [1, 1, 1]]])
+def test_axis_1_reaches_a_function_that_can_use_it_on_the_column(sim, matrix):
+    assert sim.apply(np.sum, [{"a": matrix}], axis=1).result()[0].tolist() == [3, 3]
+    assert sim.apply(np.expand_dims, [{"a": [1, 2]}], axis=1).result()[0].shape == (2, 1)
+    assert sim.apply(lambda a, axis=0: a + axis, NAMED_LIKE_PARAMETERS, axis=1).result() == [4, 7]
 
 
 def test_a_coroutine_function_gets_rows_too(sim):
