@@ -7,16 +7,17 @@ from itertools import groupby
 from typing import Final
 
 SECRET_NAME: Final = re.compile(
-    r"passw|secret|token$|(api|access|private)[-_]?key|credential|authorization", re.IGNORECASE
+    r"passw|secret|token$|(api|access|private)[-_]?key|credential|authorization|auth(?![a-z])|pwd|passphrase|cookies?$",
+    re.IGNORECASE,
 )
 """Matches the name of an option or a parameter whose value is probably a secret."""
 
 _DATABASE: Final = re.compile(r"(postgres|mysql|mariadb|sqlite)[\w+]*:", re.IGNORECASE)
-_PASSWORD: Final = re.compile(r"://[^/:@\s]*:([^/\s]*)@")
+_PASSWORD: Final = re.compile(r"://?[^/:@\s]*:([^/\s]*)@")  # a `Path` has dropped one slash
 # SQLAlchemy also accepts '@' in the user's name, and '/' or a space in the password.
 _DATABASE_PASSWORD: Final = re.compile(r"://[^/:]*:([^@]*(?:@[^=]*)?)@")
 _OPTION: Final = re.compile(r"[?&]([^?&=]*)=([^&]*(?:&[^&=]*(?=&|$))*)")
-_SECRET_OPTION: Final = re.compile(r"key|app_?id|pwd|sig|.*signature", re.IGNORECASE)
+_SECRET_OPTION: Final = re.compile(r"key|app_?id|sig|.*signature", re.IGNORECASE)
 _HARMLESS_OPTION: Final = re.compile(
     r"""(host|hostaddr|port|user|dbname|database|db|service|unix_socket|passfile|read_default_(file|group)
     |\w*timeout|keepalives\w*|target_session_attrs|load_balance_hosts|channel_binding|gssencmode

@@ -91,6 +91,7 @@ def test_a_traceback_names_a_cell_of_another_kernel_without_its_temporary_file()
 def test_arguments_are_shown_as_they_were_submitted(sim):
     settings, flow = {"year": 2023}, af.Workflow("calls")
     years = flow.add(measure, settings, pd.DataFrame({"a": range(2000)}), id="years")
+    flow.add(measure, {"year": 1999})
     flow.map(measure, flow.add(range, 7, 9), years, id="each")
     run = sim.submit(flow).wait()
     settings["year"] = 2024
@@ -100,7 +101,10 @@ def test_arguments_are_shown_as_they_were_submitted(sim):
 
 
 def test_the_call_is_the_users_own_whichever_method_submitted_it(sim):
-    runs = sim.map(price, ["eur"], [2]), sim.apply(price, af.grid(currency=["eur"], amount=[2]))
+    runs = (
+        sim.map(price, ["eur", "usd"], [2, 2]),
+        sim.apply(price, af.grid(currency=["eur", "usd"], amount=[2])),
+    )
     calls = [Descriptions(progress_of(run)).of(0) for run in runs]
     assert calls == ["price('eur', 2)", "price(currency='eur', amount=2)"]
 
@@ -109,7 +113,10 @@ def test_passwords_and_tokens_among_the_arguments_are_masked(sim):
     def fetch(url, password, headers, api_key, max_tokens): ...
 
     arguments = "postgresql://ann:s3cret@db/sales", "s3cret", {"Authorization": "s3cret"}
-    run = sim.submit(fetch, *arguments, api_key="s3cret", max_tokens=5)
+    flow = af.Workflow("accounts")
+    flow.add(fetch, *arguments, api_key="s3cret", max_tokens=5)
+    flow.add(fetch, "sqlite://", "other", {"Authorization": "other"}, api_key="other", max_tokens=5)
+    run = sim.submit(flow)
     assert Descriptions(progress_of(run)).of(0) == (
         "fetch('postgresql://ann:***@db/sales', ***, {'Authorization': ***}, api_key=***, max_tokens=5)"
     )

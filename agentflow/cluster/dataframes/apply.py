@@ -256,7 +256,7 @@ def _pop_row_options(options: dict[str, Any]) -> Layout:
 def _check_call(fn: Callable[..., Any], options: dict[str, Any]) -> None:
     """Raise unless the function can be called with one argument, followed by `args=` and the keywords."""
     if not isinstance(args := options.get("args", ()), tuple | list):
-        raise InvalidConfig(f"args= must be a tuple; write args=({short_repr(args)},)", field="args")
+        raise InvalidConfig(f"args= must be a tuple, not {a_kind(args)}; write args=(value,)", field="args")
     about = inspect_function(fn)
     for option in (options.keys() & YIELDING_OPTIONS) - about.names:
         if not isinstance(options[option], Option):  # options do not reach `**kwargs`

@@ -101,6 +101,8 @@ class TaskErrors:
             worker=failure.worker,
             traceback=report.traceback,
         )
+        offset = failed_item(cause)
+        in_call = self._call(at, offset) if item and offset is not None else ""
         origin, at = self._origin(at)
         if cause is not None and origin is not run and origin.states[at] == StateCode.FAILED:
             cause.__cause__ = earlier = TaskErrors(self._source, origin).of_failed(at)
@@ -114,15 +116,17 @@ class TaskErrors:
             error.__traceback__ = with_variables or raised.trace
             if raised.trace is not None and with_variables is None:
                 error.add_note(self._how_to_debug(at))
+        if in_call:
+            error.add_note(f"It failed{in_call}.")
         error.__cause__ = cause
         return error
 
-    def _call(self, at: int) -> str:
-        """Return the words for a failed task's call, if it has arguments."""
+    def _call(self, at: int, offset: int | None = None) -> str:
+        """Return the words for a failed task's call, or for that of an item of its chunk, if it has arguments."""
         # The errors of tasks and handlers reach the web page, which hides arguments.
         if current_task() is not None or current_agent.get() is not None:
             return ""
-        call = self._descriptions.of(at)
+        call = self._descriptions.of(at) if offset is None else self._descriptions.of_item(at, offset)
         return f" in {call}" if call and not call.endswith("()") else ""
 
     def _origin(self, at: int) -> tuple[RunProgress, int]:

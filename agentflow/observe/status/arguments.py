@@ -1,16 +1,18 @@
-"""Formats a task's call with its arguments, briefly however large they are.
+"""Finds a task's call, and formats values, briefly however large they are.
 
 The result of another task appears by its name.
 The text ends up in exceptions and saved notebooks, so what looks like a password or a token is masked.
+An argument must be formatted through `disclosure`, which hides more.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import inspect
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from itertools import chain, islice, repeat
 from types import FunctionType
 from typing import Any, Final, NamedTuple
@@ -21,10 +23,12 @@ from agentflow.core.control.added_tasks import origin_of
 from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
 from agentflow.core.scheduling.call_columns import CallColumns
+from agentflow.core.scheduling.call_limits import function_name
 from agentflow.core.scheduling.handles import item_ids, substitute
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import call_in, calls_in
 from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.execution.submission.joblib_calls import JoblibTask
 from agentflow.introspection.late_annotations import signature_of
@@ -34,7 +38,6 @@ from agentflow.observe.status.guarded_repr import guarded_repr
 from agentflow.observe.status.run_facts import RunFacts
 
 VALUE_CHARS: Final = 100
-CALL_CHARS: Final = 400
 ITEMS: Final = 6
 """How many items of a list or a dict are shown."""
 
@@ -43,18 +46,16 @@ ROW_CELLS: Final = 100
 
 ARGUMENTS: Final = 20
 LONGEST_URL: Final = 2000
+MASK: Final = "***"
 
 _ITEM: Final = re.compile(r"(.*)\[(\d+)\]", re.DOTALL)
 _NAME_IN_TEXT: Final = SECRET_NAME.pattern.replace("$", r"\b")
+_GROUP: Final = r"\([^)]*\)?|\[[^]]*]?|\{[^}]*}?"
 _SECRET_SETTING: Final = re.compile(
-    rf"""((?:{_NAME_IN_TEXT})\w*(?:=|['"]: ?))(?:b?'[^']*'|b?"[^"]*"|[^\s&;,()]+)""", re.IGNORECASE
+    rf"""((?:{_NAME_IN_TEXT})\w*(?:=|['"]: ?))(?:b?'[^']*'|b?"[^"]*"|{_GROUP}|[^\s&;,()]+)""", re.IGNORECASE
 )
 _ARRAY_PACKAGES: Final = ("numpy", "pandas", "polars", "pyarrow")
-_BRACKETS: Final[dict[type, str]] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}"}
-
-
-_Follow = Callable[[TaskHandle | MapHandle], str]
-"""Returns the text for the result of another task, or "" to show its name."""
+BRACKETS: Final[dict[type, str]] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}"}
 
 
 class Argument(NamedTuple):
@@ -64,26 +65,32 @@ class Argument(NamedTuple):
     value: Any
     is_keyword: bool = False
 
+    @property
+    def prefix(self) -> str:
+        """What precedes its value in the text of a call."""
+        return f"{self.name}=" if self.is_keyword else ""
+
 
 class ShownCall(NamedTuple):
-    """A call as the user wrote it. It `may_have_changed` if it has the program's mutable objects, and not the snapshot."""
+    """A call as the user wrote it. It `may_have_changed` if it has the program's mutable objects, and not the snapshot.
+
+    `callee` tells functions of the same name apart.
+    """
 
     function: str
+    callee: Hashable
     arguments: list[Argument]
     has_handles: bool
     may_have_changed: bool
 
-    def text(self) -> str:
-        """Format it on one line."""
-        parts = [
-            (f"{each.name}=" if each.is_keyword else "") + named_text(each.name, each.value)
-            for each in self.arguments
-        ]
-        return f"{self.function}({shorten(', '.join(parts), CALL_CHARS)})"
 
+def call_of(
+    run: RunFacts, task: int, read: Callable[[Key], Any], offset: int | None = None
+) -> ShownCall | None:
+    """Return a task's call if this process knows it. `read` returns a stored value, or None if it is not at hand.
 
-def call_of(run: RunFacts, task: int, read: Callable[[Key], Any]) -> ShownCall | None:
-    """Return a task's call if this process knows it. `read` returns a stored value, or None if it is not at hand."""
+    With an `offset`, return the call for that item of the task's chunk.
+    """
     name = run.ids[task]
     # A map over another task's result has one call for all the items that it adds.
     item = None if name in run.flow else _ITEM.fullmatch(name)
@@ -97,6 +104,9 @@ def call_of(run: RunFacts, task: int, read: Callable[[Key], Any]) -> ShownCall |
         # The workflow holds the caller's own objects, which may have changed since. These are as submitted.
         call = payload.call_of(caller) or call
     args = call.args if item is None else (_item(run, caller, int(item[2]), read), *call.args[1:])
+    if offset is not None and isinstance(call.fn, InBatches):
+        args = (args[0][offset],)
+        call = Call(call.fn.fn, args, call.kwargs, call.has_handles)
     return _shown(call, args, call.kwargs, is_snapshot=payload is not None)
 
 
@@ -125,7 +135,7 @@ def added_call_of(run: RunFacts, task: int, read: Callable[[Key], Any]) -> Shown
     if index >= 0:
         items = read(("value", run.attempts[caller]))
         args = (
-            items[index] if isinstance(items, list | tuple) else _Placeholder(f"<item {index}>"),
+            items[index] if isinstance(items, list | tuple) else Placeholder(f"<item {index}>"),
             *args[1:],
         )
     return _shown(call, args, kwargs, is_snapshot=True)
@@ -138,15 +148,40 @@ def tasks_of(handle: TaskHandle | MapHandle) -> tuple[str, ...]:
 
 def _shown(call: Call, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_snapshot: bool) -> ShownCall:
     fn = call.fn
+    names: Iterator[str] | None = None
     if isinstance(fn, JoblibTask):
         fn, args = args[0], args[1:]
+    elif isinstance(fn, InBatches) and isinstance(fn.fn, Wrapper):
+        chunk = args[0]
+        args = ([*(_with_names(fn.fn, item) for item in chunk[:ITEMS]), *chunk[ITEMS:]],)
+        fn = fn.fn.fn
+        names = repeat("")
     elif isinstance(fn, Wrapper) and args and type(args[0]) is tuple:
         first, named = fn.split(args[0])
         fn, args, kwargs = fn.fn, (*first, *args[1:]), {**named, **kwargs}
-    arguments = list(map(Argument, _positional_names(fn), args[:ARGUMENTS]))
+    arguments = list(map(Argument, names or _positional_names(fn), args[:ARGUMENTS]))
     arguments += [Argument(key, value, is_keyword=True) for key, value in islice(kwargs.items(), ARGUMENTS)]
-    is_fixed = (type(each.value) in {*IMMUTABLE, TaskHandle, MapHandle, _Placeholder} for each in arguments)
-    return ShownCall(name_of(call.fn), arguments, call.has_handles, not (is_snapshot or all(is_fixed)))
+    is_fixed = (type(each.value) in {*IMMUTABLE, TaskHandle, MapHandle, Placeholder} for each in arguments)
+    may_have_changed = not (is_snapshot or all(is_fixed))
+    return ShownCall(name_of(call.fn), callee_of(fn), arguments, call.has_handles, may_have_changed)
+
+
+def _with_names(wrapper: Wrapper, item: Any) -> Any:
+    """Return the arguments in an item of a chunk by the names of their parameters, which may mark them as secrets."""
+    args, kwargs = wrapper.split(item) if type(item) is tuple else ((item,), {})
+    names = list(islice(_positional_names(wrapper.fn), len(args)))
+    if len(args) == 1 and not kwargs and not is_secret(names[0]):
+        return args[0]
+    is_named = all(names) and len(set(names)) == len(names)
+    keys = names if is_named else [f"{at}:{name}" for at, name in enumerate(names)]
+    return {**dict(zip(keys, args, strict=True)), **kwargs}
+
+
+def callee_of(fn: Any) -> Hashable:
+    """Return a key that is equal for the copies of a function, and differs between lambdas."""
+    while isinstance(fn, Wrapper | functools.partial):
+        fn = fn.fn if isinstance(fn, Wrapper) else fn.func
+    return function_name(fn), fn.__code__ if type(fn) is FunctionType else None
 
 
 def _positional_names(fn: Any) -> Iterator[str]:
@@ -161,11 +196,11 @@ def _positional_names(fn: Any) -> Iterator[str]:
     yield from repeat("")
 
 
-def named_text(name: Any, value: Any, depth: int = 2, follow: _Follow | None = None) -> str:
+def named_text(name: Any, value: Any, depth: int = 2) -> str:
     """Format the value of a parameter or a key, unless its name suggests a secret."""
-    if is_secret(name):  # the call that made a secret may reveal it, so it is not followed
-        return "***" if isinstance(value, str | bytes) else value_text(value, depth)
-    return value_text(value, depth, follow)
+    if not is_secret(name):
+        return value_text(value, depth)
+    return value_text(value) if value is None or isinstance(value, TaskHandle | MapHandle) else MASK
 
 
 def is_secret(name: Any) -> bool:
@@ -173,7 +208,13 @@ def is_secret(name: Any) -> bool:
     return isinstance(name, str) and SECRET_NAME.search(name[:100]) is not None
 
 
-class _Placeholder(str):
+def is_secret_pair(value: Any) -> bool:
+    """Return whether a value is a name that suggests a secret and a text, as in a list of headers."""
+    is_pair = type(value) in (tuple, list) and len(value) == 2
+    return is_pair and is_secret(value[0]) and isinstance(value[1], str | bytes)
+
+
+class Placeholder(str):
     """Text that stands for a value."""
 
     __slots__ = ()
@@ -190,10 +231,10 @@ def _item(run: RunFacts, stem: str, index: int, read: Callable[[Key], Any]) -> A
     source = run.flow.expansions[stem].id
     if source in run.flow.expansions:  # the items go from one map to the next without being listed
         return TaskHandle(run.flow, f"{source}[{index}]")
-    return _Placeholder(f"<item {index} of {source!r}>")
+    return Placeholder(f"<item {index} of {source!r}>")
 
 
-def value_text(value: Any, depth: int = 2, follow: _Follow | None = None) -> str:
+def value_text(value: Any, depth: int = 2) -> str:
     """Format a value on one line, without formatting all of a large one first.
 
     Examples
@@ -203,25 +244,34 @@ def value_text(value: Any, depth: int = 2, follow: _Follow | None = None) -> str
     """
     kind = type(value)
     if isinstance(value, TaskHandle | MapHandle):
-        return (follow and follow(value)) or f"<result of {value.id!r}>"
+        return f"<result of {value.id!r}>"
+    if kind is Placeholder:
+        return str(value)
+    if is_secret_pair(value):
+        return listed(BRACKETS[kind], [value_text(value[0]), MASK], 2, depth)
     if kind is str:
         value = _masked(value[:LONGEST_URL]) + value[max(LONGEST_URL, len(value) - VALUE_CHARS) :]
     if isinstance(value, str | bytes | bytearray) and len(value) > 2 * VALUE_CHARS:
         value = value[:VALUE_CHARS] + value[-VALUE_CHARS:]  # type: ignore[operator]
     elif isinstance(value, dict) and value:
-        pairs = (f"{value_text(k, 0)}: {named_text(k, v, depth - 1, follow)}" for k, v in value.items())
-        return _listed("{}", pairs, len(value), depth)
-    elif kind in _BRACKETS and value:
-        is_fan_in = follow is not None and len(value) > 2 and isinstance(next(iter(value)), TaskHandle)
-        items = (value_text(each, depth - 1, follow) for each in islice(value, 1 if is_fan_in else ITEMS))
-        return _listed(_BRACKETS[kind], items, len(value), depth)
+        pairs = (f"{value_text(k, 0)}: {named_text(k, v, depth - 1)}" for k, v in value.items())
+        return listed("{}", pairs, len(value), depth)
+    elif kind in BRACKETS and value:
+        items = (value_text(each, depth - 1) for each in value)
+        return listed(BRACKETS[kind], items, len(value), depth)
     elif kind is getattr(sys.modules.get("pandas"), "Series", None) and 0 < len(value) <= ROW_CELLS:
         cells = (f"{value_text(k, 0)}: {named_text(k, v, 0)}" for k, v in value.items())
-        return f"<Series {_listed('{}', cells, len(value), depth)}>"
-    elif kind.__module__.startswith(_ARRAY_PACKAGES) and getattr(value, "shape", None):
+        return f"<Series {listed('{}', cells, len(value), depth)}>"
+    elif is_array(value):
         return f"<{kind.__name__} of {' × '.join(f'{size:,}' for size in value.shape)}>"
     text = guarded_repr(value, LONGEST_URL)
     return shorten(text if kind is str else _masked(text), VALUE_CHARS, placeholder="...", keep_end=True)
+
+
+def is_array(value: Any) -> bool:
+    """Return whether a value is an array or a table, whose text is its shape."""
+    is_of_package = type(value).__module__.startswith(_ARRAY_PACKAGES)
+    return is_of_package and bool(getattr(value, "shape", None))
 
 
 def _masked(text: str) -> str:
@@ -231,6 +281,7 @@ def _masked(text: str) -> str:
     return _SECRET_SETTING.sub(r"\1***", hide_secrets(text))
 
 
-def _listed(brackets: str, items: Iterable[str], count: int, depth: int) -> str:
+def listed(brackets: str, items: Iterable[str], count: int, depth: int) -> str:
+    """Join the first texts of `count` items."""
     shown = list(islice(items, ITEMS if depth > 0 else 0))
     return brackets[0] + ", ".join(shown + ["..."] * (len(shown) < count)) + brackets[1]

@@ -1,29 +1,35 @@
 """Describes a task by its call and those of its inputs, back to plain arguments: `fit(clean(load('oslo.csv')))`.
 
 A description that would be long keeps only the arguments that differ between the calls of each function.
-Nothing is computed or loaded, and secrets are masked as in `arguments`.
+Nothing is computed or loaded, and `disclosure` decides what is shown of each argument.
 """
 
 from __future__ import annotations
 
+import functools
 import random
 import weakref
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.text import shorten
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling import MapHandle, TaskHandle
+from agentflow.core.scheduling.call_columns import CallColumns
+from agentflow.core.scheduling.workflow import calls_in
+from agentflow.objects.base import Key
 from agentflow.observe.status.arguments import (
     Argument,
     ShownCall,
     added_call_of,
     call_of,
+    callee_of,
     is_secret,
-    named_text,
     tasks_of,
-    value_text,
 )
+from agentflow.observe.status.disclosure import Disclosure, choose_peers
 from agentflow.observe.status.run_facts import RunFacts
 
 WHOLE_CHARS: Final = 100
@@ -34,27 +40,42 @@ LEVELS: Final = 3
 """After this many nested calls, a description skips to the start of the chain."""
 
 CALLS: Final = 12
-SAMPLES: Final = 1000
-"""How many calls of a run are compared."""
+SAMPLES: Final = 200
+FUNCTIONS: Final = 1000
+"""How many calls of a function are compared, and of how many functions. A smaller sample only hides more."""
 
 
 class _Task(NamedTuple):
     run: RunFacts
     at: int
+    offset: int | None = None
+    """The position of an item in the task's chunk, if only its call is meant."""
+
+    def peek(self, key: Key) -> Any:
+        kept = self.run.backend.calls.objects.peek(key)
+        return kept and kept.value
 
     def call(self) -> ShownCall | None:
-        def peek(key: Any) -> Any:
-            kept = self.run.backend.calls.objects.peek(key)
-            return kept and kept.value
-
-        call = call_of(self.run, self.at, peek)
+        call = call_of(self.run, self.at, self.peek, self.offset)
         if self.run.ids[self.at] in self.run.flow:
             return call
         if call is None:
-            return added_call_of(self.run, self.at, peek)
+            return added_call_of(self.run, self.at, self.peek)
         if (item := self._item_of_earlier_map()) is not None:
             call.arguments[0] = call.arguments[0]._replace(value=item)
         return call
+
+    def disclosure(self, call: ShownCall) -> Disclosure:
+        """Return the formatter for this task's call."""
+
+        def peers() -> Iterator[ShownCall | None]:
+            tasks = _peers_of(self.run, call)
+            if self.offset is None:
+                yield from (_Task(self.run, at).call() for at in tasks if at != self.at)
+            else:
+                yield from (_Task(self.run, at, end).call() for at in tasks for end in (0, -1))
+
+        return Disclosure(call, filter(None, peers()))
 
     def _item_of_earlier_map(self) -> TaskHandle | None:
         """Return the task that made this one's item, if its map is over another dynamic map."""
@@ -93,9 +114,15 @@ class Descriptions:
             try:
                 self._texts[at] = self._describe(_Task(self._run, at))
             except Exception as error:
-                # An argument's class may raise anything, which must not hide the task's error.
-                return f"<a call whose arguments raise {type(error).__name__}>"
+                return _unreadable(error)
         return self._texts[at]
+
+    def of_item(self, at: int, offset: int) -> str:
+        """Return the description of one call in a task's chunk."""
+        try:
+            return self._describe(_Task(self._run, at, offset))
+        except Exception as error:
+            return _unreadable(error)
 
     def _describe(self, task: _Task) -> str:
         if (call := task.call()) is None:
@@ -120,29 +147,51 @@ class Descriptions:
                 text = f"...({text})"
             return f"[{text}, ...]" if len(tasks_of(handle)) > 1 else text
 
-        shown = _distinct(task.run, call) if is_brief else range(len(call.arguments))
+        disclosure = task.disclosure(call)
+        shown = _distinct(call, disclosure) if is_brief else range(len(call.arguments))
         parts: list[str] = []
         for at, each in enumerate(call.arguments):
             if at in shown:
-                keyword = f"{each.name}=" if each.is_keyword else ""
-                parts.append(keyword + named_text(each.name, each.value, follow=follow))
+                parts.append(each.prefix + disclosure.text(each, follow))
             elif parts[-1:] != ["..."]:
                 parts.append("...")
         return f"{call.function}({', '.join(parts)})"
 
     def _start_of(self, task: _Task) -> _Task:
         """Follow the first input that sets each call apart, as far as there is one."""
-        chain = []
+        passed = []
         while task not in self._starts:
-            chain.append(task)
+            passed.append(task)
             call = task.call()
-            handle = call and _first_handle(call.arguments[at] for at in _distinct(task.run, call))
+            handle = call and _first_handle(
+                call.arguments[at] for at in _distinct(call, task.disclosure(call))
+            )
             if handle is None or (source := task.input(handle)) is None:
                 self._starts[task] = task
             else:
                 task = source
-        self._starts.update(dict.fromkeys(chain, self._starts[task]))
+        self._starts.update(dict.fromkeys(passed, self._starts[task]))
         return self._starts[task]
+
+
+def call_for_card(
+    run: RunFacts, task: int, read: Callable[[Key], Any]
+) -> tuple[ShownCall, Disclosure] | None:
+    """Return a task's call with its formatter, if this process knows it. `read` may load the values that it needs."""
+    # The peers must come from the same copy of the arguments, or one that has changed since would seem to differ.
+    read = functools.cache(read)
+
+    def find(at: int) -> ShownCall | None:
+        return call_of(run, at, read) or added_call_of(run, at, read)
+
+    if (call := find(task)) is None:
+        return None
+    return call, Disclosure(call, filter(None, map(find, _peers_of(run, call))))
+
+
+def _unreadable(error: Exception) -> str:
+    """Return the description if an argument's class raises, which must not hide the task's error."""
+    return f"<a call whose arguments raise {type(error).__name__}>"
 
 
 def _first_handle(arguments: Iterable[Argument]) -> TaskHandle | MapHandle | None:
@@ -153,38 +202,53 @@ def _first_handle(arguments: Iterable[Argument]) -> TaskHandle | MapHandle | Non
     return None
 
 
-_Parameter = tuple[str, int]
-"""The name of a function, and the position of an argument."""
-
-_varying: Final[weakref.WeakKeyDictionary[RunFacts, tuple[int, set[_Parameter]]]] = (
-    weakref.WeakKeyDictionary()
-)
-"""The size of each run when its calls were compared, and what differed. Any thread reads or sets an entry."""
-
-
-def _distinct(run: RunFacts, call: ShownCall) -> list[int]:
+def _distinct(call: ShownCall, disclosure: Disclosure) -> list[int]:
     """Return the positions of the arguments that differ between the calls of a function, or all if none does."""
-    size, varying = _varying.get(run, (0, set()))
-    if size != len(run.ids):
-        size, varying = _varying[run] = len(run.ids), _compare_calls(run)
     every = list(range(len(call.arguments)))
-    return [at for at in every if (call.function, at) in varying] or every
+    return [at for at in every if disclosure.differs(call.arguments[at])] or every
 
 
-def _compare_calls(run: RunFacts) -> set[_Parameter]:
+class _Peers(NamedTuple):
+    """The tasks to compare each function's calls with, among the first `size` of a run.
+
+    Their arguments are read again for each comparison, because the program may have changed an object that they share.
+    """
+
+    size: int
+    tasks: dict[Hashable, list[int]]
+
+
+_peers: Final[weakref.WeakKeyDictionary[RunFacts, _Peers]] = weakref.WeakKeyDictionary()
+"""Any thread reads or sets an entry."""
+
+
+def _peers_of(run: RunFacts, call: ShownCall) -> list[int]:
+    """Return the tasks to compare a call with. A run that has grown is searched only in its new tasks."""
+    known = _peers.get(run, _Peers(0, {}))
     size = len(run.ids)
-    first: dict[_Parameter, Any] = {}
-    varying = set()
-    # Evenly spaced tasks could all belong to one step of a loop.
-    for task in random.Random(0).sample(range(size), min(size, SAMPLES)):
-        if (call := _Task(run, task).call()) is not None:
-            for at, each in enumerate(call.arguments):
-                key = call.function, at
-                if key not in varying and not _is_same(first.setdefault(key, each.value), each.value):
-                    varying.add(key)
-    return varying
+    if known.size < size:
+        tasks = list(chain(*known.tasks.values()))
+        for group in islice(_groups(run, range(known.size, size)), FUNCTIONS):
+            # Evenly spaced tasks could all have the same value of a grid's axis.
+            tasks += sorted(random.Random(0).sample(group, min(len(group), SAMPLES)))
+        calls = ((at, found) for at in tasks if (found := _Task(run, at).call()) is not None)
+        known = _peers[run] = _Peers(size, choose_peers(calls))
+    return known.tasks.get(call.callee, [])
 
 
-def _is_same(one: Any, other: Any) -> bool:
-    """Compare two arguments by their text, since `==` may be slow or raise."""
-    return one is other or value_text(one) == value_text(other)
+def _groups(run: RunFacts, tasks: range) -> Iterable[Sequence[int]]:
+    """Group tasks by their function, or by their id if they were added. A sample of all could miss a rare function."""
+    if type(calls_in(run.flow)) is CallColumns and tasks.stop <= len(run.flow):
+        return [tasks]
+    groups: defaultdict[Hashable, list[int]] = defaultdict(list)
+    calls = run.flow.calls
+    callees: dict[int, Hashable] = {}
+    for at, name in zip(tasks, run.ids[tasks.start : tasks.stop], strict=True):
+        if (call := calls.get(name)) is None:
+            group: Hashable = name.rpartition("/")[2].rstrip("[]-0123456789")
+        else:
+            if id(call.fn) not in callees:
+                callees[id(call.fn)] = callee_of(call.fn)
+            group = callees[id(call.fn)]
+        groups[group].append(at)
+    return groups.values()

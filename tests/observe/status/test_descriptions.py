@@ -2,6 +2,7 @@
 
 import functools
 import re
+from pathlib import PurePosixPath
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +12,7 @@ import agentflow as af
 from agentflow.notebook.live.runs.run import RunScene
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
+from agentflow.observe.status.arguments import value_text
 
 TOWNS = ["bern", "oslo", "riga"]
 
@@ -62,7 +64,8 @@ WAYS = {
 
 @pytest.mark.parametrize("way", WAYS)
 def test_a_failure_names_its_input_however_the_steps_were_joined(sim, way):
-    assert_described(WAYS[way](sim), "fit(step(load('oslo')))")
+    town = "<str>" if way == "runs" else "'oslo'"  # a single call has no other to differ from
+    assert_described(WAYS[way](sim), f"fit(step(load({town})))")
 
 
 def test_a_failure_names_its_input_on_any_cluster(anywhere):
@@ -73,7 +76,7 @@ SHAPES = {
     "fit(step(step(...(load('oslo')), 38), 39))": lambda add, x: chain(add, x, 40),
     "fit(step(step(load('oslo')), step(...)))": lambda add, x: add(step, add(step, x), add(step, x)),
     "fit([step(load('oslo'), 0), ...])": lambda add, x: [add(step, x, n) for n in range(30)],
-    "fit(step(..., load('oslo'), ...))": lambda add, x: add(step, "a" * 90, {"b": "b" * 90}, x, c="c" * 90),
+    "fit(step(..., load('oslo'), ...))": lambda add, x: add(step, 10**40, {"b": "b"}, x, c=10**40),
     "fit(step(password=<result of 'load-2'>))": lambda add, x: add(step, password=x),
     "fit({'token': <result of 'load-2'>})": lambda add, x: {"token": x},
 }
@@ -111,12 +114,20 @@ def test_arguments_do_not_reach_the_masters_in_the_error_of_a_nested_run():
         SimpleNamespace(url="postgresql://ann:tiger@db/sales"),
         SimpleNamespace(headers={"Authorization": "Bearer tiger"}),
         SimpleNamespace(dsn="host=db password=tiger"),
+        SimpleNamespace(auth=("ann", "tiger")),
+        {"credentials": ["ann", "tiger"], "cookies": {"session": "tiger"}},
+        [("Authorization", "Bearer tiger")],
+        b"postgresql://ann:tiger@db/sales",
+        PurePosixPath("https://ann:tiger@files.example/a.csv"),
+        "DRIVER=x;UID=ann;PWD=tiger",
         '{"X-Api-Key": "tiger"}',
         "host=db password=tiger",
         "https://maps.example/find?q=oslo&key=tiger",
     ],
 )
-def test_an_exception_hides_the_secrets_among_a_calls_settings(sim, settings):
-    with pytest.raises(af.TaskFailed, match=r"divmod\(1, .*\*\*\*") as raised:
-        sim.submit(divmod, 1, settings).result()
+def test_secrets_are_masked_by_name_in_any_value(sim, settings):
+    assert "***" in value_text(settings)
+    assert "tiger" not in value_text(settings)
+    with pytest.raises(af.TaskFailed) as raised:
+        sim.map(divmod, [1, 1], [settings, "other"]).result()
     assert "tiger" not in str(raised.value)

@@ -8,7 +8,8 @@ from __future__ import annotations
 import base64
 import copy
 import io
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
@@ -17,14 +18,18 @@ import msgspec
 from agentflow._util.text import plural, shorten, visible
 from agentflow.core.nodes.messages import sendable
 from agentflow.introspection.lookup import is_a
-from agentflow.observe.status.arguments import ITEMS, named_text
+from agentflow.observe.status.arguments import ITEMS, MASK, Argument, is_secret, named_text
+from agentflow.observe.status.disclosure import TABLE_ROWS, Disclosure
 
-ROWS: Final = 5
+ROWS: Final = TABLE_ROWS
 COLUMNS: Final = 12
 CELL_CHARS: Final = 40
 TEXT_CHARS: Final = 600
 FIGURE_PX: Final = 480
 """The longer side of a figure."""
+
+_ShownCell = Callable[[Any, Any], Any]
+"""Takes the label and the value of a cell, and returns the value or what stands for it."""
 
 
 class Preview(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -45,10 +50,22 @@ def preview(value: Any, name: str = "") -> Preview:
     >>> found.about, found.text
     ('list of 1,000 items', '[0, 1, 2, 3, 4, 5, ...]')
     """
+    return _preview(value, name, partial(named_text, name, value), lambda _, cell: cell)
+
+
+def preview_of_argument(argument: Argument, disclosure: Disclosure) -> Preview:
+    """Return the preview of an argument, with only the parts that may be shown."""
+    text = partial(disclosure.text, argument)
+    return _preview(argument.value, argument.name, text, partial(disclosure.cell, argument))
+
+
+def _preview(value: Any, name: str, text: Callable[[], str], shown: _ShownCell) -> Preview:
+    if is_secret(name):
+        return Preview(text=text())
     kind = type(value).__name__
     if is_a(value, "pandas", "Series") or is_a(value, "polars", "Series"):
         about = f"{kind} of {plural(len(value), 'row')}, {value.dtype}"
-        return Preview(about, table=_first_rows(value.head(ROWS).to_frame(), is_series=True))
+        return Preview(about, table=_first_rows(value.head(ROWS).to_frame(), shown, is_series=True))
     if (
         is_a(value, "pandas", "DataFrame")
         or is_a(value, "polars", "DataFrame")
@@ -56,10 +73,12 @@ def preview(value: Any, name: str = "") -> Preview:
     ):
         rows, columns = value.shape
         return Preview(
-            f"{kind} of {plural(rows, 'row')} × {plural(columns, 'column')}", table=_first_rows(value)
+            f"{kind} of {plural(rows, 'row')} × {plural(columns, 'column')}", table=_first_rows(value, shown)
         )
     if is_a(value, "numpy", "ndarray"):
-        first = [_cell("", each) for each in islice(value.flat, ITEMS)] + ["..."] * (value.size > ITEMS)
+        first = [_cell("", shown("", each)) for each in islice(value.flat, ITEMS)] + ["..."] * (
+            value.size > ITEMS
+        )
         return Preview(plain(f"{kind} of shape {value.shape}, {value.dtype}"), ", ".join(first))
     if is_a(value, "torch", "Tensor"):  # reading its items would wait for its device
         return Preview(f"{kind} of shape {tuple(value.shape)}, {value.dtype}, on {value.device}")
@@ -67,7 +86,7 @@ def preview(value: Any, name: str = "") -> Preview:
     figure = next(figures_in(value), None)
     return Preview(
         f"{kind} of {plural(len(value), 'item')}" if is_cut else "",
-        plain(named_text(name, value)),
+        plain(text()),
         png="" if figure is None else _png(figure),
     )
 
@@ -77,7 +96,7 @@ def plain(text: str, chars: int = TEXT_CHARS) -> str:
     return shorten(visible(sendable(text)), chars)
 
 
-def _first_rows(frame: Any, *, is_series: bool = False) -> list[list[str]]:
+def _first_rows(frame: Any, shown: _ShownCell, *, is_series: bool = False) -> list[list[str]]:
     """Return the header and the first rows. A Series may be a row, so its labels say which values are secrets."""
     labels: Iterable[Any] = range(ROWS)
     corner = ""
@@ -91,20 +110,20 @@ def _first_rows(frame: Any, *, is_series: bool = False) -> list[list[str]]:
         names = frame.column_names[:COLUMNS]
         rows = zip(*(each.to_pylist() for each in frame.slice(0, ROWS).columns[:COLUMNS]), strict=True)
     more = ["…"] * (frame.shape[1] > COLUMNS)
-    body = [
-        [
-            _cell(corner, label),
-            *map(_cell, [label] if is_series and isinstance(label, str) else names, row),
-            *more,
-        ]
-        for label, row in zip(labels, rows, strict=False)
-    ]
+    body = []
+    for label, row in zip(labels, rows, strict=False):
+        keys = [label] if is_series else names
+        cells = map(shown, keys, row)
+        has_own_name = is_series and isinstance(label, str)
+        body.append([_cell(corner, label), *map(_cell, keys if has_own_name else names, cells), *more])
     return [[corner, *(_cell("", each) for each in names), *more], *body]
 
 
 def _cell(column: Any, value: Any) -> str:
     """Format a value as tables do: without quotes, or the name of its class."""
-    if isinstance(value, float):
+    if is_secret(column):
+        text = MASK
+    elif isinstance(value, float):
         text = f"{value:.10g}"
     elif isinstance(value, str):
         text = named_text(column, value[:TEXT_CHARS])

@@ -21,10 +21,12 @@ from agentflow.core.scheduling.handles import substitute
 from agentflow.errors import AgentflowError, ObjectLost
 from agentflow.execution.cache.values import CachedValue
 from agentflow.ids import TaskId
-from agentflow.notebook.live.runs.previews import Preview, figures_in, plain, preview
+from agentflow.notebook.live.runs.previews import Preview, figures_in, plain, preview, preview_of_argument
 from agentflow.notebook.pictures.svg import megabytes
 from agentflow.objects.base import Key, ObjectStore
-from agentflow.observe.status.arguments import Argument, added_call_of, call_of, tasks_of
+from agentflow.observe.status.arguments import Argument, tasks_of
+from agentflow.observe.status.descriptions import call_for_card
+from agentflow.observe.status.disclosure import Disclosure
 
 LOADED_BYTES: Final = 16_000_000
 """The size of the largest value that is loaded. One that is in memory anyway may be larger."""
@@ -89,11 +91,14 @@ def _values(run: RunProgress, task: int) -> dict[str, Any]:
         found["returned"] = _row("returned", partial(_result, run, run.ids[task], run.ids[task]))
     try:
         read = partial(_stored_or_none, run.backend.calls.objects)
-        if (call := call_of(run, task, read) or added_call_of(run, task, read)) is None:
+        if (known := call_for_card(run, task, read)) is None:
             return {**found, "given": []}
-        text = plain(call.text())
+        call, disclosure = known
+        text = plain(disclosure.call_text())
         given = [
-            row for each in call.arguments for row in _argument(run, each, text, has_handles=call.has_handles)
+            row
+            for each in call.arguments
+            for row in _argument(run, each, disclosure, text, has_handles=call.has_handles)
         ]
     except Exception as error:  # the classes of the arguments may raise anything
         return {**found, "note": f"The arguments {_failure(error)}"}
@@ -105,7 +110,7 @@ def _values(run: RunProgress, task: int) -> dict[str, Any]:
 
 
 def _argument(
-    run: RunProgress, argument: Argument, call: str, *, has_handles: bool
+    run: RunProgress, argument: Argument, disclosure: Disclosure, call: str, *, has_handles: bool
 ) -> Iterator[dict[str, Any]]:
     """Yield the rows for one argument, unless the text of the call already says it all."""
     handles: list[TaskHandle | MapHandle] = []
@@ -115,7 +120,7 @@ def _argument(
     if handles:
         yield from _inputs(run, label, [task for each in handles for task in tasks_of(each)])
         return
-    row = _row(label, partial(preview, argument.value, argument.name))
+    row = _row(label, partial(preview_of_argument, argument, disclosure))
     if row.keys() != {"label", "text"} or row["text"] not in call:
         yield row
 

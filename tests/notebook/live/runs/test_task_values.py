@@ -37,7 +37,8 @@ def test_values_are_shown_as_submitted_and_a_large_one_only_if_it_is_in_memory(p
     where = {place: str(tmp_path)} if place in ("home", "objects") else {"executor": place}
     flow, settings = af.Workflow("sales"), {"rate": 2}
     table = flow.add(pd.DataFrame, {"price": range(1000)}, id="table")
-    flow.add(lambda rows, settings: rows.to_numpy() * settings["rate"], table, settings, id="scale")
+    for name, given in {"scale": settings, "halve": {"rate": 0.5}}.items():
+        flow.add(lambda rows, settings: rows.to_numpy() * settings["rate"], table, given, id=name)
     flow.add(np.ones, 2_500_000, id="large")
     with small_cluster(max_tasks=1, **where) as cluster:
         run = cluster.submit(flow).wait(SOON)
@@ -88,7 +89,7 @@ def test_inputs_come_from_maps_their_items_and_other_runs(cluster):
 
 
 def test_a_row_and_a_group_are_shown_as_the_function_gets_them(cluster):
-    users = pd.DataFrame({"name": ["ann", "ann"], "password": "s3cret"})
+    users = pd.DataFrame({"name": ["ann", "ann", "bob"], "password": "s3cret"})
     row = card(cluster.apply(lambda row: len(row), users).wait(SOON))
     assert row["call"] == "lambda(<Series {'name': 'ann', 'password': ***}>)"
     assert row["given"][0]["table"][1:] == [["name", "ann"], ["password", "***"]]
@@ -113,14 +114,17 @@ def test_a_repr_that_hangs_takes_one_thread_and_holds_up_neither_actions_nor_the
     gate, threads = threading.Event(), []
 
     class Slow:
+        def __init__(self, number):
+            self.number = number
+
         def __repr__(self):
             threads.append(threading.current_thread())
             return str(gate.wait(SOON))
 
-    run = cluster.submit(lambda items: items[0], [Slow(), Slow()]).wait(SOON)
+    run = cluster.map(lambda item: item, [Slow(1), Slow(2)]).wait(SOON)
     try:
         assert card(run)["returned"]["text"] == "<Slow, whose repr is slow>"
-        assert "whose repr is slow" in backend_of(cluster).read(lambda: Descriptions(progress_of(run)).of(0))
+        assert backend_of(cluster).read(lambda: Descriptions(progress_of(run)).of(0)) == "lambda(<Slow>)"
         assert [each.name for each in threads] == ["agentflow-repr"]
     finally:
         gate.set()
