@@ -254,7 +254,7 @@ def test_chunks_that_raise_the_same_exception_object_keep_their_own_results(sim)
     with pytest.raises(af.TaskFailed) as caught:
         run.result("call[1]")
     assert caught.value.__cause__ == error
-    assert caught.value.__cause__.__notes__ == ["It was called with (3,)."]
+    assert "It failed in call(n=3)." in caught.value.__notes__
 
 
 @CHUNKS

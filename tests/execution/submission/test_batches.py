@@ -31,7 +31,7 @@ def test_a_batch_that_fails_names_its_item(sim):
     with pytest.raises(af.UpstreamFailed) as told:
         sim.map(inverse, [4, 2, 0, 1], chunksize=2).result()
     assert told.value.root == "inverse[1]"
-    assert told.value.__cause__.__cause__.__notes__ == ["It was called with 0."]
+    assert "It failed in inverse(0)." in told.value.__notes__
 
 
 @pytest.mark.parametrize("size", [0, -1, 1.5, "all"])

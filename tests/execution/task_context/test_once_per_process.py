@@ -312,6 +312,12 @@ def test_a_failed_loader_runs_once_in_a_run_and_each_task_gets_its_own_error(one
     assert one_process.map(cell.classify, range(3)).result(timeout=SOON) == [10, 11, 12]
 
 
+def test_a_failed_loader_runs_once_for_the_rows_of_all_chunks(one_process, flaky):
+    cell = flaky(failures=100)
+    one_process.apply(cell.classify, af.grid(number=range(12)), chunksize=4).wait(SOON)
+    assert cell.loads() == 1
+
+
 def test_retries_run_a_failed_loader_once_for_each_attempt_number(one_process, flaky):
     cell = flaky(failures=2)
     run = one_process.map(cell.classify, range(20), retries=2, retry_on=cell.HubDown)

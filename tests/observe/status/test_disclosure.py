@@ -80,6 +80,8 @@ WAYS = {
     "partial": lambda on: on.map(functools.partial(fetch, login=secret()), TOWNS),
     "starmap": lambda on: on.starmap(fetch, [(town, secret()) for town in TOWNS]),
     "chunks": lambda on: on.map(fetch, TOWNS, login=secret(), chunksize=2),
+    "tuples in chunks": lambda on: on.starmap(fetch, [(town, secret()) for town in TOWNS], chunksize=2),
+    "rows in chunks": lambda on: on.apply(lambda row: fetch(row), table(), chunksize=2),
     "apply": lambda on: on.apply(fetch, table()),
     "rows": lambda on: on.apply(lambda row: fetch(row), table()),
     "groups": lambda on: on.apply(lambda group: fetch(group), table().assign(town=TOWNS).groupby("town")),
