@@ -34,9 +34,10 @@ log = logging.getLogger("agentflow.executors")
 class _Job:
     """One call. `process` is set once a process is ready to run it."""
 
-    __slots__ = ("is_killed", "process")
+    __slots__ = ("is_killed", "process", "run")
 
-    def __init__(self) -> None:
+    def __init__(self, run: str | None) -> None:
+        self.run = run
         self.process: WorkerProcess | None = None
         self.is_killed = False
 
@@ -108,14 +109,20 @@ class ProcessRunner:
         self.start_prepared(key, lambda: call, None, done)
 
     def start_prepared(
-        self, key: int, prepare: Callable[[], BoundCall], receive: Callable[[Any], None] | None, done: Done
+        self,
+        key: int,
+        prepare: Callable[[], BoundCall],
+        receive: Callable[[Any], None] | None,
+        done: Done,
+        run: str | None = None,
     ) -> None:
         """Run the call that `prepare()` returns, as `start` does.
 
         `prepare` is called on the slot's thread, and so is `receive`, with each message that the call passes
-        to `worker_process.send_to_program`.
+        to `worker_process.send_to_program`. Only calls of the same `run` see what the call changes of its process's
+        state; see `process_state`.
         """
-        job = _Job()
+        job = _Job(run)
         with self._lock:
             self._jobs[key] = job
         try:
@@ -199,7 +206,7 @@ class ProcessRunner:
                 job.process = process
             is_reusable = False  # unless its outcome is read to the end
             packed = process.run(
-                data, self._capture, receive, self.setup() if self.setup else None, self._allowance
+                data, self._capture, receive, self.setup() if self.setup else None, self._allowance, job.run
             )
             is_reusable = not process.leaked_bytes
             if not is_reusable:

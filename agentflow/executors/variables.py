@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
+import time
 from collections.abc import Mapping
 from typing import TypeAlias
 
@@ -45,3 +47,10 @@ def apply_changes(changes: Changes) -> None:
             os.environ.pop(name, None)
         else:
             os.environ[name] = value
+
+
+def follow_variables(changes: Changes) -> None:
+    """Change this process's variables, and take the time zone from them as a new process would."""
+    apply_changes(changes)
+    if "TZ" in changes and sys.platform != "win32":
+        time.tzset()

@@ -26,12 +26,14 @@ from typing import Any, Final
 from agentflow._util.patching import FOR_TASKS
 from agentflow._util.system import janitor
 from agentflow._util.system.forks import ForkGuard
+from agentflow.executors.interpreter_settings import OVERRIDES
 from agentflow.executors.leaks import detector
 from agentflow.executors.nested_processes import globals_in_main, set_start_method
+from agentflow.executors.process_state import PROCESS_STATE
 from agentflow.executors.remote import Packed, pack_outcome, run_captured
 from agentflow.executors.spawning import loky_process, sigint_blocked, thread_limits, unblock_sigint
 from agentflow.executors.threads import end_child
-from agentflow.executors.variables import Changes, apply_changes, changes_between, variables_here
+from agentflow.executors.variables import Changes, changes_between, follow_variables, variables_here
 from agentflow.serialization.pickling import dumps, unpack_call
 from agentflow.task_output.log_records import deliver, settings
 
@@ -74,6 +76,7 @@ class WorkerProcess:
         self.environment = environment
         self.leaked_bytes = 0
         self._is_ready = False
+        self._last_run: str | None = None
         self._variables = variables_here()
         self._connection, child_end = multiprocessing.Pipe()
         self._questions, asked_end = multiprocessing.Pipe()
@@ -111,17 +114,21 @@ class WorkerProcess:
         receive: Callable[[Any], None] | None,
         setup: Callable[[], None] | None,
         allowance: int,
+        run: str | None,
     ) -> Packed:
         """Run `setup` and then a pickled call. Return the outcome, or raise `ProcessDied`.
 
         Meanwhile, log records go to this program's handlers, and messages from `send_to_program` go to
-        `receive`. For `allowance`, see `LeakDetector`.
+        `receive`. For `allowance`, see `LeakDetector`. What earlier calls have changed of the process's state is
+        undone first, unless they belong to the same `run`.
         """
+        is_same_run = run is not None and run == self._last_run
+        self._last_run = run
         before, self._variables = self._variables, variables_here()
         changes = changes_between(before, self._variables)
         try:
             self._connection.send_bytes(
-                pickle.dumps((call, capture, dumps(settings()), setup, changes, allowance))
+                pickle.dumps((call, capture, dumps(settings()), setup, changes, allowance, is_same_run))
             )
         except OSError:
             raise self._death() from None
@@ -271,6 +278,8 @@ def _serve(connection: Connection, questions: Connection, start_method: str | No
     # Not `threading.Thread`: a task that joins all other threads would wait for this one.
     _thread.start_new_thread(_answer, (questions,))
     _Program.connection, fork_guard = connection, ForkGuard("", "")
+    OVERRIDES.owns_process = True
+    PROCESS_STATE.begin()
     try:
         _send(READY, b"")
         while True:
@@ -309,14 +318,20 @@ def _run_call(
     setup: Callable[[], None] | None,
     changes: Changes,
     allowance: int,
+    is_same_run: bool,
 ) -> bytes:
     """Unpack a call, run it, and return its pickled outcome."""
     detector.allowance = allowance
 
     def work() -> Any:
-        apply_changes(changes)
-        if setup is not None:
-            setup()
+        # A change of the program's would go unnoticed if a task had made the same one.
+        if changes or not is_same_run:
+            PROCESS_STATE.restore()
+        if changes or setup is not None:
+            with PROCESS_STATE.keeping():
+                follow_variables(changes)
+                if setup is not None:
+                    setup()
         call = unpack_call(data)
         with globals_in_main(call):
             return call()

@@ -42,7 +42,6 @@ from agentflow.runtime.trace import Trace
 from agentflow.runtime.wait import wait_until
 from agentflow.serialization.pickling import has_bytecode, is_picklable
 from agentflow.serialization.versions import versions_here
-from agentflow.task_output.log_levels import LogLevels
 from agentflow.transport.network import Network
 from agentflow.transport.tcp import Address, Credentials, Limits, Links, Peer, Role, Roster, Tally
 
@@ -463,7 +462,7 @@ class RemoteBackend(RealtimeBackend):
             wait_until(None, lambda: self.driver.call(knows_all_versions), HELLO_SECS)
         self._has_submitted = True
         self._versions.check(self.links.versions(), lambda: is_picklable(table) and has_bytecode(table))
-        table.settings = table.settings._replace(log_levels=LogLevels.capture())
+        table.settings = table.settings.for_nodes()
         self.site.prepare_calls(table)
 
     # --- Changing the nodes ---------------------------------------------------------------------------------

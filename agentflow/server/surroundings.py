@@ -13,11 +13,10 @@ import dataclasses
 import functools
 import os
 import sys
-import time
 from collections.abc import Mapping
 
 from agentflow._util.system.packages import Packages, installed_packages, packages_in_use
-from agentflow.executors.variables import apply_changes, changes_between
+from agentflow.executors.variables import changes_between, follow_variables
 from agentflow.remote.homes.run_variables import lasting_digest, own_variables
 
 
@@ -112,6 +111,4 @@ def move_into(wanted: Surroundings, last: Surroundings) -> None:
     changes = changes_between(
         last.variables if wanted.is_of_program(last) else own_variables(), wanted.variables
     )
-    apply_changes(changes)
-    if "TZ" in changes and sys.platform != "win32":
-        time.tzset()
+    follow_variables(changes)

@@ -4,7 +4,8 @@ A task runs with the caller's settings on any thread and in any process, and res
 afterwards. Only non-default settings of libraries that are already imported are captured.
 
 pandas options are global to a process. An option that a running task has set is therefore never changed for
-another task, which gets a warning instead.
+another task, which gets a warning instead. The locale, the time zone and the recursion limit are global too; see
+`executors.interpreter_settings`.
 """
 
 from __future__ import annotations
@@ -14,24 +15,36 @@ import functools
 import importlib.util
 import sys
 import threading
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from types import CoroutineType
 from typing import Any, Final, NamedTuple, Protocol
 
-from agentflow._util.system.forks import free_in_children
+from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.errors.suspect_results import SuspectResults, warn_of_results
 from agentflow.execution.task_context.chart_settings import changed_rc_params
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.task_context.pandas_options import pandas_options
 from agentflow.execution.task_context.task_seeds import TaskSeeds
+from agentflow.executors.interpreter_settings import OVERRIDES, InterpreterSettings
 from agentflow.serialization.pickling import is_picklable
 from agentflow.task_output.log_levels import LogLevels
 from agentflow.task_output.log_records import process_id
 from agentflow.task_output.tqdm_bars import add_pandas_methods, has_pandas_methods
 
 Values = dict[str, Any]
+
+_this_process = process_id()
+"""It is compared for every call, which should not cost a system call."""
+
+
+def _follow_fork() -> None:
+    global _this_process
+    _this_process = process_id()
+
+
+in_children(_follow_fork)
 
 
 class ChangedSetting(SuspectResults, RuntimeWarning):
@@ -49,7 +62,7 @@ class CallWatch(Protocol):
 
 
 class CallerSettings(NamedTuple):
-    """The library settings that the submitting code has changed.
+    """The settings of libraries and of the interpreter that the submitting code has changed.
 
     Attributes
     ----------
@@ -71,6 +84,8 @@ class CallerSettings(NamedTuple):
         Makes the calls, if any task has `task_seed=`.
     watch : CallWatch or None
         Is told of each call that shares the program's variables. It is not pickled.
+    interpreter : InterpreterSettings or None
+        The locale, time zone and recursion limit, for calls in other processes. The cache does not compare them.
 
     Examples
     --------
@@ -90,34 +105,65 @@ class CallerSettings(NamedTuple):
     annotations: Mapping[str, Any] = {}
     seeds: TaskSeeds | None = None
     watch: CallWatch | None = None
+    interpreter: InterpreterSettings | None = None
 
     @classmethod
     def capture(cls) -> CallerSettings:
         """Capture the current thread's settings."""
         found = {name: kind.read() for name, kind in _KINDS.items() if kind.module in sys.modules}
         changed = {name: values for name, values in found.items() if values}
-        process = process_id() if changed or "matplotlib" in sys.modules else None
         annotations: Mapping[str, Any] = getattr(sys.modules.get("dask"), "get_annotations", dict)()
-        return cls(changed, process, has_pandas_methods(), changed_rc_params(), annotations=annotations)
+        return cls(
+            changed,
+            _this_process,
+            has_pandas_methods(),
+            changed_rc_params(),
+            annotations=annotations,
+            interpreter=InterpreterSettings.capture(),
+        )
+
+    def for_nodes(self) -> CallerSettings:
+        """Return the form that is stored for the workers of a home or of other machines."""
+        # Workers of earlier releases cannot read the interpreter's settings, which most programs have not changed.
+        interpreter = self.interpreter if self.interpreter and self.interpreter.changed else None
+        return self._replace(log_levels=LogLevels.capture(), interpreter=interpreter)
 
     @property
     def is_local(self) -> bool:
         """Whether it is known to come from this process."""
-        return self.process == process_id()
+        return self.process == _this_process
 
     def call(self, fn: Callable[..., Any], *args: Any) -> Any:
         """Call a function with these settings. If it returns a coroutine, they apply to that too."""
         if self.has_bars:
             add_pandas_methods()
-        if not self.values and not _overrides:
+        has_libraries = self.values or _overrides
+        has_interpreter = self.process == _this_process or self.interpreter is OVERRIDES.held
+        if has_interpreter and not has_libraries:
             return fn(*args)
-        with self._applied():
-            value = fn(*args)
+        # This runs for every call, so it avoids the context managers of `_await`.
+        admission = None if has_interpreter else OVERRIDES.enter(self.interpreter)
+        try:
+            if admission and admission.problems:
+                _warn(admission.problems)
+            if has_libraries:
+                with self._applied():
+                    value = fn(*args)
+            else:
+                value = fn(*args)
+        finally:
+            if admission:
+                OVERRIDES.leave(admission)
         return self._await(value) if type(value) is CoroutineType else value
 
     async def _await(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        with self._applied():
-            return await coroutine
+        with contextlib.ExitStack() as stack:
+            if not self.is_local:
+                admission = OVERRIDES.enter(self.interpreter)
+                stack.callback(OVERRIDES.leave, admission)
+                _warn(admission.problems)
+            with self._applied():
+                return await coroutine
 
     @contextlib.contextmanager
     def _applied(self) -> Iterator[None]:
@@ -137,10 +183,16 @@ class CallerSettings(NamedTuple):
     def __reduce__(self) -> tuple[Any, ...]:
         values = {name: _picklable(name, values) for name, values in self.values.items()}
         later: list[Any] = [self.rc_params, self.initializer, self.log_levels, {}, self.seeds]
+        later += [None, self.interpreter]
         # Earlier releases do not accept the later fields.
         while later and (not later[-1] or later[-1] == LogLevels()):
             later.pop()
         return CallerSettings, (values, self.process, self.has_bars, *later)
+
+
+def _warn(problems: Iterable[str]) -> None:
+    for problem in problems:
+        warn_of_results(problem, ChangedSetting, stacklevel=1)
 
 
 def _picklable(kind: str, values: Values) -> Values:

@@ -24,7 +24,7 @@ from agentflow._util.text import short_repr
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.execution.task_context.initialized_globals import InitializedGlobals
-from agentflow.executors.leaks import detector
+from agentflow.executors.process_state import setting_up
 from agentflow.objects.temporary_values import TemporaryValue
 from agentflow.serialization.exceptions import message_of
 from agentflow.serialization.packing import pack
@@ -142,7 +142,7 @@ class _State:
     def _initialize_thread(self) -> None:
         self._thread.context = contextvars.Context()
         try:
-            with detector.exempt(), _outside_loop():
+            with setting_up(), _outside_loop():
                 self._thread.context.run(self.call)
         except (Exception, SystemExit) as error:
             self._thread.failure = (

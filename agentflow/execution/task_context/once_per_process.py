@@ -26,7 +26,7 @@ from agentflow.execution.cache.fingerprints.calls import CODE_BYTES
 from agentflow.execution.cache.fingerprints.loader_inputs import LoaderInputs
 from agentflow.execution.cache.observing.patches import listener
 from agentflow.execution.global_state.calls import call_here
-from agentflow.executors.leaks import detector
+from agentflow.executors.process_state import setting_up
 from agentflow.introspection.cells import program_path
 from agentflow.objects.copying import register_shared
 from agentflow.serialization.pickling import is_found_by_name
@@ -169,7 +169,7 @@ class OncePerProcess(Generic[P, T]):
             version.loads += 1
             self._loads += 1
         try:
-            with detector.exempt():
+            with setting_up():
                 return self.__wrapped__(*args, **kwargs)
         finally:
             with _lock:

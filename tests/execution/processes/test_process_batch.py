@@ -1,7 +1,5 @@
 """A batch in another process gives way to an urgent task."""
 
-import os
-
 from polling import SOON, until
 
 import agentflow as af
@@ -17,7 +15,7 @@ def test_an_urgent_call_runs_before_the_rest_of_a_batch(tmp_path, monkeypatch):
 
     def step(item):
         batch_run.GRACE_SECS = 1000  # or the batch would be cut short for its slowness alone
-        os.environ["LAST_ITEM"] = str(item)
+        batch_run.last_item = item
         if item == HELD_ITEM:
             begun.touch()
             until(recalled.exists)
@@ -26,7 +24,7 @@ def test_an_urgent_call_runs_before_the_rest_of_a_batch(tmp_path, monkeypatch):
     with af.Cluster(1, max_workers=1, executor="processes") as cluster:
         run = cluster.map(step, range(4000), priority="low")
         until(begun.exists)
-        assert cluster.submit(os.getenv, "LAST_ITEM", priority="urgent").result(timeout=SOON) == str(
-            HELD_ITEM
+        assert (
+            cluster.submit(lambda: batch_run.last_item, priority="urgent").result(timeout=SOON) == HELD_ITEM
         )
         assert run.result(timeout=SOON) == list(range(4000))
