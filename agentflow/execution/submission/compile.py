@@ -153,10 +153,12 @@ class CallTable:
     _constants: Sequence[Any] | None = None
 
     def constants(self) -> Sequence[Any]:
-        """Return the sentinels, strings and tuples that the functions can name."""
+        """Return the sentinels, strings and tuples that keep their identity in the results of calls on threads."""
         if self._constants is None:
-            calls = _one_of_each(self.calls, function_numbers(self.calls))
-            self._constants = constants_in(filter(None, calls)).values
+            calls: Any = self.calls
+            if type(calls) is not CallColumns:
+                calls = list(filter(None, _one_of_each(calls, function_numbers(calls))))
+            self._constants = constants_in(calls, with_namespace=True).values
         return self._constants
 
     def count_readers(self, at: int) -> int:

@@ -41,6 +41,14 @@ def test_a_result_may_be_the_constant_itself(notebook, threads, executor, count)
     assert are_same(found, (notebook.constants() * 100)[:count])
 
 
+@pytest.mark.parametrize("executor", ["threads", "auto"])
+def test_a_call_on_a_thread_passes_on_a_constant_that_it_does_not_name(notebook, threads, executor):
+    notebook.run(CONSTANTS + "\n    def copy(row): return {'value': row['value']}")
+    rows = [{"value": notebook.TEXT if n % 100 == 99 else n} for n in range(1000)]
+    found = threads.map(notebook.copy, rows, executor=executor).result(timeout=SOON)
+    assert sum(row["value"] is notebook.TEXT for row in found) == 10
+
+
 def test_the_results_of_auto_have_them_from_threads_and_from_processes(notebook, auto):
     notebook.run(CONSTANTS + "\n    def row(_): return [compute(), *constants()]")
     rows = auto.map(notebook.row, range(30)).result(timeout=SOON)
