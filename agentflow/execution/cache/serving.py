@@ -312,9 +312,10 @@ class Serving:
         if not key or self._missing[at]:
             return Receipt(digest, unstored_reason=self._why_no_key(at, inputs))
         code = self._codes.get(id(call.reaches)) or self._check(at, secs)
-        if findings.uncacheable_reason.startswith(CHANGES_COPY):
-            self._keys.changed_copies.add(id(call.reaches))
         reason = code.uncacheable_reason or findings.uncacheable_reason
+        if findings.uncacheable_reason.startswith(CHANGES_COPY):
+            reason = findings.uncacheable_reason  # it has been warned of, and one warning is enough
+            self._keys.changed_copies.add(id(call.reaches))
         if reason := reason or _why_not_value(value, findings, code):
             stale_reason = lookup.pop_stale_reason(self._keys, key)
             return Receipt(digest, unstored_reason=reason, stale_reason=stale_reason)

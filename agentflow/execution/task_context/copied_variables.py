@@ -7,7 +7,7 @@ import functools
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from types import FunctionType, MethodType, ModuleType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.execution.cache.fingerprints.cache_key import ALL_GLOBALS, ignored_by
 from agentflow.execution.cache.fingerprints.code_origin import is_local
@@ -38,6 +38,9 @@ SEARCHED_ITEMS: Final = 32
 _OF_FUNCTION: Final = Links({"closure", "default", "global", "wrapped"})
 
 
+VariableKey: TypeAlias = tuple[int, str]
+
+
 class Copied(enum.Enum):
     """How much of the program a call has copies of."""
 
@@ -61,7 +64,7 @@ class Variable(NamedTuple):
     `key` stays the same for one copy. `name` is that in the code, and is empty for the object of a method.
     """
 
-    key: tuple[int, str]
+    key: VariableKey
     name: str
     read: Callable[[], Any]
 

@@ -9,20 +9,19 @@ Invariant: a variable is reported only if its fingerprint has changed, or if it 
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import math
 import time
 import weakref
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from agentflow.core.control.commands import TaskWarning
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.cache.fingerprints.copy_hash import CopyDigest, digest_of_copy
 from agentflow.execution.cache.unstored import CHANGES_COPY, warning_at
 from agentflow.execution.submission.arguments import unwrapped
-from agentflow.execution.task_context.copied_variables import Copied, CopiedVariables, Variable
+from agentflow.execution.task_context.copied_variables import Copied, CopiedVariables, Variable, VariableKey
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.introspection.parameter_writes import writes_to
 from agentflow.objects.container_writes import change_container
@@ -82,17 +81,24 @@ class TimeAccount:
 
 
 @functools.lru_cache(256)
-def _findings_of(_payload: str, _code: object) -> _Findings:
+def _findings_of(_payload: str, _function: object) -> _Findings:
     return _Findings()
 
 
 @functools.lru_cache(256)
-def _account_of(_code: object) -> TimeAccount:
+def _account_of(_function: object) -> TimeAccount:
     return TimeAccount()
 
 
-_digests: Final[dict[int, dict[tuple[int, str], CopyDigest]]] = {}
-"""The fingerprints of each living copy's variables, by the `id` of its callable. They change in single operations."""
+class _Digests(NamedTuple):
+    """The first fingerprints of a copy's variables in a run. An imported function outlasts that."""
+
+    payload: str
+    by_variable: dict[VariableKey, CopyDigest]
+
+
+_digests: Final[dict[int, _Digests]] = {}
+"""Those of each living copy, by the `id` of its callable. Threads change them in single operations."""
 
 
 class CopyWatch:
@@ -116,28 +122,24 @@ class CopyWatch:
         self, call: functools.partial[Any], payload: str, copied: Copied, initializer: Initializer | None
     ) -> None:
         self.callee = unwrapped(call.func)
+        # The functions that one decorator has wrapped have the same code.
+        function = name_of(self.callee), getattr(self.callee, "__code__", None)
+        self._findings = _findings_of(payload, function)
+        self._account = _account_of(function)
+        self._reached = CopiedVariables(self.callee, [*call.args, *call.keywords.values()], copied)
+        has_more_to_find = not self._findings.uncacheable_reason
+        self._variables = _without_those_of(initializer, self._reached, copied) if has_more_to_find else []
+        self._digests = _digests_of(self.callee, payload) if self._variables else {}
+        self._is_first = self._account.is_new
+        self._begun: set[VariableKey] = set()
+        """The variables whose first fingerprint this batch has paid for, and which it therefore compares in any case."""
         self.due_at = math.inf
         """The time on the monotonic clock from which `compare` should follow any call."""
-        code = getattr(self.callee, "__code__", None) or name_of(self.callee)
-        self._findings = _findings_of(payload, code)
-        self._account = _account_of(code)
-        self._variables: list[Variable] = []
-        if self._findings.uncacheable_reason:  # there is nothing more to find
-            return
-        self._reached = CopiedVariables(self.callee, [*call.args, *call.keywords.values()], copied)
-        self._variables = self._reached.variables
-        if self._variables and initializer and (set_up := initializer.call):
-            of_process = {each.name for each in CopiedVariables(set_up.func, (), copied).variables}
-            self._variables = [each for each in self._variables if each.name not in of_process]
         if self._variables:
             self._begin()
 
     def _begin(self) -> None:
-        self._is_first = self._account.is_new
         self._account.is_new = False
-        self._digests = _digests_of(self.callee)
-        self._begun: set[tuple[int, str]] = set()
-        """The variables whose first fingerprint this batch has paid for, and which it therefore compares in any case."""
         for variable in self._variables:
             if variable.key not in self._digests and self._account.allows(variable.name, time.monotonic()):
                 self._digests.setdefault(variable.key, self._digest(variable))
@@ -201,6 +203,14 @@ class CopyWatch:
             _show(warning_at(self.callee, text, CHANGED_COPY))
 
 
+def _without_those_of(
+    initializer: Initializer | None, reached: CopiedVariables, copied: Copied
+) -> list[Variable]:
+    set_up = initializer.call if initializer and reached.variables else None
+    of_process = {each.name for each in CopiedVariables(set_up.func, (), copied).variables} if set_up else ()
+    return [each for each in reached.variables if each.name not in of_process]
+
+
 def _show(warning: TaskWarning) -> None:
     if (capture := captured_output.current()) is not None:
         capture.warn(warning)
@@ -222,11 +232,14 @@ def _warning_text(function: str, names: list[str], *, is_uncached: bool) -> str:
     )
 
 
-def _digests_of(callee: Any) -> dict[tuple[int, str], CopyDigest]:
-    """Return the fingerprints that earlier batches have taken of a copy."""
-    if (known := _digests.get(id(callee))) is not None:
-        return known
-    with contextlib.suppress(TypeError):  # an object with slots; each batch then takes its own
+def _digests_of(callee: Any, payload: str) -> dict[VariableKey, CopyDigest]:
+    """Return the fingerprints that earlier batches of a run have taken of a copy."""
+    known = _digests.get(id(callee))
+    if known is not None and known.payload == payload:
+        return known.by_variable
+    if known is None:
+        if not type(callee).__weakrefoffset__:  # an object with slots; each batch then takes its own
+            return {}
         weakref.finalize(callee, _digests.pop, id(callee), None).atexit = False
-        return _digests.setdefault(id(callee), {})
-    return {}
+    new = _digests[id(callee)] = _Digests(payload, {})
+    return new.by_variable

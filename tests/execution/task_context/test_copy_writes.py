@@ -60,7 +60,7 @@ def cluster(request):
         cluster = af.Cluster(masters=1, workers=1, max_tasks=1, executor=request.param)
     with cluster:
         # The threads and processes are there before a test looks at what it leaves behind.
-        for options in ({"executor": "threads"}, {"executor": "processes"}, {"locks": ["log"]}):
+        for options in ({"executor": "threads"}, {"executor": "processes"}):
             cluster.map(abs, range(4), **options).wait(SOON)
         yield cluster
 
@@ -133,8 +133,11 @@ def test_a_variable_is_watched_however_the_function_reaches_it(cluster, source, 
 
 
 @pytest.mark.parametrize("options", [{"chunksize": 2}, {"locks": ["log"]}, {"timeout": 60}], ids=str)
-def test_every_way_to_run_a_call_is_watched(cluster, options):
-    assert said_by(cluster, function_of("[]", "thing.append(n)"), **options) == ["use writes to `thing`"]
+@pytest.mark.parametrize("executor", ["auto", "processes"])
+def test_every_way_to_run_a_call_is_watched(executor, options):
+    use = function_of("[]", "thing.append(n)")
+    with af.Cluster(masters=1, workers=1, max_tasks=1, executor=executor) as cluster:
+        assert said_by(cluster, use, **options) == ["use writes to `thing`"]
 
 
 @pytest.mark.parametrize("writer", [1, 1234, 2999])
@@ -190,13 +193,17 @@ def test_what_an_initializer_sets_up_belongs_to_the_process():
 
 
 def test_a_write_to_an_imported_module_is_lost_in_a_process(tmp_path, monkeypatch):
-    (tmp_path / "own_log.py").write_text("rows = {}\ndef note(n): rows[n] = len(rows)")
+    (tmp_path / "own_log.py").write_text(
+        "rows = {}\ndef note(n): rows[n] = len(rows)\ndef count(n): return len(rows)"
+    )
     monkeypatch.syspath_prepend(tmp_path)
     module = importlib.import_module("own_log")
     through_module = cell("import own_log\ndef use(n): own_log.rows.pop(n)")["use"]
     try:
         with af.Cluster(masters=1, max_workers=1, executor="processes") as cluster:
+            assert said_by(cluster, module.count) == []
             assert said_by(cluster, module.note) == ["note writes to `rows`"]
+            assert said_by(cluster, module.count) == []
             assert said_by(cluster, through_module) == ["use writes to `rows`"]
     finally:
         del sys.modules["own_log"]
@@ -211,9 +218,16 @@ def test_a_write_in_the_users_own_pool_is_warned_of():
 
 
 @pytest.mark.parametrize("executor", ["auto", "processes"])
-@pytest.mark.parametrize("statement", ["thing.random()", "n == 700 and thing.random()"])
-def test_no_result_after_a_write_is_cached(tmp_path, executor, statement):
-    use = function_of("random.Random(1)", statement)
+@pytest.mark.parametrize(
+    ("value", "statement"),
+    [
+        ("[]", "thing.append(n)"),
+        ("random.Random(1)", "thing.random()"),
+        ("random.Random(1)", "n == 700 and thing.random()"),
+    ],
+)
+def test_no_result_after_a_write_is_cached(tmp_path, executor, value, statement):
+    use = function_of(value, statement)
     with af.Cluster(masters=1, max_workers=1, executor=executor, cache=tmp_path) as cluster:
         with said() as texts:
             cluster.map(use, range(1000)).result(timeout=SOON)
