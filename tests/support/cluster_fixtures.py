@@ -105,3 +105,22 @@ def _shared_home(request):
 def expendable(_shared_home, request):
     """A cluster of each kind whose threads a test may exhaust. Only the one at a home is shared."""
     return request.getfixturevalue("fresh") if _shared_home is None else _shared_home
+
+
+@pytest.fixture
+def moves_to_processes(monkeypatch):
+    """Makes `executor="auto"` run the first batch of a function on a thread, and the others in processes."""
+    from agentflow.execution.admission import pool
+    from agentflow.execution.placement import placer
+    from agentflow.execution.placement.choice import Choice
+
+    def choose(costs, job, **_):
+        return Choice.PROCESSES if costs.calls else Choice.UNMEASURED
+
+    def most_threads(self, offer, choice, *, moves):
+        return 0 if moves else 1
+
+    monkeypatch.setattr(pool, "choose", choose)
+    monkeypatch.setattr(pool.ProcessPool, "_most_threads", most_threads)
+    monkeypatch.setattr(pool.ProcessPool, "_may_load", lambda *_: True)
+    monkeypatch.setattr(placer.Placer, "_why_threads", lambda *_: "")

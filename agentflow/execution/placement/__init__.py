@@ -4,5 +4,5 @@
   that has a `snapshot` of the function, whose large parts are `blobs`. `contents` finds what the calls are made of, and
   `sharing` what a snapshot cannot separate from the program.
 - While the run lasts, the pool of `admission` takes batches to processes. For `executor="auto"` it follows the
-  rule of `choice`, after `loading` has tried the function there.
+  rule of `choice`, after `loading` has tried the function there. Each place records the `locations` of its batches.
 """

@@ -14,7 +14,9 @@ from agentflow.core.control.rules import Rules
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import calls_of
 from agentflow.execution.placement.choice import Job
+from agentflow.execution.placement.locations import Launch
 from agentflow.execution.placement.snapshot import Snapshot
+from agentflow.ids import AttemptId
 
 
 @dataclass(eq=False)
@@ -47,6 +49,8 @@ class Place:
     on_threads: int = 0
     in_processes: int = 0
     """The calls that have ended, while `executor` was "auto"."""
+    launches: dict[AttemptId, Launch] = field(default_factory=dict)
+    """Where its batches went, by their first attempts. Any thread sets an entry, and readers take a copy."""
 
     @property
     def batch_key(self) -> tuple[object, ...]:
