@@ -30,6 +30,7 @@ The guides of `agentflow.core.nodes`, `agentflow.core.control` and `agentflow.ex
 The packages:
 
 - `submitting` prepares a workflow, `runs` follows its run, and `freeing` frees its results.
+- `run_check` repeats some of its calls, to compare it with a plain loop.
 - `dataframes` has `apply` and `table`, and `streams` has `imap`.
 - `integrations` runs the work of Dask, joblib and programs written for the standard executors.
 

@@ -25,13 +25,14 @@ seconds, and `labextension/static/keep.js` substitutes it for the widget wheneve
 
 The other modules: `custom_nodes` displays clusters of custom nodes, `graph_runs` and `node_reader` read what the
 picture of their graph shows, `log_reader` reads Raft logs, `histories` displays the verdicts on histories,
-`graph_layout` positions the boxes of a task graph, `as_of` dates the pictures of unfinished things,
-`workloads` displays the result of a workload, `exercises` the terms and logs of a failed lab,
+`run_verdicts` those of `run.check()`, `graph_layout` positions the boxes of a task graph, `as_of` dates the
+pictures of unfinished things, `workloads` displays the result of a workload, `exercises` the terms and logs of a failed lab,
 `waiting` shows the progress line of a waiting cell, and `magics` defines the IPython magics.
 """
 
 from agentflow.notebook import exercises as exercises
 from agentflow.notebook import histories as histories
 from agentflow.notebook import reprs as reprs
+from agentflow.notebook import run_verdicts as run_verdicts
 from agentflow.notebook import workloads as workloads
 from agentflow.notebook.live import programs as programs

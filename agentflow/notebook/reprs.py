@@ -58,7 +58,7 @@ from agentflow.notebook.pictures.runs import run as runs
 from agentflow.notebook.pictures.theme import MARKS, STATES, WORDS
 from agentflow.notebook.styling import styled
 from agentflow.notebook.terminal import cluster_rich, role_of, run_rich
-from agentflow.notebook.waiting import waiting_line
+from agentflow.notebook.waiting import checking_line, waiting_line
 from agentflow.observe.status import ClusterStatus, RunStatus, published, published_run
 from agentflow.observe.status.details import held, member, registered, waiting_in_queue
 from agentflow.observe.status.failures import failure_lines
@@ -456,6 +456,7 @@ view("film", ClusterAPI)(lambda cluster: partial(film, cluster))
 view("picture", Workflow)(workflow_picture)
 view("text", Exploration)(str)
 view("waiting", Run)(waiting_line)
+view("checking", Run)(checking_line)
 view("rich", ClusterAPI)(cluster_rich)
 view("rich", Run)(run_rich)
 view("styled", ClusterFrames)(lambda frames: partial(styled, frames))

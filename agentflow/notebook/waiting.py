@@ -80,6 +80,11 @@ def waiting_line(run: Any) -> NotebookLine | None:
     return NotebookLine(run) if session.is_interactive() and not is_visible(run) else None
 
 
+def checking_line(run: Any) -> NotebookLine | None:
+    """Return a progress line for `run.check()`, which the run's live view does not show."""
+    return NotebookLine(run) if session.is_interactive() else None
+
+
 def line_html(status: WaitStatus, note: str = "") -> str:
     """Return the name, bar, progress and a note as HTML. A finished wait has no bar."""
     if status.over:

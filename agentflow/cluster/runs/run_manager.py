@@ -566,7 +566,7 @@ class RunManager:
     def retry(self, run: Run, tasks: tuple[TaskId, ...], everything: bool) -> int:
         """Run the given tasks again, or else the failed ones or `everything`; return their number."""
         progress = progress_of(run)
-        self._check_can_run_again(progress)
+        self.check_can_run_again(progress)
         note_retry(progress.marks, progress.flow)
         has_work = bool(tasks) or everything or not progress.ok
         self._revise(progress, RetryRun(run.id, tasks, everything), has_work=has_work)
@@ -656,7 +656,7 @@ class RunManager:
     def local_call(self, run: RunProgress, at: int) -> Callable[[], Any]:
         """Return a function that runs a task in the calling thread, with its actual inputs and its locks."""
         backend = self.backend
-        self._check_can_run_again(run)
+        self.check_can_run_again(run)
         self.wait_for_tables(run.id)
         order = backend.read(lambda: order_again(backend.plane(), run.id, at))
         restored = restore(run, [order.base + task for task, _ in order.inputs])
@@ -673,7 +673,7 @@ class RunManager:
             ) from None
         return lambda: call_here(backend, order, call, contextvars.Context())
 
-    def _check_can_run_again(self, run: RunProgress) -> None:
+    def check_can_run_again(self, run: RunProgress) -> None:
         """Raise if the functions and arguments of a run have been freed."""
         if self.retention is None:
             return

@@ -176,8 +176,8 @@ class SharedRunManager(RunManager):
             return "the run's functions and arguments are no longer in the store; submit the workflow again"
         return ""
 
-    def _check_can_run_again(self, run: RunProgress) -> None:
-        super()._check_can_run_again(run)
+    def check_can_run_again(self, run: RunProgress) -> None:  # noqa: D102
+        super().check_can_run_again(run)
         backend = self.backend
         if not backend.closed and backend.read(
             lambda: backend.deployment.leader() and not self._is_in_tables(run.id)

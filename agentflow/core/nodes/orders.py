@@ -160,6 +160,11 @@ def order_again(plane: Plane, run_id: RunId, task: int) -> Order:
     run = plane.runs.get(run_id)
     if run is None:
         raise NoSuchTask(f"there is no run {run_id!r} any more; it was released", task=run_id)
+    return order_outside(run, task)
+
+
+def order_outside(run: RunState, task: int) -> Order:
+    """Do what `order_again` does, given the tables of the run."""
     name = run.ids[task]
     if task in run.borrowed:
         raise Refused(f"{name!r} is a placeholder for a task of another run; run it there")

@@ -90,12 +90,33 @@ def note_retry(marks: CodeMarks | None, flow: Workflow) -> None:
 
 def has_other_code(marks: CodeMarks | None, task: TaskId, call: Call, fingerprinter: Fingerprinter) -> bool:
     """Return whether a stored call's code, or the data that it reads, certainly differs from all that its task ran with."""
-    if marks is None or not _is_readable(marks):
+    before = _earlier_fingerprints(marks, task, call, fingerprinter)
+    if not before:
         return False
+    now = fingerprinter.complete(fingerprinter.mark(call), call)
+    return not now.incomparable_reason and all(fingerprint.code != now.code for fingerprint in before)
+
+
+def has_same_code(
+    marks: CodeMarks | None, task: TaskId, call: Call, fingerprinter: Fingerprinter
+) -> bool | None:
+    """Return whether a stored call's code and the data that it reads equal all that its task ran with; None if unknown."""
+    before = _earlier_fingerprints(marks, task, call, fingerprinter)
+    if not before:
+        return None
+    now = fingerprinter.complete(fingerprinter.mark(call), call)
+    return not now.incomparable_reason and all(fingerprint.code == now.code for fingerprint in before)
+
+
+def _earlier_fingerprints(
+    marks: CodeMarks | None, task: TaskId, call: Call, fingerprinter: Fingerprinter
+) -> list[Fingerprint]:
+    """Return a task's fingerprints at its submission and its retries, or none if any is incomparable."""
+    if marks is None or not _is_readable(marks):
+        return []
     earlier = [taken["others"].get(task, taken["usual"]) for taken in (marks, *marks.get("retries", ()))]
-    now, *before = (fingerprinter.complete(mark, call) for mark in (fingerprinter.mark(call), *earlier))
-    is_comparable = not any(fingerprint.incomparable_reason for fingerprint in (now, *before))
-    return is_comparable and all(fingerprint.code != now.code for fingerprint in before)
+    before = [fingerprinter.complete(mark, call) for mark in earlier]
+    return [] if any(fingerprint.incomparable_reason for fingerprint in before) else before
 
 
 def unchanged(

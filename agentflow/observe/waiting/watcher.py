@@ -244,14 +244,17 @@ def _by_state(job: JobCounts) -> tuple[int, ...]:
     return tuple(counts.get(state, 0) for state in StateCode)
 
 
-def line_for(run: Any) -> Line | None:
-    """Return the line on which to show progress, or None if there is no interactive output yet."""
+def line_for(run: Any, kind: str = "waiting") -> Line | None:
+    """Return the line on which to show progress, or None if there is no interactive output yet.
+
+    `kind` names the view that makes it in a notebook.
+    """
     if threading.current_thread() is not threading.main_thread() or is_in_task():
         return None
     if current_kernel() is None:
         stream = terminal()
         return None if stream is None else TerminalLine(stream)
     # The first call imports the notebook package, which may take longer than the wait.
-    make = within(PATIENCE_SECS, lambda: find("waiting", type(run)))
+    make = within(PATIENCE_SECS, lambda: find(kind, type(run)))
     line: Line | None = None if make is None else make(run)
     return line

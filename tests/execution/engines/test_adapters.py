@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import calendar
 import functools
 import gc
 import importlib
@@ -892,3 +893,17 @@ def test_task_seed_gives_the_numbers_of_any_other_executor(cluster):
         )
 
     assert draws(cluster) == draws(cluster, chunksize=3) == draws(af.Simulation(masters=1, workers=1))
+
+
+def test_a_check_finds_a_setting_that_the_workers_of_an_engine_lack(cluster):
+    def first_week(year):
+        return calendar.monthcalendar(year, 3)[0]
+
+    assert cluster.map(first_week, cluster.submit(list, range(2000, 2005))).check()
+    calendar.setfirstweekday(calendar.SUNDAY)
+    try:
+        verdict = cluster.map(first_week, range(2000, 2005)).check()
+    finally:
+        calendar.setfirstweekday(calendar.MONDAY)
+    assert verdict.is_violated
+    assert "5 of 5 results from a worker elsewhere" in str(verdict)

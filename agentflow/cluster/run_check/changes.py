@@ -1,0 +1,108 @@
+"""Finds what a call would see today that it did not see in the run. A difference then says nothing about its source."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from agentflow.cluster.run_check.survey import Survey
+from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.errors import AgentflowError
+from agentflow.execution.cache.fingerprints.calls import Fingerprinter
+from agentflow.execution.cache.lookup import find_entries
+from agentflow.execution.cache.observing.facts import Fact, describe_change
+from agentflow.execution.cache.run_facts import findings_of
+from agentflow.execution.cache.unchanged import has_same_code
+from agentflow.execution.cache.values import CachedValue
+from agentflow.execution.submission.arguments import unwrapped
+from agentflow.execution.submission.compile import ITEMS_SUFFIX
+from agentflow.execution.submission.definitions import definitions_in, edited_names
+from agentflow.execution.task_context.caller_settings import CallerSettings
+
+_EARLY_RULES: Final = ("one_success", "one_failed", "always")
+"""The trigger rules under which a task may start before all its inputs exist."""
+
+
+class Change(NamedTuple):
+    """What has changed, as a clause; empty if nothing is known to have. Without `is_certain`, variables may have unseen."""
+
+    what: str = ""
+    is_certain: bool = True
+
+
+class Changes:
+    """Examines the tasks of a run. Use it before any call is repeated, since that may change the same things."""
+
+    def __init__(self, run: RunProgress, survey: Survey) -> None:
+        self._run = run
+        self._survey = survey
+        self._fingerprinter = Fingerprinter(is_thorough=True)
+        self._settings = CallerSettings.capture().values
+        self._edits: dict[int, list[str]] = {}
+        """The edited functions that each callable reaches, by its id. The survey's tables keep it alive."""
+
+    def of(self, task: int) -> Change:
+        """Return the first change that concerns a task."""
+        what = self._of_inputs(task) or self._of_settings(task) or self._of_files(task)
+        return Change(what) if what else self._of_code(task)
+
+    def _of_inputs(self, task: int) -> str:
+        state = self._survey.state
+        rule = state.option(task).when
+        may_have_lacked_input = rule in _EARLY_RULES or (rule != "all_success" and bool(state.reopened))
+        if may_have_lacked_input and state.dependencies[task]:
+            return f"with when={rule!r}, it may have lacked an input that exists now"
+        return ""
+
+    def _of_settings(self, task: int) -> str:
+        submitted = self._survey.table_of(task).settings.values
+        kinds = (kind for kind, values in self._settings.items() if values != submitted.get(kind))
+        kind = next(kinds, None)
+        return f"the program has changed its {kind} since the submission" if kind else ""
+
+    def _of_files(self, task: int) -> str:
+        try:
+            change = describe_change(self._facts_of(task))
+        except (AgentflowError, OSError) as error:
+            return f"its files cannot be compared with what they were ({type(error).__name__})"
+        return change and f"{change} since the call"
+
+    def _facts_of(self, task: int) -> tuple[Fact, ...]:
+        objects = self._run.backend.calls.objects
+        attempt = self._survey.attempt_of(task)
+        if findings := findings_of(objects, attempt):
+            return findings.facts
+        keys = self._survey.table_of(task).cache
+        if keys is None or not self._survey.is_cached(task):
+            return ()
+        hit = objects.kept(("value", attempt)).value
+        found = find_entries(keys, [hit.key], is_used=False) if type(hit) is CachedValue else {}
+        return tuple(fact for each in found.values() for fact in each.entry.facts or ())
+
+    def _of_code(self, task: int) -> Change:
+        run = self._run
+        order = self._survey.order_of(task)
+        table = self._survey.table_of(task)
+        call = self._survey.call_of(task)
+        if id(call.fn) not in self._edits:
+            self._edits[id(call.fn)] = edited_names(run.definitions or set(), definitions_in([call.fn]))
+        if edited := self._edits[id(call.fn)]:
+            return Change(f"the program has edited {', '.join(edited)} since the submission")
+        if any(self._survey.attempt_of(task) in attempts for _, attempts in run.earlier_definitions):
+            return Change("a retry has brought in another definition of a function since the call")
+        is_submitted = order.payload == run.key
+        if not run.backend.deployment.holds_nodes:
+            # The stored calls have their own copies of the variables, but not of what a connection leads to.
+            _, digest, _ = self._fingerprinter.code_mark(unwrapped(call.fn))
+            return Change(is_certain=bool(digest))
+        if (
+            not is_submitted
+        ):  # a returned workflow has no marks, but the task that made it reaches its functions
+            maker = self._survey.maker_of(task)
+            return Change(is_certain=False) if maker is None else self._of_code(maker)
+        name = table.name_at(order.call).removesuffix(ITEMS_SUFFIX)
+        is_same = has_same_code(run.marks, name, call, self._fingerprinter)
+        if is_same is False:
+            return Change(
+                "the program or the calls have changed a variable or a generator that it uses since the submission"
+            )
+        return Change(is_certain=bool(is_same))

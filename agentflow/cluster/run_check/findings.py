@@ -1,0 +1,259 @@
+"""Words what a check has found about one call: its input, the two values where they differ, and the next step.
+
+A finding holds only text, so a verdict keeps no result alive. The text is masked like a task's arguments.
+"""
+
+from __future__ import annotations
+
+import enum
+import os
+import re
+from itertools import chain, repeat
+from typing import Any, Final, NamedTuple
+
+from agentflow._util.text import shorten
+from agentflow._util.url_secrets import hide_secrets
+from agentflow.cluster.run_check.changes import Change
+from agentflow.cluster.run_check.comparison import Absent, Mismatch, Step
+from agentflow.cluster.run_check.outcomes import Raised
+from agentflow.cluster.run_check.survey import GroupKey, Source, Survey, Target
+from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.execution.cache.fingerprints.cache_key import positional_names
+from agentflow.execution.submission.arguments import Wrapper, unwrapped
+from agentflow.execution.submission.batches import InBatches
+from agentflow.execution.submission.definitions import superseded
+from agentflow.observe.status.arguments import is_secret, named_text, value_text
+from agentflow.observe.status.descriptions import Descriptions
+
+PLACE_CHARS: Final = 200
+EXCERPT_CHARS: Final = 60
+CONTEXT_CHARS: Final = 1000
+"""How far around an excerpt of a text the name of a secret is looked for."""
+
+
+class Cause(enum.Enum):
+    """Why a call has not been found to agree with the run. Only `SOURCE` is a violation."""
+
+    SOURCE = enum.auto()
+    UNSTEADY = enum.auto()
+    """Two calls here have differed."""
+    UNSTEADY_ELSEWHERE = enum.auto()
+    """They have for another input of the function."""
+    DRAWS = enum.auto()
+    KEEPS_STATE = enum.auto()
+    CHANGED = enum.auto()
+    MAY_HAVE_CHANGED = enum.auto()
+    """The submission has not recorded all that the function reads."""
+    RAISES_HERE = enum.auto()
+    UNCLEAR = enum.auto()
+    UNAVAILABLE = enum.auto()
+
+
+class Names(NamedTuple):
+    """What the lines of code in the advice call the run and its cluster."""
+
+    run: str
+    cluster: str
+
+
+class Finding(NamedTuple):
+    """One call that has not been found to agree. `values` has two pairs of a label and a value, or none."""
+
+    group: GroupKey
+    cause: Cause
+    task: str
+    headline: str
+    values: tuple[tuple[str, str], ...]
+    advice: str
+
+    def lines(self) -> list[str]:
+        """Format it as text."""
+        width = max((len(label) for label, _ in self.values), default=0) + 1
+        values = [f"  {label + ':':<{width}} {value}" for label, value in self.values]
+        return [self.headline, *values, self.advice]
+
+
+_HIDDEN: Final = "*** (it may contain a secret)"
+_UNRECORDED: Final = (
+    "It reads a large variable or a connection, so the check cannot tell whether that has changed since the submission. "
+    "If it has not, the run's result is wrong."
+)
+_SEED: Final = (
+    "If it draws from random or np.random, submit it with task_seed=1; give any other generator a seed that depends "
+    "on the input. If it reads a clock, a counter or a service, pass that value as an argument."
+)
+_SETUP: Final = (
+    "lacks what this program has set up after its imports, such as a library's setting, and orders a set of strings "
+    "differently."
+)
+_SOURCE_ADVICE: Final = {
+    Source.CACHE: (
+        "The cache does not see settings inside libraries, databases or services, nor where a result was computed. "
+        "Delete the stored results with {cluster}.cache.clear({function!r}), and submit the work again."
+    ),
+    Source.REUSE: (
+        "reuse= does not see settings inside libraries, databases or services, nor where a result was computed. Submit "
+        "the work without reuse=."
+    ),
+    Source.PROCESS: (
+        f'A process {_SETUP} Write executor="threads", repeat the setup with af.Cluster(initializer=...), or sort the set.'
+    ),
+    Source.ELSEWHERE: (
+        f"Another worker may have other files and versions. It also {_SETUP} Repeat the setup with "
+        "af.Cluster(initializer=...), or sort the set."
+    ),
+    Source.THREAD: (
+        "Concurrent calls may have disturbed each other, which max_running=1 prevents. Or it reads something that threads "
+        "lack or that has changed since, such as a context variable, a library's setting or a service."
+    ),
+}
+_ADVICE: Final = {
+    Cause.UNSTEADY: f"So the run cannot be compared with a loop. {_SEED}",
+    Cause.UNSTEADY_ELSEWHERE: f"That may be chance, since the function disagrees with itself on another input. {_SEED}",
+    Cause.DRAWS: "That may be chance, since it draws random numbers without a seed. Submit it with task_seed=1.",
+    Cause.KEEPS_STATE: (
+        "That may depend on the calls before it, since each one changes a variable. Return the value instead, or pass "
+        "it as an argument."
+    ),
+    Cause.RAISES_HERE: (
+        "It may be a call that cannot be made twice, or one that needs its worker. If not, a loop would raise too."
+    ),
+}
+
+
+class Wording:
+    """Makes the findings of one run."""
+
+    def __init__(self, run: RunProgress, survey: Survey, names: Names) -> None:
+        self._names = names
+        self._run = run
+        self._survey = survey
+        self._descriptions = Descriptions(run)
+
+    def finding(
+        self, target: Target, group: GroupKey, cause: Cause, mismatch: Mismatch, change: Change | None = None
+    ) -> Finding:
+        """Word a mismatch between the run and a call here, or for `Cause.UNSTEADY` between two calls here."""
+        first, second, excerpt = _texts(mismatch)
+        place = shorten("".join(map(_step_text, mismatch.place)) + excerpt, PLACE_CHARS, keep_end=True)
+        where = f" at result{place}" if place else ""
+        call = self._call_text(target, group)
+        if cause is Cause.UNSTEADY:
+            headline = f"{call} disagrees with itself{where}."
+            labels = "one call here", "the next call"
+        else:
+            verb = "cannot be compared" if cause is Cause.UNCLEAR else "differs"
+            headline = f"{call} {verb}{where}."
+            labels = f"the run, {self._origin(target, group)}", "repeated here"
+        advice = self._advice(target, group, cause, mismatch, change or Change())
+        values = tuple(zip(labels, (first, second), strict=True))
+        return Finding(group, cause, self._run.ids[target.task], headline, values, advice)
+
+    def unavailable(self, target: Target, group: GroupKey, error: Exception) -> Finding:
+        """Word the reason why a result or an input could not be read."""
+        headline = f"{self._call_text(target, group)} could not be checked: {error}."
+        advice = "Submit the work again, and check that run."
+        return Finding(group, Cause.UNAVAILABLE, self._run.ids[target.task], headline, (), advice)
+
+    def on_edits(self, target: Target) -> list[str]:
+        """Say so if the function of a call is not the one that its name refers to."""
+        edited = superseded([self._survey.call_of(target.task).fn])
+        return [
+            f"{name}() has another definition than in the run. The check has called the run's."
+            for name in edited
+        ]
+
+    def _advice(
+        self, target: Target, group: GroupKey, cause: Cause, mismatch: Mismatch, change: Change
+    ) -> str:
+        if cause is Cause.CHANGED:
+            return (
+                f"That may be no fault of the run: {change.what}. Submit the work again, and check that run."
+            )
+        if cause is Cause.UNCLEAR:
+            rerun = f"{self._names.run}.rerun({self._run.ids[target.task]!r})"
+            return f"{mismatch.why[:1].upper()}{mismatch.why[1:]}. To judge it yourself, look at {rerun}."
+        if cause in _ADVICE:
+            return _ADVICE[cause]
+        cluster = self._names.cluster
+        sentences = [_SOURCE_ADVICE[group.source].format(cluster=cluster, function=group.function.name)]
+        if type(mismatch.first) is Raised:
+            sentences.append("If the error was temporary, retry the run.")
+        is_computed = group.source not in (Source.CACHE, Source.REUSE)
+        if is_computed and self._survey.table_of(target.task).cache is not None and not group.has_failed:
+            sentences.append(
+                f"Then delete the stored results with {cluster}.cache.clear({group.function.name!r})."
+            )
+        if cause is Cause.MAY_HAVE_CHANGED:
+            sentences.insert(0, _UNRECORDED)
+        return " ".join(sentences)
+
+    def _origin(self, target: Target, group: GroupKey) -> str:
+        if group.source is Source.ELSEWHERE:
+            return f"from {self._survey.worker_of(target.task)}"
+        words: str = group.source.value
+        return words
+
+    def _call_text(self, target: Target, group: GroupKey) -> str:
+        task = self._run.ids[target.task]
+        if target.item is None:
+            call = self._descriptions.of(target.task)
+            return f"{task}: {call}" if call else task
+        chunk = self._survey.call_of(target.task)
+        assert isinstance(chunk.fn, InBatches), "the survey has found its items"
+        item = chunk.args[0][target.item]
+        args, kwargs = chunk.fn.fn.split(item) if isinstance(chunk.fn.fn, Wrapper) else ((item,), {})
+        names = positional_names(unwrapped(chunk.fn))
+        shown = [named_text(name, value) for name, value in zip(chain(names, repeat("")), args, strict=False)]
+        shown += [f"{name}={named_text(name, value)}" for name, value in kwargs.items()]
+        # The other arguments are the same in all calls, as a password is.
+        shown += ["..."] * bool(chunk.kwargs)
+        return f"{task}, item {target.item}: {group.function.name}({shorten(', '.join(shown), PLACE_CHARS)})"
+
+
+def with_cause(finding: Finding, cause: Cause) -> Finding:
+    """Return the finding of a difference, with a cause other than its source."""
+    return finding._replace(cause=cause, advice=_ADVICE[cause])
+
+
+def _step_text(step: Step) -> str:
+    return step.template.format(*(step.keys if step.is_attribute else map(value_text, step.keys)))
+
+
+def _texts(mismatch: Mismatch) -> tuple[str, str, str]:
+    """Format the two values. For long texts, show the part where they begin to differ, and return its slice too."""
+    first, second = mismatch.first, mismatch.second
+    if any(is_secret(key) for step in mismatch.place for key in step.keys):
+        return _hidden(first), _hidden(second), ""
+    are_texts = type(first) is type(second) and type(first) in (str, bytes)
+    if are_texts and max(len(first), len(second)) > EXCERPT_CHARS:
+        common = os.path.commonprefix([first, second])  # noqa: RUF071  # they are not paths
+        start = max(0, len(common) - EXCERPT_CHARS // 3)
+        part = slice(start, start + EXCERPT_CHARS)
+        excerpt = f"[{part.start}:{part.stop}]"
+        if any(_may_have_secret(text, part) for text in (first, second)):
+            return _HIDDEN, _HIDDEN, excerpt
+        return value_text(first[part]), value_text(second[part]), excerpt
+    texts = _text(first), _text(second)
+    if type(first) is not type(second) and texts[0] == texts[1]:
+        return f"{texts[0]} ({type(first).__name__})", f"{texts[1]} ({type(second).__name__})", ""
+    return *texts, ""
+
+
+def _text(value: Any) -> str:
+    if value is Absent.ABSENT:
+        return "(absent)"
+    if type(value) is Raised:
+        return f"raised {value.type}({value_text(value.message)})"
+    return value_text(value)
+
+
+def _hidden(value: Any) -> str:
+    return _text(value) if value is Absent.ABSENT else _HIDDEN
+
+
+def _may_have_secret(text: str | bytes, part: slice) -> bool:
+    """Return whether an excerpt may have lost the name or the URL by which a secret in it would be masked."""
+    around = text[max(0, part.start - CONTEXT_CHARS) : part.stop + CONTEXT_CHARS]
+    context = around.decode("latin-1") if isinstance(around, bytes) else around
+    return hide_secrets(context) != context or any(map(is_secret, re.findall(r"\w+", context)))
