@@ -8,6 +8,7 @@ from typing import Final, Protocol
 
 from agentflow._util.text import short_repr
 from agentflow.agents.consumer import current_agent
+from agentflow.cluster.runs.process_errors import process_note
 from agentflow.cluster.runs.root_causes import recorded_root
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.commands import ErrorReport
@@ -114,6 +115,8 @@ class TaskErrors:
             error.__traceback__ = with_variables or raised.trace
             if raised.trace is not None and with_variables is None:
                 error.add_note(self._how_to_debug(at))
+        if origin is run and (note := process_note(run, at)):
+            error.add_note(note)
         error.__cause__ = cause
         return error
 

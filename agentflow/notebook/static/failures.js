@@ -17,6 +17,7 @@ export function failuresPart(state) {
       h("div", { key: "what", class: "af-facts" }, h("b", { class: "af-bad" }, `✗ ${many(cause.count, "task")}: ${cause.type}`),
         cause.place ? h("span", { class: "af-soft" }, cause.place) : null, cause.source ? h("code", null, cause.source) : null),
       h("ul", { key: "tasks", class: "af-failures" }, cause.examples.map(example(cause.type)),
-        cause.count > cause.examples.length ? h("li", { key: "more" }, more(`and ${count(cause.count - cause.examples.length)} more`, `failed ${cause.type}`)) : null))),
+        cause.count > cause.examples.length ? h("li", { key: "more" }, more(`and ${count(cause.count - cause.examples.length)} more`, `failed ${cause.type}`)) : null),
+      cause.note ? h("div", { key: "note", class: "af-soft", "data-testid": "af-process-note" }, cause.note) : null)),
     others > 0 ? more(`and ${count(others)} more`, "failed") : null);
 }

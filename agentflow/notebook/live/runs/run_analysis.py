@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow.cluster.runs.process_errors import process_note
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.notebook.live.scene import ClusterReading, Pace, short
 from agentflow.notebook.pictures.runs.functions import colours_of, legend_entries
@@ -134,6 +135,7 @@ def _cause_rows(run: RunProgress) -> list[dict[str, Any]]:
         {
             **msgspec.structs.asdict(cause),
             "examples": [[each.task, each.call, each.message] for each in cause.examples],
+            "note": process_note(run, cause.examples[0].task),
         }
         for cause in causes_in(run)
     ]
