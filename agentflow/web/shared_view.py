@@ -139,6 +139,7 @@ class ViewRegistry:
         else:
             raise InvalidConfig(f"this page has no view {address!r}", field="address")
         made.scene.shows_values = self._shows_values
+        made.scene.is_in_notebook = False
         with self._lock:
             return self._views.setdefault(address, made)
 

@@ -119,6 +119,8 @@ class Scene:
         self._latest_at = -math.inf
         self.shows_values = True
         """Whether it may show the user's data, such as results and the contents of messages."""
+        self.is_in_notebook = True
+        """Whether its viewer is the user whose program this is, unlike a visitor of the web page."""
         self.last_version = -1
         """The `version` of the final snapshot that was sent."""
 

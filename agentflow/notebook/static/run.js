@@ -6,6 +6,7 @@ import { drawView, notices } from "./notices.js";
 import { detail, follow, onExplanation, pickTask, retryButton } from "./task.js";
 import { followOutput, onOutput } from "./output.js";
 import { followValues, onValues } from "./values.js";
+import { checkButton, checkPart, onCheck } from "./check.js";
 import { graphPart, keepGraph } from "./graph.js";
 import { ganttPart } from "./gantt.js";
 import { failuresPart } from "./failures.js";
@@ -87,6 +88,7 @@ function draw(state) {
       h("span", { "data-testid": "af-progress" }, outcome(data, size) || h("b", null, `${size ? Math.floor((100 * (settled + partial)) / size) : 100} %`)),
       // Not at the right end, where the second click of a double click would hit "cancel".
       data.failed ? retryButton(state, "retry failed tasks") : null,
+      checkButton(state),
       data.provenance ? h("span", { key: "provenance", "data-testid": "af-provenance" }, data.provenance) : null,
       !data.leader && !data.done && !state.stale ? h("span", { key: "lead", class: "af-bad" }, "✕ no leader: no new tasks start") : null,
       h("span", { class: "af-push" }), h("span", { key: "took" }, took),
@@ -95,6 +97,7 @@ function draw(state) {
     h("div", { key: "bar", class: "af-part af-pad" }, bar(data.counts, { partial, isStale: state.stale, beside: notices(state) }),
       data.verdict ? h("div", { key: "verdict", class: "af-run-verdict", "data-testid": "af-run-verdict" }, data.verdict) : null),
     data.stale_results ? staleResults(state, data.stale_results) : null,
+    checkPart(state),
     graphPart(state, states, data.cached && spread(data.cached, size)),
     boxList(state),
     ui.task === null ? null : detail(state, states),
@@ -109,14 +112,14 @@ function draw(state) {
 
 export default {
   render({ model, el }) {
-    const ui = { rows: [], boxes: [], boxOf: [], graph: null, list: null, task: null, answer: null, span: null, tables: newTables() };
+    const ui = { rows: [], boxes: [], boxOf: [], graph: null, list: null, task: null, answer: null, span: null, check: null, tables: newTables() };
     return view(model, el, {
       name: "run",
       draw,
       keep: (state) => {
         state.ui = ui;
         state.taken = (data) => take(state, data.from, data.rows);
-        state.answered = (reply) => { onExplanation(ui, reply); onOutput(state, reply); onValues(state, reply); onTable(ui.tables, reply); onTable(ui.list, reply); onRelated(ui, reply); onFound(state, reply); };
+        state.answered = (reply) => { onExplanation(ui, reply); onOutput(state, reply); onValues(state, reply); onTable(ui.tables, reply); onTable(ui.list, reply); onRelated(ui, reply); onFound(state, reply); onCheck(state, reply); };
         keep(state);
       },
       history: (state, data) => {

@@ -22,6 +22,7 @@ from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import AttemptRow, StateCode
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.notebook.live.runs import task_card
+from agentflow.notebook.live.runs.check_button import CheckButton
 from agentflow.notebook.live.runs.run_analysis import SHARE, RunAnalysis
 from agentflow.notebook.live.runs.task_graph import RunGraph
 from agentflow.notebook.live.runs.task_table import task_table
@@ -99,6 +100,7 @@ class RunScene(Scene):
         """The descriptions of tasks, since the latest retry. A search needs all of them."""
         self._context = contextvars.copy_context()
         """Makes the warnings of a retry appear under the cell that opened the view. A click belongs to no cell."""
+        self._check = CheckButton(self._context)
 
     @property
     def cluster(self) -> Any:
@@ -252,6 +254,7 @@ class RunScene(Scene):
             **({"cached": lengths(seen.cached)} if 1 in seen.cached else {}),
             **({"provenance": remark} if remark else {}),
             **self._stale_results(run, is_done),
+            **(self._check.offer(run) if is_done and seen.known and self.is_in_notebook else {}),
             "counts": counts,
             "from": first,
             "rows": self._rows[first:],
@@ -360,7 +363,7 @@ class RunScene(Scene):
     # --- commands -------------------------------------------------------------------------------------------------
 
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
-        """Explain a task, read its output, list the tasks, or cancel or retry the run."""
+        """Explain a task, read its output, list the tasks, or cancel, retry or check the run."""
         run = self.subject
         variable = self.variable_name
         if name == "cancel":
@@ -377,6 +380,8 @@ class RunScene(Scene):
                 recomputing_line(progress_of(run), variable),
                 lambda: self._context.copy().run(run.retry, tasks=stale_ids(progress_of(run))),
             )
+        if name in CheckButton.ACTIONS and self.is_in_notebook:
+            return self._check.action(name, run, variable)
         if name == "related":
             selected = _position(run, given)
             return Action(f"{variable}.graph()", lambda: self._graph.related(selected), changes=False)
