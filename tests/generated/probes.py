@@ -51,6 +51,8 @@ PATIENT = {
 }
 """Settings with which a loaded machine causes no fault of its own, apart from elections."""
 
+CHECKED_RUNS = 4
+
 
 @dataclasses.dataclass
 class Trial:
@@ -259,7 +261,19 @@ def audit(cluster):
     # A home does not record everything that Raft's properties need.
     is_fine = not verdict.is_violated if "home" in loop.settings else verdict.outcome == "ok"
     require(is_fine, "check()", verdict.explanation)
+    # The initializer would run in the program, and change the variables that its next cluster reads.
+    if not loop.has_initializer:
+        audit_checks(cluster)
     require_gone(lambda: release_all(cluster))
+
+
+def audit_checks(cluster):
+    """Require that `run.check()` finds no fault with the latest runs, whose results the program has compared itself."""
+    for run in list(cluster.runs.values())[-CHECKED_RUNS:]:
+        with contextlib.suppress(af.ObjectLost):  # its calls were freed
+            verdict = run.check(6)
+            require(not verdict.is_violated, "run.check()", verdict.explanation)
+    journal.take_calls()
 
 
 def require_gone(find):

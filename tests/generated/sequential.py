@@ -378,6 +378,7 @@ class Cluster:
     leader = "master-1"
 
     def __init__(self, initializer=None, initargs=(), **settings):
+        self.has_initializer = initializer is not None
         if initializer:
             initializer(*initargs)
             settings.pop("cache", None)  # it cannot see what an initializer sets up
