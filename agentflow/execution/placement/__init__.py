@@ -6,5 +6,5 @@
   classes and modules.
 - `thread_copies` loads the snapshot for each thread of `executor="auto"`.
 - While the run lasts, the pool of `admission` takes batches to processes. For `executor="auto"` it follows the
-  rule of `choice`, after `loading` has tried the function there.
+  rule of `choice`, after `loading` has tried the function there. Each place records the `locations` of its batches.
 """
