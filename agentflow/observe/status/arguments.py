@@ -250,7 +250,9 @@ def value_text(value: Any, depth: int = 2) -> str:
     if is_secret_pair(value):
         return listed(BRACKETS[kind], [value_text(value[0]), MASK], 2, depth)
     if kind is str:
-        value = _masked(value[:LONGEST_URL]) + value[max(LONGEST_URL, len(value) - VALUE_CHARS) :]
+        if len(value) > LONGEST_URL:  # its end may belong to a secret whose name is too far away
+            return f"{_masked(value[:LONGEST_URL])[: VALUE_CHARS // 2]!r}..."
+        value = _masked(value)
     if isinstance(value, str | bytes | bytearray) and len(value) > 2 * VALUE_CHARS:
         value = value[:VALUE_CHARS] + value[-VALUE_CHARS:]  # type: ignore[operator]
     elif isinstance(value, dict) and value:

@@ -122,6 +122,7 @@ def test_arguments_do_not_reach_the_masters_in_the_error_of_a_nested_run():
         "DRIVER=x;UID=ann;PWD=tiger",
         '{"X-Api-Key": "tiger"}',
         "host=db password=tiger",
+        pytest.param(f"token={'x' * 5000}tiger", id="a long token"),
         "https://maps.example/find?q=oslo&key=tiger",
     ],
 )
