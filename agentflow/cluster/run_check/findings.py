@@ -8,7 +8,6 @@ from __future__ import annotations
 import enum
 import os
 import re
-from itertools import chain, repeat
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.text import shorten
@@ -18,11 +17,8 @@ from agentflow.cluster.run_check.comparison import Absent, Mismatch, Step
 from agentflow.cluster.run_check.outcomes import Raised
 from agentflow.cluster.run_check.survey import GroupKey, Source, Survey, Target
 from agentflow.cluster.runs.run_progress import RunProgress
-from agentflow.execution.cache.fingerprints.cache_key import positional_names
-from agentflow.execution.submission.arguments import Wrapper, unwrapped
-from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.definitions import superseded
-from agentflow.observe.status.arguments import is_secret, named_text, value_text
+from agentflow.observe.status.arguments import is_secret, value_text
 from agentflow.observe.status.descriptions import Descriptions
 
 PLACE_CHARS: Final = 200
@@ -137,7 +133,7 @@ class Wording:
         first, second, excerpt = _texts(mismatch)
         place = shorten("".join(map(_step_text, mismatch.place)) + excerpt, PLACE_CHARS, keep_end=True)
         where = f" at result{place}" if place else ""
-        call = self._call_text(target, group)
+        call = self._call_text(target)
         if cause is Cause.UNSTEADY:
             headline = f"{call} disagrees with itself{where}."
             labels = "one call here", "the next call"
@@ -151,7 +147,7 @@ class Wording:
 
     def unavailable(self, target: Target, group: GroupKey, error: Exception) -> Finding:
         """Word the reason why a result or an input could not be read."""
-        headline = f"{self._call_text(target, group)} could not be checked: {error}."
+        headline = f"{self._call_text(target)} could not be checked: {error}."
         advice = "Submit the work again, and check that run."
         return Finding(group, Cause.UNAVAILABLE, self._run.ids[target.task], headline, (), advice)
 
@@ -194,21 +190,12 @@ class Wording:
         words: str = group.source.value
         return words
 
-    def _call_text(self, target: Target, group: GroupKey) -> str:
+    def _call_text(self, target: Target) -> str:
         task = self._run.ids[target.task]
         if target.item is None:
             call = self._descriptions.of(target.task)
             return f"{task}: {call}" if call else task
-        chunk = self._survey.call_of(target.task)
-        assert isinstance(chunk.fn, InBatches), "the survey has found its items"
-        item = chunk.args[0][target.item]
-        args, kwargs = chunk.fn.fn.split(item) if isinstance(chunk.fn.fn, Wrapper) else ((item,), {})
-        names = positional_names(unwrapped(chunk.fn))
-        shown = [named_text(name, value) for name, value in zip(chain(names, repeat("")), args, strict=False)]
-        shown += [f"{name}={named_text(name, value)}" for name, value in kwargs.items()]
-        # The other arguments are the same in all calls, as a password is.
-        shown += ["..."] * bool(chunk.kwargs)
-        return f"{task}, item {target.item}: {group.function.name}({shorten(', '.join(shown), PLACE_CHARS)})"
+        return f"{task}, item {target.item}: {self._descriptions.of_item(target.task, target.item)}"
 
 
 def with_cause(finding: Finding, cause: Cause) -> Finding:

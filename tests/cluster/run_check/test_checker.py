@@ -207,6 +207,13 @@ def test_the_sample_of_a_map_in_chunks_counts_items(cluster, tmp_path):
     assert len((tmp_path / "calls").read_text()) == 1020
 
 
+def test_an_item_of_a_chunk_is_shown_without_what_all_items_share(cluster):
+    items = [(page, ("ann", "tiger")) for page in range(4)]
+    verdict = cluster.map(lambda item: os.getpid(), items, chunksize=2, executor="processes").check()
+    assert "item 0" in str(verdict)
+    assert "tiger" not in str(verdict)
+
+
 def week_of_row(year, api_key):
     return first_week(year)
 
