@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from agentflow._util.system.packages import Packages, installed_packages, modules_of
 from agentflow.errors import Refused
 from agentflow.errors.user_code import is_installed, is_user_source
+from agentflow.executors.import_watch import first_watched_position
 from agentflow.executors.own_modules import module_attribute
 
 _ENGINES: Final = ("dask", "distributed", "ray")
@@ -73,7 +74,7 @@ class Importer:
     def install(self) -> None:
         """Handle this process's imports from now on."""
         if self not in sys.meta_path:
-            sys.meta_path.insert(0, self)
+            sys.meta_path.insert(first_watched_position(), self)
 
     def loaded(self) -> dict[str, Source]:
         """Return the source of each module that it has loaded."""
