@@ -9,7 +9,6 @@ Stored runs refer to `InterpreterSettings` and `TimeZone` by name.
 from __future__ import annotations
 
 import contextlib
-import functools
 import locale
 import os
 import sys
@@ -102,16 +101,10 @@ def _not_default(values: Mapping[str, Any]) -> list[str]:
 def read_settings() -> dict[str, Any]:
     """Return this process's settings by name."""
     return {
-        **_categories_of(locale.setlocale(locale.LC_ALL)),
+        **{name: locale.setlocale(category) for name, category in _CATEGORIES.items()},
         TIME_ZONE: TimeZone(os.environ.get("TZ"), _offsets()),
         RECURSION_LIMIT: sys.getrecursionlimit(),
     }
-
-
-@functools.lru_cache(16)
-def _categories_of(whole: str) -> dict[str, str]:
-    """Return the categories of the current locale, whose name is `whole`."""
-    return {name: locale.setlocale(category) for name, category in _CATEGORIES.items()}
 
 
 def _offsets() -> tuple[int, int]:
@@ -241,14 +234,18 @@ class Overrides:
     @contextlib.contextmanager
     def yielding(self) -> Iterator[None]:
         """Let what a block sets outrank the program's value until the program changes that, as it would in a loop."""
-        wanted = self._wanted(self._in_force)
-        before = read_settings()
+        with self._lock:
+            in_force = self._in_force
+            before = read_settings()
         try:
             yield
         finally:
-            after = read_settings()
             with self._lock:
-                self._outranked |= {name: wanted[name] for name in wanted if after[name] != before[name]}
+                # An import outside a call may span a switch, whose changes are not the block's.
+                if in_force is not None and in_force is self._in_force:
+                    wanted = self._wanted(in_force)
+                    after = read_settings()
+                    self._outranked |= {name: wanted[name] for name in wanted if after[name] != before[name]}
 
     def _restore_if_unused(self) -> None:
         if not self._calls and (self._in_force is not None or self._replaced):

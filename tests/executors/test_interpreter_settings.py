@@ -22,6 +22,7 @@ from agentflow.executors.interpreter_settings import (
     RECURSION_LIMIT,
     TIME_ZONE,
     InterpreterSettings,
+    Overrides,
     TimeZone,
     read_settings,
     write_setting,
@@ -237,6 +238,17 @@ def test_overlapping_calls_share_the_highest_recursion_limit_without_a_warning()
 
     assert sent({RECURSION_LIMIT: 3000}).call(overlap) == [3000, 5000, 5000]
     assert sys.getrecursionlimit() == 1000
+
+
+def test_a_call_that_ends_during_an_import_does_not_cost_later_calls_their_settings():
+    overrides = Overrides()
+    settings = sent({"LC_NUMERIC": UTF8}).interpreter
+    admission = overrides.enter(settings)
+    with overrides.yielding():
+        overrides.leave(admission)
+    admission = overrides.enter(settings)
+    assert locale.setlocale(locale.LC_NUMERIC) == UTF8
+    overrides.leave(admission)
 
 
 def test_the_settings_are_no_part_of_a_cache_key(tmp_path):
