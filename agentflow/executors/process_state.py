@@ -1,8 +1,10 @@
-"""Undoes what the tasks of one run have changed in a worker process, before it runs those of another.
+"""Undoes what the tasks of one run have changed in a worker's process, before it runs those of another.
 
 The state is compared with a record, so it does not matter how a task has changed it. What happens only once in a process
 cannot be undone, because later tasks rely on it: the changes of an import, an initializer or a `once_per_process` function
-go into the record.
+go into the record, unless their run takes them back.
+
+Invariant: nothing is undone while a call is running. Runs that overlap on the threads of one process share their changes.
 
 The warning filters and log levels are not recorded, since `log_records` applies the program's before each batch.
 """
@@ -46,13 +48,17 @@ class Part(NamedTuple):
 
 
 class ProcessState:
-    """The state in which a worker process begins each run.
+    """The state in which a worker's process begins each run.
 
-    The main thread calls `restore` between calls. Any thread may be in `keeping`, and changes each entry in one operation.
+    The thread that starts calls owns it. Any thread may be in `keeping`, and changes each entry in one operation.
     """
 
     def __init__(self, parts: Iterable[Part]) -> None:
         self._records: dict[Part, dict[str, Any]] = {part: {} for part in parts}
+        self._replaced: dict[tuple[Part, str], Any] = {}
+        """The recorded values that `keeping` has replaced since the state was last restored."""
+        self._run: str | None = None
+        """The only run that has had calls since then, if there is one."""
         self._has_begun = False
 
     def add(self, parts: Iterable[Part]) -> None:
@@ -60,24 +66,32 @@ class ProcessState:
         self._records = {**self._records, **{part: {} for part in parts}}
 
     def begin(self) -> None:
-        """Record the state of this process, which is a worker process."""
+        """Record the state of this process, which runs the tasks of other processes."""
         self._records = {part: dict(values) for part, values in self._read().items()}
         self._has_begun = True
         ImportWatch(self.keeping).install()
 
-    def restore(self) -> None:
-        """Return to the recorded state."""
-        for part, values in self._read().items():
-            record = self._records[part]
-            for name in _differences(record, values):
-                if part.is_removable or (name in record and name in values):
-                    part.write(name, record.get(name))
-                elif name in values:
-                    record[name] = values[name]
+    def enter_run(self, run: str | None, is_idle: Callable[[], bool] = lambda: True) -> None:
+        """Undo the changes of other runs before calls of this one start, unless a call is running. None equals no run."""
+        if run is not None and run == self._run:
+            return
+        if is_idle():
+            self._restore()
+            self._run = run
+        else:
+            self._run = None
+
+    @contextlib.contextmanager
+    def following_program(self) -> Iterator[None]:
+        """Make the program's changes in a block, while no call is running."""
+        self._restore()  # a change would go unnoticed if a task had made the same one
+        with self.keeping():
+            yield
+        self._replaced.clear()
 
     @contextlib.contextmanager
     def keeping(self) -> Iterator[None]:
-        """Make the changes of a block last, even if it fails."""
+        """Make the changes of a block last, even if it fails. Those that other threads make meanwhile look the same."""
         before = self._read() if self._has_begun else None
         try:
             with OVERRIDES.yielding():
@@ -85,15 +99,35 @@ class ProcessState:
         finally:
             if before is not None:
                 for part, values in self._read().items():
-                    self._record(part, before.get(part, {}), values)
+                    self._keep(part, before.get(part, {}), values)
 
-    def _record(self, part: Part, before: Values, after: Values) -> None:
+    def _keep(self, part: Part, before: Values, after: Values) -> None:
         record = self._records[part]
         for name in _differences(before, after):
+            if name in record or part.is_removable:
+                self._replaced.setdefault((part, name), record.get(name, _MISSING))
             if name in after:
                 record[name] = part.merge(record.get(name), before.get(name), after[name])
             elif part.is_removable:
                 record.pop(name, None)
+
+    def _restore(self) -> None:
+        assert self._has_begun
+        replaced = self._replaced
+        self._replaced = {}
+        for part, values in self._read().items():
+            record = self._records[part]
+            for name in _differences(record, values):
+                value = values.get(name, _MISSING)
+                # Such a change was temporary, as that of a `with` block on another thread during an import.
+                is_taken_back = (part, name) in replaced and _is_same(replaced[part, name], value)
+                is_writable = part.is_removable or (name in record and name in values)
+                if is_writable and not is_taken_back:
+                    part.write(name, record.get(name))
+                elif name in values:
+                    record[name] = value
+                elif part.is_removable:
+                    record.pop(name, None)
 
     def _read(self) -> dict[Part, Values]:
         # An empty context hides a task's own settings, and keeps the cache from taking these reads for the task's.
@@ -106,14 +140,16 @@ _MISSING: Final = object()
 
 
 def _differences(before: Values, after: Values) -> list[str]:
-    """Return the names whose values differ. Objects of libraries may hold arrays, so only their identity is compared."""
-    names = [
-        name
-        for name, value in after.items()
-        if value is not (old := before.get(name, _MISSING))
-        and not (type(value) is type(old) and type(value) in _PLAIN_TYPES and value == old)
-    ]
+    """Return the names whose values differ."""
+    # Most of the hundreds of values are the same object, which is not worth a call.
+    others = [name for name, value in after.items() if value is not before.get(name, _MISSING)]
+    names = [name for name in others if not _is_same(before.get(name, _MISSING), after[name])]
     return [*names, *(before.keys() - after.keys())]
+
+
+def _is_same(old: object, new: object) -> bool:
+    """Objects of libraries may hold arrays, so only their identity is compared."""
+    return old is new or (type(old) is type(new) and type(old) in _PLAIN_TYPES and old == new)
 
 
 _last_umask = 0o077
@@ -123,15 +159,21 @@ _last_umask = 0o077
 def _read_umask() -> Values:
     # It can be read only by setting it. With the last value, that does not affect the files that other threads create.
     global _last_umask
-    mask = os.umask(_last_umask)
-    os.umask(mask)
-    _last_umask = mask
+    guess = _last_umask
+    mask = os.umask(guess)
+    if mask != guess:  # otherwise this could write back the guess of another thread's read
+        _last_umask = mask
+        os.umask(mask)
     return {"umask": mask}
 
 
 def _write_folder(_: str, folder: str) -> None:
     if os.path.isdir(folder):  # a loader may have moved into a temporary one, which must not fail other runs
         os.chdir(folder)
+
+
+def _merge_folders(recorded: str, before: str, after: str) -> str:
+    return after or recorded  # a deleted folder has no name
 
 
 def _write_path(_: str, path: Iterable[str]) -> None:
@@ -150,13 +192,13 @@ def _merge_paths(
 PROCESS_STATE: Final = ProcessState(
     [
         Part(variables_here, lambda name, value: apply_changes({name: value}), is_removable=True),
-        Part(lambda: {"folder": working_folder()}, _write_folder),
+        Part(lambda: {"folder": working_folder()}, _write_folder, merge=_merge_folders),
         Part(lambda: {"path": tuple(sys.path)}, _write_path, merge=_merge_paths),
         Part(_read_umask, lambda _, mask: os.umask(mask)),
         Part(read_settings, write_setting),
     ]
 )
-"""That of this process. It records nothing unless this is a worker process."""
+"""That of this process. It records nothing before `begin`."""
 
 
 @contextlib.contextmanager

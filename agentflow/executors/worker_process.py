@@ -76,7 +76,6 @@ class WorkerProcess:
         self.environment = environment
         self.leaked_bytes = 0
         self._is_ready = False
-        self._last_run: str | None = None
         self._variables = variables_here()
         self._connection, child_end = multiprocessing.Pipe()
         self._questions, asked_end = multiprocessing.Pipe()
@@ -122,13 +121,11 @@ class WorkerProcess:
         `receive`. For `allowance`, see `LeakDetector`. What earlier calls have changed of the process's state is
         undone first, unless they belong to the same `run`.
         """
-        is_same_run = run is not None and run == self._last_run
-        self._last_run = run
         before, self._variables = self._variables, variables_here()
         changes = changes_between(before, self._variables)
         try:
             self._connection.send_bytes(
-                pickle.dumps((call, capture, dumps(settings()), setup, changes, allowance, is_same_run))
+                pickle.dumps((call, capture, dumps(settings()), setup, changes, allowance, run))
             )
         except OSError:
             raise self._death() from None
@@ -318,20 +315,18 @@ def _run_call(
     setup: Callable[[], None] | None,
     changes: Changes,
     allowance: int,
-    is_same_run: bool,
+    run: str | None,
 ) -> bytes:
     """Unpack a call, run it, and return its pickled outcome."""
     detector.allowance = allowance
 
     def work() -> Any:
-        # A change of the program's would go unnoticed if a task had made the same one.
-        if changes or not is_same_run:
-            PROCESS_STATE.restore()
-        if changes or setup is not None:
-            with PROCESS_STATE.keeping():
+        PROCESS_STATE.enter_run(run)
+        if changes:
+            with PROCESS_STATE.following_program():
                 follow_variables(changes)
-                if setup is not None:
-                    setup()
+        if setup is not None:
+            setup()
         call = unpack_call(data)
         with globals_in_main(call):
             return call()

@@ -24,6 +24,7 @@ from agentflow.execution.worker.launcher import RunnerLauncher
 from agentflow.execution.worker.locks import ClusterLocks, UnsharedLocks
 from agentflow.executors import ExecutorSpec, ProcessRunner, Runner, runner_for
 from agentflow.executors.nested_processes import pickle_main_by_value
+from agentflow.executors.process_state import PROCESS_STATE
 from agentflow.ids import AttemptId, NodeId
 from agentflow.monitoring.traces import begin_traces
 from agentflow.objects.files import RemoteFiles
@@ -143,12 +144,16 @@ def worker_launcher(
     locks = ClusterLocks(locks_url, lock_ttl_secs, is_checked=True) if locks_url else UnsharedLocks()
     locks.record = functools.partial(report_wait, name)
     board = OutputBoard("" if home is None else _output_folder(home, name), deletes=not is_guest)
+    PROCESS_STATE.begin()
+    enter_run = PROCESS_STATE.enter_run
     if executor == "threads":
         # A home stores only the number of slots, and not whether the user chose it.
         sharers = 1 if home is None else len(home.settings().workers) or 1
         gate = AdmissionGate(adapts=lambda _: home is not None and slots == MAX_TASKS, sharers=sharers)
-        return RunnerLauncher(call_runner, make, locks, report_wait, projects, board, gate)
-    return _ThreadedLauncher(call_runner, make, locks, report_wait, projects, board)
+        return RunnerLauncher(
+            call_runner, make, locks, report_wait, projects, board, gate, enter_run=enter_run
+        )
+    return _ThreadedLauncher(call_runner, make, locks, report_wait, projects, board, enter_run=enter_run)
 
 
 def _mark_working(home: Home, name: NodeId) -> None:
@@ -183,8 +188,8 @@ class _ThreadedLauncher(RunnerLauncher):
     worker that sent no heartbeats meanwhile would be declared dead.
     """
 
-    def __init__(self, *settings: Any) -> None:
-        super().__init__(*settings)
+    def __init__(self, *settings: Any, **options: Any) -> None:
+        super().__init__(*settings, **options)
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="agentflow-launch")
 
     def launch(

@@ -7,6 +7,7 @@ time.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 import logging
@@ -26,6 +27,7 @@ from agentflow.execution.processes.run_code import RunCode, code_in, unpack_code
 from agentflow.execution.telemetry.stacks import Stack
 from agentflow.execution.worker.call_runner import TABLE_CACHE_SECS
 from agentflow.execution.worker.launcher import Activity
+from agentflow.executors.process_state import PROCESS_STATE
 from agentflow.executors.variables import working_folder
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects.shared_files import SharedFiles
@@ -228,14 +230,17 @@ class Projects:
             self._occupancy = Occupancy(dataclasses.replace(wanted, program=""))
         if not self._occupancy.accepts(wanted, is_idle=is_idle):
             return False
-        decision = self._modules.admit(path, sources, is_idle=is_idle, force=force)
-        if decision is Decision.REFUSED:
-            return False
+        current = self._occupancy.current
+        must_move = is_idle and (path != self._modules.path or wanted != current)
+        with PROCESS_STATE.following_program() if must_move else contextlib.nullcontext():
+            decision = self._modules.admit(path, sources, is_idle=is_idle, force=force)
+            if decision is Decision.REFUSED:
+                return False
+            if must_move:
+                move_into(wanted, current)
         if decision is Decision.DROPPED:
             self._objects.forget_calls()
             self._objects.forget_values()
-        if is_idle:
-            move_into(wanted, self._occupancy.current)
         self._occupancy.accept(wanted)
         IMPORTER.packages = {**IMPORTER.packages, **wanted.packages}
         self._admissions += 1
@@ -283,6 +288,8 @@ def _sync_pool_process(
 ) -> None:
     if admissions != _PoolState.admissions:
         modules = _PoolState.modules = _PoolState.modules or ProgramModules()
-        if modules.admit(path, sources, is_idle=True, force=True) is Decision.DROPPED:
+        with PROCESS_STATE.keeping():
+            decision = modules.admit(path, sources, is_idle=True, force=True)
+        if decision is Decision.DROPPED:
             forget_shipped()
         _PoolState.admissions, IMPORTER.packages = admissions, packages

@@ -106,9 +106,13 @@ class Occupancy:
 
 
 def move_into(wanted: Surroundings, last: Surroundings) -> None:
-    """Set the folder and the variables of this process, which runs no task. A program keeps what its own tasks have set."""
-    os.chdir(wanted.folder)
-    changes = changes_between(
-        last.variables if wanted.is_of_program(last) else own_variables(), wanted.variables
+    """Set the folder and the variables of this process, which runs no task.
+
+    A program keeps what its own imports, initializer and loaders have set, until it changes the same thing.
+    """
+    is_same_program = wanted.is_of_program(last)
+    if not is_same_program or wanted.folder != last.folder:
+        os.chdir(wanted.folder)
+    follow_variables(
+        changes_between(last.variables if is_same_program else own_variables(), wanted.variables)
     )
-    follow_variables(changes)

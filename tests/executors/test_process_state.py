@@ -1,67 +1,14 @@
 """What a task changes in a worker process does not reach later runs, and what was set up for them stays."""
 
 import asyncio
-import decimal
-import importlib
-import locale
 import os
-import sys
-import time
-import warnings
 
 import pytest
 from polling import SOON
+from state_changes import CHANGES, NAMES, SET_UP, call, check_that_the_set_up_stays
 
 import agentflow as af
 from agentflow.executors.spawning import THREAD_VARIABLES
-
-CHANGES = {
-    "folder": ("os.chdir(os.sep)", "os.getcwd()"),
-    "new variable": ("os.environ['AF_NEW'] = '1'", "os.environ.get('AF_NEW')"),
-    "changed variable": ("os.environ['PATH'] = '/nowhere'", "os.environ['PATH']"),
-    "deleted variable": ("del os.environ['PATH']", "os.environ.get('PATH')"),
-    "path": ("sys.path.insert(0, '/nowhere')", "'/nowhere' in sys.path"),
-    "replaced path": ("sys.path = ['/nowhere']", "'/nowhere' in sys.path"),
-    "umask": ("os.umask(0o123)", "(mask := os.umask(0), os.umask(mask))"),
-    "locale": ("locale.setlocale(locale.LC_TIME, 'C.UTF-8')", "locale.setlocale(locale.LC_TIME)"),
-    "time zone": ("os.environ['TZ'] = 'ODD-3:21'; time.tzset()", "time.localtime(0).tm_gmtoff, time.tzname"),
-    "recursion limit": ("sys.setrecursionlimit(7777)", "sys.getrecursionlimit()"),
-    "warning filters": ("warnings.simplefilter('once', BytesWarning)", "warnings.filters[0][0]"),
-    "decimal": ("decimal.getcontext().prec = 3", "decimal.getcontext().prec"),
-    "NumPy errors": ("import numpy as np; np.seterr(all='raise')", "import_module('numpy').geterr()"),
-    "NumPy printing": (
-        "import numpy as np; np.set_printoptions(precision=1)",
-        "import_module('numpy').get_printoptions()['precision']",
-    ),
-    "pandas": (
-        "import pandas as pd; pd.options.display.max_rows = 3",
-        "import_module('pandas').options.display.max_rows",
-    ),
-    "scikit-learn": (
-        "import sklearn; sklearn.set_config(assume_finite=True)",
-        "import_module('sklearn').get_config()['assume_finite']",
-    ),
-    "Matplotlib": (
-        "import matplotlib as mpl; mpl.rcParams['lines.linewidth'] = 9",
-        "import_module('matplotlib').rcParams['lines.linewidth']",
-    ),
-}
-"""A statement that changes something, and an expression that shows it."""
-
-NAMES = {"import_module": importlib.import_module} | {
-    module.__name__: module for module in (decimal, locale, os, sys, time, warnings)
-}
-
-SET_UP = """
-import os, sys
-os.environ["AF_SET_UP"] = "1"
-os.chdir(os.sep)
-sys.path.append("/set/up")
-sys.setrecursionlimit(8888)
-"""
-LOOK = "os.environ.get('AF_SET_UP'), os.getcwd(), '/set/up' in sys.path, sys.getrecursionlimit()"
-SEEN = ("1", os.sep, True, 8888)
-DISTURB = "os.environ.pop('AF_SET_UP'); os.chdir(sys.prefix); sys.path.pop(); sys.setrecursionlimit(999)"
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -79,17 +26,6 @@ def one_process(**options):
 def shared():
     with one_process() as cluster:
         yield cluster
-
-
-def call(cluster, statement="", expression="None", **options):
-    """Execute a statement in a run of its own, and return the value of an expression after it."""
-    names = NAMES
-
-    def task():
-        exec(statement, dict(names))
-        return eval(expression, dict(names))
-
-    return cluster.submit(task, **options).result(timeout=SOON)
 
 
 @pytest.mark.parametrize("kind", CHANGES)
@@ -143,12 +79,6 @@ def test_the_limits_of_thread_pools_come_back(shared):
     assert None not in before
 
 
-def check_that_the_set_up_stays(cluster):
-    assert call(cluster, expression=LOOK) == SEEN
-    call(cluster, DISTURB)
-    assert call(cluster, expression=LOOK) == SEEN
-
-
 def test_what_an_initializer_sets_up_stays():
     with one_process(initializer=exec, initargs=(SET_UP, {})) as cluster:
         check_that_the_set_up_stays(cluster)
@@ -169,6 +99,15 @@ def test_what_a_loader_sets_up_stays_but_not_what_its_task_changes():
         check_that_the_set_up_stays(cluster)
         assert call(cluster, expression=CHANGES["pandas"][1]) == 3
         assert not call(cluster, expression="os.environ.keys() & {'AF_BEFORE', 'AF_AFTER'}")
+
+
+def test_the_chart_settings_of_the_program_do_not_stay_with_those_of_a_loader(shared):
+    mpl = pytest.importorskip("matplotlib")
+    look = "[import_module('matplotlib').rcParams[key] for key in ('font.size', 'grid.alpha')]"
+    load = af.once_per_process(lambda: mpl.rcParams.update({"grid.alpha": 0.25}))
+    with mpl.rc_context({"font.size": 33}):
+        shared.submit(load).result(timeout=SOON)
+    assert call(shared, expression=look) == [mpl.rcParams["font.size"], 0.25]
 
 
 def test_what_an_import_sets_up_stays_but_not_what_its_task_changes(tmp_path):

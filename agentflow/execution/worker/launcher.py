@@ -114,6 +114,8 @@ class RunnerLauncher:
         Decides when batches start on threads; by default at once.
     on_capped : callable, optional
         Called when an order with `max_running=` takes a slot of its own.
+    enter_run : callable, optional
+        `enter_run(run, is_idle)` is called before work starts that no helper process has taken; see `ProcessState`.
     """
 
     def __init__(
@@ -126,7 +128,9 @@ class RunnerLauncher:
         board: OutputBoard | None = None,
         gate: AdmissionGate | None = None,
         on_capped: Callable[[], None] = lambda: None,
+        enter_run: Callable[[RunId, Callable[[], bool]], None] | None = None,
     ) -> None:
+        self._enter_run = enter_run
         self._on_capped = on_capped
         self._gate = gate or AdmissionGate()
         self.board = board or OutputBoard()
@@ -242,6 +246,8 @@ class RunnerLauncher:
             node_id, incarnation, attempt, work, done, is_idle=self._is_idle
         ):
             return
+        if self._enter_run:
+            self._enter_run((work if isinstance(work, Order) else work[0]).run, self._is_idle)
         current, worker_runner = self._workers.get(node_id, _NO_WORKER)
         if worker_runner is None or current != incarnation:
             self.retire(node_id)
