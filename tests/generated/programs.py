@@ -2,6 +2,7 @@
 
 import random
 
+from copy_scenes import copy_scenes
 from scenes import MOVING_SCENES, SCENES, SHARED_SCENES, talking_tasks
 from thresholds import ALLOWANCE, FREE_MOVES, THRESHOLDS
 from writer import Writer, listed
@@ -49,7 +50,9 @@ def write_program(seed, on):
     session = list(interleaved_scenes(w))
     if on != "dask" and seed % 3 == 0:
         session += talking_tasks(w)
-    steps += [opening(w), *session]
+    first_opening = opening(w)
+    session += copy_scenes(w, seed)
+    steps += [first_opening, *session]
     if w.has_cache_folder and w.chance(0.6):
         # Restart, and run all cells again.
         edits = [each.format(2) for each in INPUTS if w.chance(0.3)]

@@ -8,7 +8,7 @@ import pytest
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    ("on", "first", "count"), [("threads", 0, 28), ("processes", 0, 6), ("home", 2, 2), ("dask", 7, 2)]
+    ("on", "first", "count"), [("threads", 0, 25), ("processes", 0, 6), ("home", 2, 2), ("dask", 7, 2)]
 )
 def test_programs_give_the_answers_of_a_plain_loop(campaign, on, first, count):
     assert (

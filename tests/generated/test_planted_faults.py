@@ -9,6 +9,7 @@ PROGRAM = """\
 import contextlib, logging, os, signal, tempfile, threading, uuid, warnings
 import agentflow as af
 import probes, thresholds
+from copy_probes import *
 from probes import *
 from toolbox import *
 HERE = os.getcwd()
@@ -68,6 +69,8 @@ FAULTS = {
         "    check(*args)\n"
         "probes.accounting.check_history = check_once"
     ),
+    "unlike the loop": "one = tuple([1])\nshow_like_loop(lambda: [tuple([1])], lambda: [one], [one])",
+    "lost write": "probes.trial.expected.appendleft([1])\nwith arrives_or_warns('seen', list):\n    pass",
     "warning": "warnings.warn('needless')",
     "internal error": "logging.getLogger('agentflow').error('in the loop', exc_info=KeyError())",
     "leak": "probes.trial.patience_secs = 0\ntempfile.mkdtemp()",

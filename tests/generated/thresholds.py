@@ -48,6 +48,7 @@ THRESHOLDS = {
     "execution.cache.fingerprints.calls:ARGUMENT_BYTES": (64, 2_000),
     "execution.worker.lazy_arguments:LAZY_FROM_ITEMS": COUNTS,
     "execution.cache.observing.facts:HASHED_BYTES": (1,),
+    "execution.placement.single_use:LONG_TEXT": (2, 50),
     "execution.processes.shipping:SHARED_BYTES": BYTES,
     "execution.engines.on_dask:SCATTER_BYTES": BYTES,
     "objects.bulk_copies:OWN_LAYOUT_FROM": COUNTS,
