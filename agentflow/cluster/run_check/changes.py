@@ -27,6 +27,7 @@ class Change(NamedTuple):
 
     what: str = ""
     is_certain: bool = True
+    may_be_by_calls: bool = False
 
 
 class Changes:
@@ -103,6 +104,7 @@ class Changes:
         is_same = has_same_code(run.marks, name, call, self._fingerprinter)
         if is_same is False:
             return Change(
-                "the program or the calls have changed a variable or a generator that it uses since the submission"
+                "the program or the calls have changed a variable or a generator that it uses since the submission",
+                may_be_by_calls=True,
             )
         return Change(is_certain=bool(is_same))

@@ -49,7 +49,7 @@ def check_run(run: RunProgress, names: Names, sample: int | None, on_progress: O
     chosen.sort(key=lambda each: (each.target.task, each.target.item or 0))
     changes = Changes(run, survey)
     change_of = {task: changes.of(task) for task in {each.target.task for each in chosen}}
-    with contextlib.closing(Outcomes(run, survey)) as outcomes:
+    with contextlib.closing(Outcomes(run, survey, chosen)) as outcomes:
         judge = _Judge(outcomes, Wording(run, survey, names))
         for done, (target, group) in enumerate(chosen):
             judge.before_call = functools.partial(
@@ -92,11 +92,19 @@ class _Judge:
             self.tally.remarks.update(dict.fromkeys(self._wording.on_edits(target)))
         in_run = self._outcomes.in_run(target)
         before = self._outcomes.traces(target) if is_first else None
-        here = self._call(target)
+        follows_earlier = self._outcomes.follows_earlier_call(target, function)
+        here = self._call(target, function)
         self.tally.repeated[group] += 1
         if in_run is not None:
             self.tally.with_values.add(function)
         mismatch = _compare_outcomes(in_run, here)
+        if mismatch is not None and follows_earlier:
+            is_clear = mismatch.closeness is not Closeness.UNCLEAR
+            cause = Cause.SHARED_ARGUMENT if is_clear else Cause.UNCLEAR
+            finding = self._wording.finding(target, group, cause, mismatch)
+            here = self._call(target)  # with its own copies, as in the run
+            if (mismatch := _compare_outcomes(in_run, here)) is None:
+                return self._confirmed(target, group, here, finding) if is_clear else finding
         if mismatch is None:
             # A counter or a generator may give the run's value once, by chance or because both began alike.
             has_state = before is not None and before != self._outcomes.traces(target)
@@ -129,9 +137,9 @@ class _Judge:
         mismatches = (_compare_outcomes(earlier, self._call(target)) for _ in range(times))
         return next(filter(None, mismatches), None)
 
-    def _call(self, target: Target) -> Any:
+    def _call(self, target: Target, loop: Function | None = None) -> Any:
         self.before_call()
-        outcome = self._outcomes.here(target)
+        outcome = self._outcomes.here(target, loop)
         self.tally.calls += 1
         return outcome
 

@@ -28,9 +28,11 @@ CONTEXT_CHARS: Final = 1000
 
 
 class Cause(enum.Enum):
-    """Why a call has not been found to agree with the run. Only `SOURCE` is a violation."""
+    """Why a call has not been found to agree with the run. See `is_violation`."""
 
     SOURCE = enum.auto()
+    SHARED_ARGUMENT = enum.auto()
+    """It agrees only if it gets its own copy of an argument that earlier calls have had."""
     UNSTEADY = enum.auto()
     """Two calls here have differed."""
     UNSTEADY_ELSEWHERE = enum.auto()
@@ -43,6 +45,11 @@ class Cause(enum.Enum):
     RAISES_HERE = enum.auto()
     UNCLEAR = enum.auto()
     UNAVAILABLE = enum.auto()
+
+    @property
+    def is_violation(self) -> bool:
+        """Whether it shows that a loop has another result. The other causes leave that open."""
+        return self in (Cause.SOURCE, Cause.SHARED_ARGUMENT)
 
 
 class Names(NamedTuple):
@@ -74,9 +81,11 @@ _UNRECORDED: Final = (
     "It reads a large variable or a connection, so the check cannot tell whether that has changed since the submission. "
     "If it has not, the run's result is wrong."
 )
+_OWN_STATE: Final = 'Create that object inside the function, or keep the order of a loop with executor="threads" and max_running=1.'
 _SEED: Final = (
     "If it draws from random or np.random, submit it with task_seed=1; give any other generator a seed that depends "
-    "on the input. If it reads a clock, a counter or a service, pass that value as an argument."
+    "on the input. If it reads a clock, a service or a variable that the calls change, pass that value as an "
+    "argument."
 )
 _SETUP: Final = (
     "lacks what this program has set up after its imports, such as a library's setting, and orders a set of strings "
@@ -104,12 +113,16 @@ _SOURCE_ADVICE: Final = {
     ),
 }
 _ADVICE: Final = {
+    Cause.SHARED_ARGUMENT: (
+        "The calls change an argument that they share, such as a set, a counter or a random generator. In a loop each "
+        "call sees the earlier changes, but in a run each has its own copy. Pass each call its own seed or number, or "
+        "combine the results afterwards."
+    ),
     Cause.UNSTEADY: f"So the run cannot be compared with a loop. {_SEED}",
     Cause.UNSTEADY_ELSEWHERE: f"That may be chance, since the function disagrees with itself on another input. {_SEED}",
     Cause.DRAWS: "That may be chance, since it draws random numbers without a seed. Submit it with task_seed=1.",
     Cause.KEEPS_STATE: (
-        "That may depend on the calls before it, since each one changes a variable. Return the value instead, or pass "
-        "it as an argument."
+        f"That may depend on the calls before it, since each one changes a variable. {_OWN_STATE}"
     ),
     Cause.RAISES_HERE: (
         "It may be a call that cannot be made twice, or one that needs its worker. If not, a loop would raise too."
@@ -163,9 +176,12 @@ class Wording:
         self, target: Target, group: GroupKey, cause: Cause, mismatch: Mismatch, change: Change
     ) -> str:
         if cause is Cause.CHANGED:
-            return (
+            advice = (
                 f"That may be no fault of the run: {change.what}. Submit the work again, and check that run."
             )
+            if change.may_be_by_calls:
+                advice += f" If the calls change it, they may have disturbed each other. {_OWN_STATE}"
+            return advice
         if cause is Cause.UNCLEAR:
             rerun = f"{self._names.run}.rerun({self._run.ids[target.task]!r})"
             return f"{mismatch.why[:1].upper()}{mismatch.why[1:]}. To judge it yourself, look at {rerun}."

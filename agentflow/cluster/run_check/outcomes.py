@@ -1,6 +1,6 @@
 """Reads what a call gave in its run, and makes the call again in this thread.
 
-Invariant: nothing is stored. The calls get private copies of their inputs, and bypass the cache.
+Invariant: nothing is stored. The calls get copies of their inputs, and bypass the cache.
 """
 
 from __future__ import annotations
@@ -10,23 +10,25 @@ import contextvars
 import functools
 import random
 import sys
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 import msgspec
 
 from agentflow.cluster.freeing.freed import call_here
 from agentflow.cluster.run_check.comparison import without_addresses
-from agentflow.cluster.run_check.survey import Survey, Target
+from agentflow.cluster.run_check.shared_arguments import BoundCall, SharedArguments
+from agentflow.cluster.run_check.survey import Function, GroupKey, Survey, Target
 from agentflow.cluster.runs.raised_errors import stored_error
 from agentflow.cluster.runs.run_progress import RunProgress
-from agentflow.core.control.commands import ErrorReport
+from agentflow.core.control.commands import ErrorReport, TaskKind
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import ObjectLost
 from agentflow.execution.cache.fingerprints.calls import code_digest
 from agentflow.execution.cache.values import loaded
 from agentflow.execution.global_state.numpy_generator import NUMPY, numpy_state
-from agentflow.execution.submission.arguments import unwrapped
+from agentflow.execution.submission.arguments import shared_part, unwrapped
 from agentflow.execution.submission.batches import outcomes_in
 from agentflow.execution.submission.compile import CallTable, split_workflow
 from agentflow.execution.task_context.task_seeds import TaskSeeds
@@ -34,6 +36,7 @@ from agentflow.execution.worker.async_objects import uses_async_objects
 from agentflow.execution.worker.attempt import Attempt, BatchContext
 from agentflow.execution.worker.call_runner import InputsLost
 from agentflow.execution.worker.failures import report_of
+from agentflow.execution.worker.lazy_arguments import copy_call
 from agentflow.executors.common_loop import on_common_loop
 from agentflow.objects.copying import CopyContext
 
@@ -71,9 +74,10 @@ class Outcomes:
     Its methods raise an `AgentflowError` if a result or an input is not available.
     """
 
-    def __init__(self, run: RunProgress, survey: Survey) -> None:
+    def __init__(self, run: RunProgress, survey: Survey, chosen: Iterable[tuple[Target, GroupKey]]) -> None:
         self._run = run
         self._survey = survey
+        self._shared = SharedArguments((group.function, self._stored(target)) for target, group in chosen)
         # A chunk is read once for all of its items that are chosen, and those come in a row.
         self._stored_chunk = functools.lru_cache(1)(self._read_chunk)
         self._chunk_attempt = functools.lru_cache(1)(self._whole_attempt)
@@ -92,9 +96,16 @@ class Outcomes:
         report = self._survey.state.errors.get(task)
         return self._value(task) if report is None else Raised.of(report)
 
-    def here(self, target: Target) -> Any:
-        """Make a call again, and return its outcome."""
+    def follows_earlier_call(self, target: Target, function: Function) -> bool:
+        """Return whether a call in the loop over a function gets an argument that an earlier one may have changed."""
+        return self._shared.were_used(function, self._stored(target))
+
+    def here(self, target: Target, loop: Function | None = None) -> Any:
+        """Make a call again, alone or as the next in the `loop` over its function, and return its outcome."""
         attempt = self._attempt(target)
+        if loop is not None:
+            in_loop = self._shared.as_in_loop(loop, self._stored(target), attempt.call)
+            attempt = msgspec.structs.replace(attempt, call=in_loop)
         backend = self._run.backend
         call = functools.partial(self._call, attempt)
         try:
@@ -129,18 +140,34 @@ class Outcomes:
             return dict.fromkeys(range(self._survey.chunk_size(task) or 0), Raised.of(report))
         return [value if text is None else _raised_from(text) for value, text in outcomes]
 
+    def _stored(self, target: Target) -> BoundCall:
+        """Return the stored call, with its arguments where `_attempt` has their copies."""
+        call = self._survey.call_of(target.task)
+        args = call.args
+        if (
+            self._survey.order_of(target.task).kind is not TaskKind.CALL
+        ):  # the item of a dynamic map is not stored
+            args = (None, *args[1:])
+        elif target.item is not None:
+            args = ((args[0][target.item],),)
+        return functools.partial(call.fn, *args, **call.kwargs)
+
     def _attempt(self, target: Target) -> Attempt:
         if target.item is None:
             return self._whole_attempt(target.task)
         whole = self._chunk_attempt(target.task)
         chunk = whole.call
-        item, keywords = CopyContext().copy_all((chunk.args[0][target.item], chunk.keywords))
+        context = CopyContext()
+        context.own(
+            shared_part(chunk.func)
+        )  # such as the object of a method, which the run did not copy either
+        fn, items, keywords = copy_call(context, chunk.func, (chunk.args[0][target.item],), chunk.keywords)
         settings = whole.settings
         seed = settings.seeds.find(whole.order.call) if settings.seeds else None
         if seed is not None and isinstance(seed.place, int):
             own_seed = seed._replace(place=seed.place + target.item)
             settings = settings._replace(seeds=TaskSeeds({whole.order.call: own_seed}))
-        call = functools.partial(chunk.func, [item], **keywords)
+        call = functools.partial(fn, items, **keywords)
         return msgspec.structs.replace(whole, call=call, settings=settings)
 
     def _whole_attempt(self, task: int) -> Attempt:

@@ -85,8 +85,8 @@ class Tally:
 def verdict_of(survey: Survey, tally: Tally) -> RunVerdict:
     """Return the verdict on a run after its chosen calls were examined."""
     findings = [_in_hindsight(finding, tally) for finding in tally.findings]
-    different = [finding for finding in findings if finding.cause is Cause.SOURCE]
-    unknown = [finding for finding in findings if finding.cause is not Cause.SOURCE]
+    different = [finding for finding in findings if finding.cause.is_violation]
+    unknown = [finding for finding in findings if not finding.cause.is_violation]
     omissions = _omissions(survey, tally)
     repeated = tally.repeated.total()
     if different:
@@ -126,7 +126,7 @@ def verdict_of(survey: Survey, tally: Tally) -> RunVerdict:
 
 def _in_hindsight(finding: Finding, tally: Tally) -> Finding:
     """Withdraw a difference if its function was found to be unsteady on a later input."""
-    is_withdrawn = finding.cause is Cause.SOURCE and finding.group.function in tally.unsteady
+    is_withdrawn = finding.cause.is_violation and finding.group.function in tally.unsteady
     return with_cause(finding, Cause.UNSTEADY_ELSEWHERE) if is_withdrawn else finding
 
 

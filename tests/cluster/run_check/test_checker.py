@@ -4,6 +4,7 @@ import asyncio
 import calendar
 import contextvars
 import decimal
+import functools
 import gc
 import io
 import multiprocessing
@@ -214,6 +215,49 @@ def test_an_item_of_a_chunk_is_shown_without_what_all_items_share(cluster):
     assert "tiger" not in str(verdict)
 
 
+def is_new(item, seen):
+    known = item in seen
+    seen.add(item)
+    return not known
+
+
+SHARING = {
+    "a keyword": lambda cluster: cluster.map(is_new, [1, 2, 1], seen=set()),
+    "in chunks": lambda cluster: cluster.map(is_new, [1, 2, 1], seen=set(), chunksize=2),
+    "in processes": lambda cluster: cluster.map(is_new, [1, 2, 1], seen=set(), executor="processes"),
+    "a partial": lambda cluster: cluster.map(functools.partial(is_new, seen=set()), [1, 2, 1]),
+    "a partial in chunks": lambda cluster: cluster.map(
+        functools.partial(is_new, seen=set()), [1, 2, 1], chunksize=2
+    ),
+    "in each item": lambda cluster: cluster.map(
+        lambda pair: is_new(*pair), zip([1, 2, 1], [set()] * 3, strict=True)
+    ),
+    "a generator": lambda cluster: cluster.map(lambda _, rng: rng.random(), [1, 2], rng=random.Random(0)),
+}
+
+
+@pytest.mark.filterwarnings("ignore:.*copies")
+@pytest.mark.parametrize("submit", SHARING.values(), ids=SHARING)
+def test_calls_that_would_see_each_others_changes_to_an_argument_in_a_loop_differ(cluster, submit):
+    verdict = submit(cluster).check()
+    assert "1 differs" in repr(verdict)
+    assert "change an argument that they share" in verdict.explanation
+
+
+def test_calls_that_overwrite_all_of_a_shared_argument_agree(cluster):
+    def refit(value, model):
+        model["value"] = value
+        return dict(model)
+
+    assert cluster.map(refit, range(5), model={}).check()
+
+
+def test_the_advice_on_a_variable_that_the_calls_change_is_not_only_to_submit_again(cluster):
+    names = cell("state = [0]\ndef read_last(n):\n last, state[0] = state[0], max(state[0], n)\n return last")
+    run = cluster.map(names["read_last"], [1, 2], max_running=1)
+    assert is_unknown(run.check(), "max_running=1")
+
+
 def week_of_row(year, api_key):
     return first_week(year)
 
@@ -232,11 +276,10 @@ def test_the_rows_of_apply_are_checked_and_shown_without_their_secrets(cluster, 
 
 
 def test_a_call_that_changes_its_arguments_gets_fresh_ones_each_time(cluster):
-    def take(items, spare):
-        return items.pop(), spare.pop()
-
     for chunksize in (None, 3):
-        assert cluster.map(take, [[1, at] for at in range(6)], spare=[7, 8], chunksize=chunksize).check()
+        run = cluster.map(list.pop, [[1, at] for at in range(6)], chunksize=chunksize)
+        assert run.check()
+        assert run.check()
 
 
 def test_coroutines_are_checked_also_in_a_running_loop_and_with_an_object_that_belongs_to_theirs(cluster):
