@@ -7,7 +7,8 @@ from itertools import groupby
 from typing import Final
 
 SECRET_NAME: Final = re.compile(
-    r"passw|secret|token$|(api|access|private)[-_]?key|credential|authorization|auth(?![a-z])|pwd|passphrase|cookies?$",
+    r"passw|secret|token$|(api|access|private)[-_]?key|credential|authorization|auth(?![a-z])|pwd|passphrase|cookies?$"
+    r"|(?<![a-z])(pw|pass)$",
     re.IGNORECASE,
 )
 """Matches the name of an option or a parameter whose value is probably a secret."""

@@ -208,10 +208,17 @@ def is_secret(name: Any) -> bool:
     return isinstance(name, str) and SECRET_NAME.search(name[:100]) is not None
 
 
-def is_secret_pair(value: Any) -> bool:
-    """Return whether a value is a name that suggests a secret and a text, as in a list of headers."""
-    is_pair = type(value) in (tuple, list) and len(value) == 2
-    return is_pair and is_secret(value[0]) and isinstance(value[1], str | bytes)
+def masked_items(value: Any, texts: Iterable[str]) -> Iterator[str]:
+    """Hide the text of each item that follows the name of a secret, in a pair of a header or after a command's option."""
+    if type(value) not in (tuple, list):
+        return iter(texts)
+    names = (
+        name if len(value) == 2 or (type(name) is str and name.startswith("-")) else None for name in value
+    )
+    return (
+        MASK if is_secret(name) and isinstance(item, str | bytes) else text
+        for text, item, name in zip(texts, value, chain([None], names), strict=False)
+    )
 
 
 class Placeholder(str):
@@ -247,8 +254,6 @@ def value_text(value: Any, depth: int = 2) -> str:
         return f"<result of {value.id!r}>"
     if kind is Placeholder:
         return str(value)
-    if is_secret_pair(value):
-        return listed(BRACKETS[kind], [value_text(value[0]), MASK], 2, depth)
     if kind is str:
         if len(value) > LONGEST_URL:  # its end may belong to a secret whose name is too far away
             return f"{_masked(value[:LONGEST_URL])[: VALUE_CHARS // 2]!r}..."
@@ -260,7 +265,7 @@ def value_text(value: Any, depth: int = 2) -> str:
         return listed("{}", pairs, len(value), depth)
     elif kind in BRACKETS and value:
         items = (value_text(each, depth - 1) for each in value)
-        return listed(BRACKETS[kind], items, len(value), depth)
+        return listed(BRACKETS[kind], masked_items(value, items), len(value), depth)
     elif kind is getattr(sys.modules.get("pandas"), "Series", None) and 0 < len(value) <= ROW_CELLS:
         cells = (f"{value_text(k, 0)}: {named_text(k, v, 0)}" for k, v in value.items())
         return f"<Series {listed('{}', cells, len(value), depth)}>"

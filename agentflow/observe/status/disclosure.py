@@ -30,15 +30,14 @@ from agentflow.observe.status.arguments import (
     BRACKETS,
     ITEMS,
     LONGEST_URL,
-    MASK,
     ROW_CELLS,
     Argument,
     Placeholder,
     ShownCall,
     is_array,
     is_secret,
-    is_secret_pair,
     listed,
+    masked_items,
     named_text,
     value_text,
 )
@@ -153,9 +152,7 @@ class Disclosure:
         is_fan_in = follow is not None and len(value) > 2 and isinstance(next(iter(value)), TaskHandle)
         items = islice(value, 1 if is_fan_in else ITEMS)
         texts = [self._named_text(place, "", each, depth - 1, follow) for each in items]
-        if is_secret_pair(value):
-            texts[1] = MASK
-        return listed(BRACKETS[type(value)], texts, len(value), depth)
+        return listed(BRACKETS[type(value)], masked_items(value, texts), len(value), depth)
 
     def _mapping_text(self, place: _Place, mapping: Any, depth: int, follow: Follow | None) -> str:
         entries = list(islice(mapping.items(), PARTS))
