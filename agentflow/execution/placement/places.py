@@ -102,8 +102,8 @@ class Places:
         return list(filter(None, dict.fromkeys(map(self.at, calls_of(orders)))))
 
     def constants_of(self, orders: Sequence[Order]) -> Constants:
-        """Return the constants of a batch's functions."""
-        return Constants.union(place.constants for place in self.of(orders))
+        """Return the constants of a batch's functions. The task that joins the chunks of a map has those of all."""
+        return Constants.union(place.constants for place in self.of(orders) or self.own)
 
     def rules_for(self, run: SubmitRun) -> Rules:
         """Return the rules by which the masters should batch the calls."""

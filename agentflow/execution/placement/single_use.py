@@ -60,7 +60,7 @@ def _pickled_parts(obj: Any) -> list[Any]:
         if is_sent_by_value(obj):
             parts = [obj.__code__, *_values(obj, _OF_FUNCTION)]
     elif kind is MethodType:
-        parts = [obj.__self__]
+        parts = [obj.__self__, obj.__func__]
     elif kind in CONTAINERS:
         if len(obj) <= SEARCHED_ITEMS:
             parts = _values(obj, Links({"item"}))

@@ -161,6 +161,7 @@ def test_a_model_is_loaded_only_once(notebook, auto):
 @pytest.mark.parametrize(
     ("name", "value", "why"), [("core_count", 1, "only one core"), ("has_gil", False, "no GIL")]
 )
+@pytest.mark.filterwarnings("ignore:take writes to")
 def test_without_a_gain_from_processes_calls_still_get_copies(
     notebook, two_cores, monkeypatch, name, value, why
 ):

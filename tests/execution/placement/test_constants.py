@@ -41,6 +41,13 @@ def test_a_result_may_be_the_constant_itself(notebook, threads, executor, count)
     assert are_same(found, (notebook.constants() * 100)[:count])
 
 
+def test_the_results_of_a_map_in_chunks_have_them_if_all_workers_have_processes(notebook):
+    notebook.run(CONSTANTS + "\n    def row(_): return constants()")
+    with af.Cluster(masters=1, max_workers=1, executor="processes") as cluster:
+        rows = cluster.map(notebook.row, range(4), chunksize=2).result(timeout=SOON)
+    assert [are_same(row, notebook.constants()) for row in rows] == [True] * 4
+
+
 @pytest.mark.parametrize("executor", ["threads", "auto"])
 def test_a_call_on_a_thread_passes_on_a_constant_that_it_does_not_name(notebook, threads, executor):
     notebook.run(CONSTANTS + "\n    def copy(row): return {'value': row['value']}")

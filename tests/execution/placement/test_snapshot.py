@@ -128,6 +128,7 @@ def test_large_globals_are_stored_once_while_small_ones_change(notebook, auto, g
     until(lambda: sum(each.exists() for each in first) == 1)
 
 
+@pytest.mark.filterwarnings("ignore:count writes to")
 def test_a_process_loads_a_large_global_once_for_each_run(notebook):
     notebook.run("""
         import numpy as np
@@ -241,6 +242,7 @@ def test_an_item_that_is_also_in_a_long_global_list_is_one_object(notebook, thre
 
 
 @pytest.mark.parametrize("executor", ["processes", "auto"])
+@pytest.mark.filterwarnings("ignore:call writes to")
 def test_closures_that_are_sent_apart_have_the_globals_of_their_helpers(notebook, threads, executor):
     notebook.run("""
         def read(): return __name__, rate
@@ -256,3 +258,13 @@ def test_closures_that_are_sent_apart_have_the_globals_of_their_helpers(notebook
     for n in range(3):
         flow.add(notebook.closure_over(n), executor=executor)
     assert list(threads.submit(flow).wait(SOON).results().values()) == [("__main__", n) for n in range(3)]
+
+
+@pytest.mark.parametrize("executor", ["auto", "processes"])
+def test_two_bound_methods_of_one_object_see_the_global_that_it_holds(notebook, threads, executor):
+    notebook.run(SHARDS)
+    flow = af.Workflow("twice")
+    flow.add(list, [flow.add(notebook.shards[0].look, executor=executor) for _ in range(2)])
+    assert [has_the_global for _, has_the_global, _ in threads.submit(flow).result(timeout=SOON)] == [
+        True
+    ] * 2
