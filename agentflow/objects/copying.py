@@ -405,12 +405,17 @@ def _copy_instance(context: CopyContext, value: Any) -> Any:
     return copied
 
 
+def is_pickled_by_library(kind: type) -> bool:
+    """Return whether none of the user's classes decides what the pickle of an instance contains."""
+    hooked = [base for base in kind.__mro__ if not vars(base).keys().isdisjoint(_REDUCING)]
+    return all(map(is_library_class, hooked))
+
+
 def _restore_attributes(value: Any, copied: Any) -> None:
     """Give a copy the attributes that a library's pickling knows nothing of, as those of a subclass of its class."""
     if type(copied) is not type(value) or not lost_attributes(value, kept := own_attributes(copied)):
         return
-    hooked = [base for base in type(value).__mro__ if not vars(base).keys().isdisjoint(_REDUCING)]
-    if not all(map(is_library_class, hooked)):
+    if not is_pickled_by_library(type(value)):
         return  # the user's own class leaves them out on purpose
     # In a context of its own, an attribute that cannot be copied is shared without the rest of the object.
     context = CopyContext()

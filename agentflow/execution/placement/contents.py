@@ -28,7 +28,7 @@ from agentflow.introspection.attributes import lost_attributes, own_attributes
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import Links, reach
 from agentflow.objects.arrays import is_file
-from agentflow.objects.copying import IMMUTABLE, parts_of, reduces_as
+from agentflow.objects.copying import IMMUTABLE, is_pickled_by_library, parts_of, reduces_as
 from agentflow.objects.sizes import UNKNOWN_BYTES, is_pandas, size_bytes
 from agentflow.serialization.memo_tokens import follow_memo
 from agentflow.serialization.pickling import dumps, is_found_by_name, pickler_with, unpack
@@ -103,6 +103,8 @@ class Contents:
         An estimate of the size of the arguments.
     has_objects : bool
         Whether `visit` has met more than code and built-in data.
+    incomplete : str
+        Describes an object whose copy lacks an attribute, if there is one.
     """
 
     def __init__(self, *, is_strict: bool) -> None:
@@ -110,6 +112,7 @@ class Contents:
         self.passed: dict[int, Any] = {}
         self.code: dict[int, Any] = {}
         self.argument_bytes = 0
+        self.incomplete = ""
         self.has_objects = self.has_nested_code = False
         self.modules: set[str] = set()
         self.namespaces: set[type] = set()
@@ -214,8 +217,9 @@ class Contents:
             culprit = module if module.startswith(_LOCAL_MODULES) else ""
         elif self._is_local_type(kind) or _is_outside_memory(obj):
             culprit = a_kind(obj)
-        elif self._is_strict and (lost := self._lost_attribute(obj)):
-            culprit = f"{a_kind(obj)}, whose pickle lacks its attribute `{lost}`,"
+        elif lost := self._lost_attribute(obj):
+            self.incomplete = f"{a_kind(obj)}, whose pickle lacks its attribute `{lost}`"
+            culprit = f"{self.incomplete}," if self._is_strict else ""
         if culprit and self._is_strict:
             raise Unpicklable(f"{culprit} works only in this process", culprit=culprit)
         return bool(culprit)
@@ -224,6 +228,8 @@ class Contents:
         """Name an attribute that the copy of an object would lack, or return "". One object stands for all like it."""
         if not self._pickles_itself(type(obj)):
             return ""
+        if not (self._is_strict or is_pickled_by_library(type(obj))):
+            return ""  # the user has written the class for processes, and has asked for them
         shape = (type(obj), *own_attributes(obj))
         if shape in self._whole_shapes or not lost_attributes(obj, ()):
             return ""

@@ -14,6 +14,7 @@ from agentflow.core.control.commands import Grown, SubmitRun, TaskOptions
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig, Unpicklable
+from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.placement.blobs import Blobs
 from agentflow.execution.placement.call_constants import constants_in
@@ -162,6 +163,11 @@ class Placer:
                     culprit=culprit,
                 ) from None
             return None  # without an option, each call that goes to a process reports it
+        if contents.incomplete:
+            warn_of_results(
+                f"{place.name} uses {contents.incomplete}, so the calls in processes do not see it; "
+                f'{CREATE_IN_TASK}, or write executor="threads"'
+            )
         classes |= {key: code for key, code in contents.code.items() if _has_copied_methods(code)}
         if snapshot and snapshot.files:
             self._latest_files = snapshot.files

@@ -4,6 +4,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
+from agentflow.errors.suspect_results import SuspectResults
 
 CLIENT = """
     import dataclasses, enum
@@ -92,6 +93,26 @@ def test_a_global_whose_pickle_drops_attributes_is_not_copied(notebook, auto, na
     run = auto.map(notebook.fetch, range(3))
     assert run.result(timeout=SOON) == [("north", id(vars(notebook)[name]))] * 3
     assert "whose pickle lacks its attribute" in str(run.explain())
+
+
+@pytest.mark.parametrize("call", ["lambda _: shop.verify, [1]", "lambda each: each.verify, [patched]"])
+def test_processes_that_the_user_asks_for_get_such_an_object_with_a_warning(notebook, threads, call):
+    notebook.run(SESSIONS + f"\n    call = {call}")
+    with pytest.warns(SuspectResults, match="whose pickle lacks its attribute `_?region`.*executor=.threads"):
+        run = threads.map(*notebook.call, executor="processes")
+    assert run.result(timeout=SOON) == [True]
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_class_of_the_user_may_leave_an_attribute_behind_for_processes(notebook, threads):
+    notebook.run("""
+        class Client:
+            def __getstate__(self): return {"host": self.host}
+        client = Client()
+        client.host, client.connection = "db", object()
+        def host(): return client.host
+    """)
+    assert threads.submit(notebook.host, executor="processes").result(timeout=SOON) == "db"
 
 
 @pytest.mark.parametrize("executor", ["threads", "auto"])
