@@ -227,7 +227,7 @@ def _warning_text(function: str, names: list[str], *, is_uncached: bool) -> str:
         f"{function} writes to {' and '.join(names)}, but the calls have copies, so yours "
         f"{'is' if len(names) == 1 else 'are'} unchanged, and the values of a random generator or a counter repeat. "
         "Return what you want to keep, and pass each call its own seed or number; or write "
-        'executor="threads", where calls share your variables'
+        'executor="threads", where calls share your variables, with max_running=1 if they could disturb each other'
         f"{'. The results are not stored in the cache' if is_uncached else ''}"
     )
 
