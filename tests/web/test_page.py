@@ -251,7 +251,7 @@ def test_what_cannot_be_served_is_refused(cluster):
 def test_arguments_and_results_are_sent_only_if_the_owner_asks(play, options, request):
     cluster = af.Cluster(masters=1, workers=1)
     request.addfinalizer(cluster.close)
-    run = cluster.map(lambda at, word: word.upper() * (1 // at), [1, 0], word="private").wait()
+    run = cluster.map(lambda word: word.upper() * (1 // word.count("p")), ["private", "other"]).wait()
     page, address = cluster.serve(0, **options), f"run/{run.id}"
 
     async def visit(browser):
@@ -263,7 +263,7 @@ def test_arguments_and_results_are_sent_only_if_the_owner_asks(play, options, re
                 pass
         await one.ask(address, "ask", "explain", task=0)
         assert ("PRIVATE" in str(one.said)) == ("'private'" in str(one.said)) == ("values" in options)
-        assert ("'private'" in str(one.snapshot(address))) == ("values" in options)
+        assert ("'other'" in str(one.snapshot(address))) == ("values" in options)
 
     play(visit)
     page.close()
