@@ -13,10 +13,12 @@ from agentflow.execution.cache.observing.facts import Fact, describe_change
 from agentflow.execution.cache.run_facts import findings_of
 from agentflow.execution.cache.unchanged import has_same_code
 from agentflow.execution.cache.values import CachedValue
+from agentflow.execution.global_state.rc_params import rc_params_mismatch
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.execution.submission.definitions import definitions_in, edited_names
 from agentflow.execution.task_context.caller_settings import CallerSettings
+from agentflow.executors.interpreter_settings import TIME_ZONE, InterpreterSettings
 
 _EARLY_RULES: Final = ("one_success", "one_failed", "always")
 """The trigger rules under which a task may start before all its inputs exist."""
@@ -37,7 +39,7 @@ class Changes:
         self._run = run
         self._survey = survey
         self._fingerprinter = Fingerprinter(is_thorough=True)
-        self._settings = CallerSettings.capture().values
+        self._settings = CallerSettings.capture()
         self._edits: dict[int, list[str]] = {}
         """The edited functions that each callable reaches, by its id. The survey's tables keep it alive."""
 
@@ -55,10 +57,8 @@ class Changes:
         return ""
 
     def _of_settings(self, task: int) -> str:
-        submitted = self._survey.table_of(task).settings.values
-        kinds = (kind for kind, values in self._settings.items() if values != submitted.get(kind))
-        kind = next(kinds, None)
-        return f"the program has changed its {kind} since the submission" if kind else ""
+        kind = _changed_setting(self._survey.table_of(task).settings, self._settings)
+        return kind and f"the program has changed its {kind} since the submission"
 
     def _of_files(self, task: int) -> str:
         try:
@@ -95,9 +95,8 @@ class Changes:
             # The stored calls have their own copies of the variables, but not of what a connection leads to.
             _, digest, _ = self._fingerprinter.code_mark(unwrapped(call.fn))
             return Change(is_certain=bool(digest))
-        if (
-            not is_submitted
-        ):  # a returned workflow has no marks, but the task that made it reaches its functions
+        # A returned workflow has no marks, but the task that made it reaches its functions.
+        if not is_submitted:
             maker = self._survey.maker_of(task)
             return Change(is_certain=False) if maker is None else self._of_code(maker)
         name = table.name_at(order.call).removesuffix(ITEMS_SUFFIX)
@@ -108,3 +107,26 @@ class Changes:
                 may_be_by_calls=True,
             )
         return Change(is_certain=bool(is_same))
+
+
+def _changed_setting(submitted: CallerSettings, present: CallerSettings) -> str:
+    """Name a kind of setting that a repeated call would not have as the run had it, or return ""."""
+    # Those that only the submission has are applied to the repeated call.
+    for kind, values in present.values.items():
+        if values != submitted.values.get(kind):
+            return kind
+    if rc_params_mismatch(submitted.rc_params):
+        return "Matplotlib settings"
+    differing = _differing(submitted.interpreter, present.interpreter)
+    if TIME_ZONE in differing:
+        return TIME_ZONE
+    # The recursion limit changes no value, and IPython's completer raises it.
+    return "locale" if any(name.startswith("LC_") for name in differing) else ""
+
+
+def _differing(submitted: InterpreterSettings | None, present: InterpreterSettings | None) -> list[str]:
+    if present is None:
+        return []
+    if submitted is None:  # a run at a home stores them only if any was changed
+        return list(present.changed)
+    return [name for name, value in present.values.items() if value != submitted.values.get(name)]

@@ -144,9 +144,8 @@ class Outcomes:
         """Return the stored call, with its arguments where `_attempt` has their copies."""
         call = self._survey.call_of(target.task)
         args = call.args
-        if (
-            self._survey.order_of(target.task).kind is not TaskKind.CALL
-        ):  # the item of a dynamic map is not stored
+        # The item of a dynamic map is not stored.
+        if self._survey.order_of(target.task).kind is not TaskKind.CALL:
             args = (None, *args[1:])
         elif target.item is not None:
             args = ((args[0][target.item],),)
@@ -158,9 +157,8 @@ class Outcomes:
         whole = self._chunk_attempt(target.task)
         chunk = whole.call
         context = CopyContext()
-        context.own(
-            shared_part(chunk.func)
-        )  # such as the object of a method, which the run did not copy either
+        # The run has not copied that either. An example is the object of a method.
+        context.own(shared_part(chunk.func))
         fn, items, keywords = copy_call(context, chunk.func, (chunk.args[0][target.item],), chunk.keywords)
         settings = whole.settings
         seed = settings.seeds.find(whole.order.call) if settings.seeds else None

@@ -7,14 +7,17 @@ import decimal
 import functools
 import gc
 import io
+import locale
 import multiprocessing
 import os
 import random
 import threading
+import time
 import weakref
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
+import matplotlib
 import numpy as np
 import pandas as pd
 import pytest
@@ -22,6 +25,7 @@ import pytest
 import agentflow as af
 from agentflow.cluster.run_check import progress
 from agentflow.cluster.runs.run import progress_of
+from agentflow.executors.interpreter_settings import TIME_ZONE, TimeZone, read_settings, write_setting
 from agentflow.observe.waiting import watcher
 
 YEARS = range(2000, 2030)
@@ -424,6 +428,33 @@ def test_a_setting_of_the_thread_that_has_changed_since_is_named(cluster):
     run = cluster.map(lambda n: decimal.Decimal(1) / n, [3]).wait()
     with decimal.localcontext(prec=3):
         assert is_unknown(run.check(), "changed its decimal context")
+
+
+def test_a_matplotlib_setting_that_has_changed_since_is_named(cluster):
+    with matplotlib.rc_context({"lines.linewidth": 5}):
+        run = cluster.map(lambda _: matplotlib.rcParams["lines.linewidth"], [1]).wait()
+        assert run.check()
+    assert is_unknown(run.check(), "changed its Matplotlib settings")
+
+
+@pytest.mark.parametrize("executor", ["threads", "processes"])
+def test_a_time_zone_or_a_locale_that_has_changed_since_is_named(cluster, executor):
+    def look(_):
+        return time.localtime(0).tm_hour, locale.setlocale(locale.LC_NUMERIC)
+
+    run = cluster.map(look, [1], executor=executor).wait()
+    before = read_settings()
+    changes = [
+        (TIME_ZONE, TimeZone("JST-9", (32_400, 32_400)), "time zone"),
+        ("LC_NUMERIC", "C.UTF-8", "locale"),
+    ]
+    for name, value, kind in changes:
+        write_setting(name, value)
+        try:
+            assert is_unknown(run.check(), f"changed its {kind}")
+        finally:
+            write_setting(name, before[name])
+    assert run.check()
 
 
 def read_text(path):
