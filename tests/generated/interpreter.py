@@ -103,6 +103,8 @@ def is_deserved(warning, source):
         case "NotCached":
             causes = {"uuid4": "random", "initializer=": "initializer=", "put_on_dask": "future"}
             return any(code in source and word in str(warning.message) for code, word in causes.items())
+        case "ChangedCopy":
+            return "BUFFERS.setdefault" in source and " writes to `BUFFERS`, but" in str(warning.message)
         case "ComputedAgain":
             return "which connection() reads" in str(warning.message)
         case "LeftRunning":

@@ -219,10 +219,14 @@ class LongMap:
         is_right = (attempt.state, attempt.error) == ("FAILED" if error else "COMPLETED", error)
         require(is_right, "wrong error", f"{story}; in the loop, attempt {attempt.number} has {error!r}")
         wanted = "".join(each.output for each in calls)
+        printed = attempt.stdout
+        # That trait writes to a global, which may be noticed after any later call of its process.
+        if self.positions("changes an earlier result"):
+            printed = re.sub(r"\S+:\d+: ChangedCopy: .*\n", "", printed)
         # The text around a warning or a log record depends on the process.
-        is_right = attempt.stdout == wanted
+        is_right = printed == wanted
         if "<logged" in wanted or "Warning" in wanted:
-            is_right = marks_in(attempt.stdout) == marks_in(wanted)
+            is_right = marks_in(printed) == marks_in(wanted)
         require(is_right, "wrong output", f"{story}, and printed {attempt.stdout!r}, not {wanted!r}")
         slept = sum(SLEEP_SECS.get(self.traits.get(each.position), 0) for each in items[: len(calls)])
         require(

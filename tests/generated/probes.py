@@ -24,6 +24,7 @@ from toolbox import describe, scribble
 
 import agentflow as af
 from agentflow.cluster.api import backend_of
+from agentflow.cluster.run_check.findings import Cause
 from agentflow.cluster.runs.run import progress_of
 
 __all__ = [
@@ -272,7 +273,9 @@ def audit_checks(cluster):
     for run in list(cluster.runs.values())[-CHECKED_RUNS:]:
         with contextlib.suppress(af.ObjectLost):  # its calls were freed
             verdict = run.check(6)
-            require(not verdict.is_violated, "run.check()", verdict.explanation)
+            # A plain loop shares an argument among its calls, but the oracle copies it for each, as a run does.
+            causes = {each.cause for each in verdict.examples} - {Cause.SHARED_ARGUMENT}
+            require(not any(cause.is_violation for cause in causes), "run.check()", verdict.explanation)
     journal.take_calls()
 
 
