@@ -323,7 +323,7 @@ def test_a_first_failure_does_not_read_as_a_later_try(everywhere):
     with pytest.raises(af.TaskFailed) as caught:
         everywhere.submit(int, "x").result()
     assert caught.value.attempt > 1, "it counts the attempts of all runs"
-    where = f"on {caught.value.worker} in int('x'): ValueError"
+    where = f"on {caught.value.worker} in int(<str>): ValueError"
     assert where in str(caught.value)
 
 

@@ -89,9 +89,10 @@ def test_each_function_gets_one_warning_at_its_definition(book, kind):
                 list(cluster.imap(names["g"], range(3)))
         finally:
             cluster.shutdown()
-    assert [(str(each.message)[:3], each.lineno) for each in caught] == [
-        (f"{name}()", names[name].__code__.co_firstlineno) for name in "fg"
+    assert [(str(each.message)[0], each.lineno) for each in caught] == [
+        (name, names[name].__code__.co_firstlineno) for name in "fg"
     ]
+    assert all("not stored in the cache" in str(each.message) for each in caught)
 
 
 def test_tasks_that_are_meant_to_run_and_filtered_warnings_are_quiet(book, cluster, recwarn):
