@@ -13,6 +13,7 @@ import functools
 import math
 import time
 import weakref
+from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -81,7 +82,7 @@ class TimeAccount:
 
 
 @functools.lru_cache(256)
-def _findings_of(_payload: str, _function: object) -> _Findings:
+def _findings_of(_run: Hashable, _function: object) -> _Findings:
     return _Findings()
 
 
@@ -93,7 +94,7 @@ def _account_of(_function: object) -> TimeAccount:
 class _Digests(NamedTuple):
     """The first fingerprints of a copy's variables in a run. An imported function outlasts that."""
 
-    payload: str
+    run: Hashable
     by_variable: dict[VariableKey, CopyDigest]
 
 
@@ -110,7 +111,7 @@ class CopyWatch:
     ----------
     call : partial
         That call.
-    payload : str
+    run : hashable
         Identifies its run.
     copied : Copied
         What it has copies of.
@@ -119,17 +120,17 @@ class CopyWatch:
     """
 
     def __init__(
-        self, call: functools.partial[Any], payload: str, copied: Copied, initializer: Initializer | None
+        self, call: functools.partial[Any], run: Hashable, copied: Copied, initializer: Initializer | None
     ) -> None:
         self.callee = unwrapped(call.func)
         # The functions that one decorator has wrapped have the same code.
         function = name_of(self.callee), getattr(self.callee, "__code__", None)
-        self._findings = _findings_of(payload, function)
+        self._findings = _findings_of(run, function)
         self._account = _account_of(function)
         self._reached = CopiedVariables(self.callee, [*call.args, *call.keywords.values()], copied)
         has_more_to_find = not self._findings.uncacheable_reason
         self._variables = _without_those_of(initializer, self._reached, copied) if has_more_to_find else []
-        self._digests = _digests_of(self.callee, payload) if self._variables else {}
+        self._digests = _digests_of(self.callee, run) if self._variables else {}
         self._is_first = self._account.is_new
         self._begun: set[VariableKey] = set()
         """The variables whose first fingerprint this batch has paid for, and which it therefore compares in any case."""
@@ -232,14 +233,14 @@ def _warning_text(function: str, names: list[str], *, is_uncached: bool) -> str:
     )
 
 
-def _digests_of(callee: Any, payload: str) -> dict[VariableKey, CopyDigest]:
+def _digests_of(callee: Any, run: Hashable) -> dict[VariableKey, CopyDigest]:
     """Return the fingerprints that earlier batches of a run have taken of a copy."""
     known = _digests.get(id(callee))
-    if known is not None and known.payload == payload:
+    if known is not None and known.run == run:
         return known.by_variable
     if known is None:
         if not type(callee).__weakrefoffset__:  # an object with slots; each batch then takes its own
             return {}
         weakref.finalize(callee, _digests.pop, id(callee), None).atexit = False
-    new = _digests[id(callee)] = _Digests(payload, {})
+    new = _digests[id(callee)] = _Digests(run, {})
     return new.by_variable

@@ -182,7 +182,7 @@ class OncePerProcess(Generic[P, T]):
         """Return the current version. Tasks look for a change once in each run, and other callers each time."""
         if not self._is_sent:
             call = call_here()
-            run = call and (call.order.payload, call.order.number)
+            run = call and (call.order.submission, call.order.number)
             if run not in self._checked_runs:
                 self._renew(run=run)
         found = _versions.get(self._name)

@@ -209,12 +209,13 @@ def test_a_write_to_an_imported_module_is_lost_in_a_process(tmp_path, monkeypatc
         del sys.modules["own_log"]
 
 
-def test_a_write_in_the_users_own_pool_is_warned_of():
-    with (
-        ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool,
-        af.Cluster(masters=1, workers=1, executor=pool) as cluster,
-    ):
-        assert said_by(cluster, function_of("[]", "thing.append(n)")) == ["use writes to `thing`"]
+@pytest.mark.parametrize("kind", ["auto", "the user's pool"])
+def test_each_cluster_warns_although_their_runs_have_the_same_keys_and_process(kind):
+    use = function_of("[]", "thing.append(n)")
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        for _ in range(2):
+            with af.Cluster(masters=1, workers=1, executor=kind if kind == "auto" else pool) as cluster:
+                assert said_by(cluster, use, [1]) == ["use writes to `thing`"]
 
 
 @pytest.mark.parametrize("executor", ["auto", "processes"])

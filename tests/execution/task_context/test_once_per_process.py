@@ -380,6 +380,14 @@ def test_a_loader_that_is_not_ready_yet_is_asked_again():
         assert cluster.submit(lambda: model()).result(timeout=SOON) == "model"
 
 
+def test_a_loader_that_is_found_by_name_sees_a_change_between_two_clusters():
+    names = {"__name__": "__main__", "af": af}
+    exec("@af.once_per_process\ndef load(): return SIZE\ndef use(name): return eval(name)()", names)
+    for names["SIZE"] in (1, 2):
+        with af.Cluster(masters=1, workers=1) as cluster:
+            assert cluster.submit(names["use"], "load").result(timeout=SOON) == names["SIZE"]
+
+
 def test_a_failed_loader_keeps_none_of_its_variables_alive():
     made = weakref.WeakSet()
 
