@@ -59,7 +59,7 @@ def flow_of(way, folder):
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_result_is_reused_until_the_files_of_a_held_reader_change(cluster, tmp_path, way):
+def test_a_result_is_reused_until_the_files_of_a_held_reader_change(cluster, tmp_path, way, recwarn):
     (tmp_path / "first").touch()
     first = cluster.submit(flow := flow_of(WAYS[way], tmp_path)).wait(SOON)
     for same in (flow, flow_of(WAYS[way], tmp_path)):
@@ -69,6 +69,9 @@ def test_a_result_is_reused_until_the_files_of_a_held_reader_change(cluster, tmp
     (tmp_path / "first").write_text("edited")
     (tmp_path / "edited").touch()
     assert "edited" in str(cluster.submit(flow, reuse=first).result(timeout=SOON))
+    assert not [each for each in recwarn if "writes to" in str(each.message)], (
+        "a hook is no write of the call"
+    )
 
 
 def test_calls_of_the_built_in_open_are_not_searched_after_the_hooks_have_come_and_gone(tmp_path):

@@ -16,6 +16,7 @@ from agentflow.execution.cache.fingerprints.code_hash import entries_read
 from agentflow.execution.cache.fingerprints.configuration import without_attributes
 from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash, flat_digest
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable, Parts, TooLarge
+from agentflow.execution.cache.observing.patches import original_of
 from agentflow.introspection.attributes import is_cache, own_attributes
 from agentflow.introspection.global_generators import module_of_generator
 from agentflow.introspection.lookup import is_a
@@ -79,6 +80,7 @@ class _CopyHash(ValueHash):
     def add(self, value: Any) -> None:
         self._depth += 1
         try:
+            value = original_of(value)  # the cache replaces a copy's readers by their hooks
             # The base class hashes such a number differently once it has a template for its type.
             super().add(value.tobytes() if is_a(value, "numpy", "number", "bool_") else value)
         except TooLarge:
