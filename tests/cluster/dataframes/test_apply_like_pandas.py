@@ -195,7 +195,7 @@ def test_an_array_without_dimensions_is_not_expanded(sim):
         (SALES, {"axis": 0}, "for each column, write"),
         (SALES, {"raw": True}, "to_numpy"),
         (SALES, {"result_type": "broadcast"}, "leave it out"),
-        (SALES, {"args": 5}, r"args=\(5,\)"),
+        (SALES, {"args": 5}, r"args=\(value,\)"),
         (SALES, {"k": 1, "retrys": 1}, "did you mean retries="),
         (SALES.groupby("shop"), {}, "pass k="),
         (pd.Series([1], pd.to_datetime(["2024"])).resample("D"), {}, "Grouper"),

@@ -185,8 +185,9 @@ def test_a_program_that_has_not_seeded_may_draw(run_cell):
 
 def test_on_processes_a_draw_gets_the_warning_but_an_unused_method_does_not(run_cell):
     source = DRAWING.format("net.predict", "") + "cluster.map(lambda x: net.reset(), range(2)).wait(SOON)"
-    (text,) = run_cell(source, executor="processes", max_tasks=1)
-    assert "lambda() draw other numbers" in text
+    of_write, of_draw = sorted(run_cell(source, executor="processes", max_tasks=1))
+    assert "lambda() draw other numbers" in of_draw
+    assert of_write.startswith("lambda writes to `net`")
 
 
 SETTINGS = """
