@@ -13,7 +13,6 @@ from agentflow.execution.cache.observing.facts import Fact, describe_change
 from agentflow.execution.cache.run_facts import findings_of
 from agentflow.execution.cache.unchanged import has_same_code
 from agentflow.execution.cache.values import CachedValue
-from agentflow.execution.global_state.rc_params import rc_params_mismatch
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.execution.submission.definitions import definitions_in, edited_names
@@ -115,7 +114,7 @@ def _changed_setting(submitted: CallerSettings, present: CallerSettings) -> str:
     for kind, values in present.values.items():
         if values != submitted.values.get(kind):
             return kind
-    if rc_params_mismatch(submitted.rc_params):
+    if submitted.rc_params != present.rc_params:
         return "Matplotlib settings"
     differing = _differing(submitted.interpreter, present.interpreter)
     if TIME_ZONE in differing:

@@ -431,6 +431,11 @@ def test_a_setting_of_the_thread_that_has_changed_since_is_named(cluster):
 
 
 def test_a_matplotlib_setting_that_has_changed_since_is_named(cluster):
+    def draw_thick():
+        with matplotlib.rc_context({"lines.linewidth": 3}):
+            pass
+
+    cluster.submit(draw_thick).result()  # the cache ignores a setting that any call has ever changed
     with matplotlib.rc_context({"lines.linewidth": 5}):
         run = cluster.map(lambda _: matplotlib.rcParams["lines.linewidth"], [1]).wait()
         assert run.check()
