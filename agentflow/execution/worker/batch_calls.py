@@ -29,6 +29,22 @@ BRIEF_SECS: Final = 3e-4
 SAMPLE_SECS: Final = 0.002
 """How often all clocks are read between brief calls. Meanwhile they are derived from the monotonic clock."""
 
+READINGS: Final = 3
+
+
+def read_together(cluster_clock: Clock, cpu_clock: Clock) -> tuple[float, float, float]:
+    """Return the times on these clocks and on the monotonic one.
+
+    They are read again if the thread was paused in between, because the pause would shift all derived times.
+    """
+    for _ in range(READINGS):
+        before = monotonic()
+        # In this order a derived time is never ahead of the cluster's clock, so the times of the calls ascend.
+        cluster_secs, cpu_secs, now = cluster_clock(), cpu_clock(), monotonic()
+        if now - before < BRIEF_SECS:
+            break
+    return cluster_secs, cpu_secs, now
+
 
 @contextlib.contextmanager
 def batch_calls(
@@ -60,8 +76,8 @@ def batch_calls(
 
     def read_clocks() -> float:
         nonlocal cluster_offset, cpu_offset, speed
-        # In this order a derived time is never ahead of the cluster's clock, so the times of the calls ascend.
-        speed, cluster_secs, cpu_secs, now = runner.speed(), runner.clock(), cpu_clock(), monotonic()
+        speed = runner.speed()
+        cluster_secs, cpu_secs, now = read_together(runner.clock, cpu_clock)
         cluster_offset, cpu_offset = cluster_secs - now * speed, cpu_secs - now
         return now
 
