@@ -222,7 +222,7 @@ class LongMap:
         printed = attempt.stdout
         # That trait writes to a global, which may be noticed after any later call of its process.
         if self.positions("changes an earlier result"):
-            printed = re.sub(r"\S+:\d+: ChangedCopy: .*\n", "", printed)
+            printed = re.sub(r"\S+:\d+: ChangedCopy: \w+ writes to `BUFFERS`, but .*\n", "", printed)
         # The text around a warning or a log record depends on the process.
         is_right = printed == wanted
         if "<logged" in wanted or "Warning" in wanted:
