@@ -30,6 +30,7 @@ SAMPLE_SECS: Final = 0.002
 """How often all clocks are read between brief calls. Meanwhile they are derived from the monotonic clock."""
 
 READINGS: Final = 3
+"""The most readings that `read_together` takes. The limit matters where the clocks themselves are slow."""
 
 
 def read_together(cluster_clock: Clock, cpu_clock: Clock) -> tuple[float, float, float]:
