@@ -19,6 +19,8 @@ from pathlib import Path
 import nbclient
 import nbformat
 
+from agentflow.notebook.pictures.theme import style
+
 HERE = Path(__file__).resolve().parent
 ADVICE = "`python notebooks/refresh.py` writes what the notebooks show; look at it before you commit it"
 VARIES = "varies"
@@ -31,12 +33,13 @@ AT_ONCE = 2
 LIMIT_SECS = 280
 
 
-async def run(notebook, folder):
+async def run(notebook, folder, *, has_pngs=False):
     """Run a notebook in a kernel of its own; its views are pictures from the beginning."""
+    types = () if has_pngs else ("text/plain", "text/html")
     client = nbclient.NotebookClient(
         notebook,
         # It would warn that it speaks TCP on this machine.
-        extra_arguments=["--log-level=ERROR"],
+        extra_arguments=["--log-level=ERROR", *(f"--DisplayFormatter.active_types={each}" for each in types)],
         timeout=LIMIT_SECS,
         store_widget_state=False,
         record_timing=False,
@@ -104,8 +107,8 @@ def pictures(cells):
 
 
 def colours(cells):
-    """The colours that the pictures may use."""
-    return {found for svg in pictures(cells) for found in re.findall(r"#[0-9a-f]{6}\b", svg)}
+    """The colours that the pictures may use: their own, and those of the theme that this run did not need."""
+    return {found for svg in pictures(cells) for found in re.findall(r"#[0-9a-f]{6}\b", svg + style())}
 
 
 def words(cells):
@@ -122,7 +125,7 @@ async def refresh(path, free, check):
     kept = nbformat.read(path, as_version=4)
     async with free:
         with tempfile.TemporaryDirectory() as folder:
-            fresh = await run(nbformat.read(path, as_version=4), folder)
+            fresh = await run(nbformat.read(path, as_version=4), folder, has_pngs=not check)
     if not check:
         nbformat.write(fresh, path)
         print(f"{path.name}: {path.stat().st_size / 1000:.0f} kB", flush=True)

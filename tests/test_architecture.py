@@ -106,7 +106,7 @@ def test_every_imported_package_is_a_dependency_or_in_an_extra():
         name for name in imported if not declared & {*map(canonicalize_name, providers.get(name, ()))}
     }
     # PyTorch is imported only to rebuild its own objects.
-    assert undeclared == {"cairosvg", "torch"}, "only these are used if they happen to be installed"
+    assert undeclared == {"torch"}, "only this is used if it happens to be installed"
 
 
 def test_the_pure_layers_read_no_clock_and_open_nothing():

@@ -383,7 +383,8 @@ def test_a_saved_picture_of_a_simulation_shows_the_state_at_its_own_cell(tmp_pat
         "sim",
     ]
     notebook = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(each) for each in sources])
-    shown = refreshing.outputs(asyncio.run(refreshing.run(notebook, tmp_path)).cells)
+    shown = refreshing.outputs(asyncio.run(refreshing.run(notebook, tmp_path, has_pngs=True)).cells)
+    assert all("image/png" in each.data for each in shown)
     assert ["master-1: down" in each.data["text/plain"] for each in shown] == [False] * 4 + [True]
 
 
@@ -449,14 +450,16 @@ def test_a_notebook_is_committed_as_it_is_after_a_run_and_nothing_in_it_needs_a_
     check_claims(path, notebook)
     for output in refreshing.outputs(code):
         kinds = {*output.get("data", ())} - {"text/plain"}
-        assert kinds in (set(), {"text/html"}, {"image/png"}), "no widget, and no picture twice"
+        assert kinds <= {"text/html", "image/png"}, (
+            "no widget, and no SVG, for which nbconvert needs Inkscape"
+        )
     shown = json.dumps(refreshing.outputs(code))
     assert not re.search(r"/(home|root|tmp|usr|work)/| at 0x[0-9a-f]{6}", shown), "this machine's own"
     assert len(text) < (MOST_BYTES if path in LESSONS else QUICKSTART_BYTES)
 
 
 MOST_BYTES, QUICKSTART_BYTES = 600_000, 750_000
-"""Most pictures are there twice: for a phone too."""
+"""Pictures are there twice: as SVG in HTML, and as PNG."""
 
 
 def shows(words, picture="", tags=()):

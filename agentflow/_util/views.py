@@ -11,7 +11,7 @@ import html
 import importlib
 import re
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from types import SimpleNamespace
 from typing import Any, ClassVar, Final, TypeVar
 
@@ -19,6 +19,7 @@ from agentflow._util.text import visible_lines
 from agentflow.errors import InvalidConfig
 
 PROVIDER: Final = "agentflow.notebook"
+PNG: Final = "image/png"
 
 View = Callable[[Any], Any]
 _V = TypeVar("_V", bound=View)
@@ -66,6 +67,19 @@ def find(kind: str, subject: type) -> View | None:
     return None
 
 
+def offered(
+    bundle: dict[str, Any], include: Collection[str] | None, exclude: Collection[str] | None
+) -> dict[str, Any]:
+    """Add a PNG of its pictures to a MIME bundle, and return the types that IPython's arguments select."""
+
+    def is_selected(mime: str) -> bool:
+        return (not include or mime in include) and mime not in (exclude or ())
+
+    if is_selected(PNG) and "text/html" in bundle and (with_png := find("png", dict)):
+        bundle = with_png(bundle)
+    return {mime: data for mime, data in bundle.items() if is_selected(mime)}
+
+
 def at_end(subject: Any, fn: Callable[[], None]) -> None:
     """Register a callback for when an object is closed or finishes."""
     _end_callbacks.setdefault(subject, []).append(fn)
@@ -93,7 +107,7 @@ class Viewable:
         return [name for name in super().__dir__() if name not in hidden and not is_private(name)]
 
     def _repr_mimebundle_(self, include: Any = None, exclude: Any = None) -> Mapping[str, Any]:
-        """Return the text and HTML representations."""
+        """Return the text, HTML and PNG representations."""
         bundle: dict[str, Any] = {}
         failures = []
         for kind, mime in (("text", "text/plain"), ("html", "text/html")):
@@ -109,7 +123,7 @@ class Viewable:
         failures += [why] if why else []
         text = bundle.get("text/plain") or repr(self)
         bundle["text/plain"] = visible_lines("\n".join([text, *failures]))
-        return bundle
+        return offered(bundle, include, exclude)
 
     def __rich__(self) -> Any:
         """Return the renderable for rich: the object's terminal view, or its text."""
@@ -118,7 +132,7 @@ class Viewable:
             if draw is not None:
                 return draw(self)
         # Wrapped in Text, so that rich does not read brackets in a name as markup.
-        return importlib.import_module("rich.text").Text(self._repr_mimebundle_()["text/plain"])
+        return importlib.import_module("rich.text").Text(self._repr_mimebundle_(exclude=[PNG])["text/plain"])
 
     def _ipython_display_(self) -> None:
         """Display the live view if the front end supports it. Raising makes IPython use the static forms."""

@@ -3,8 +3,8 @@
 `agentflow._util.views` imports this package the first time an object is displayed. No lower layer imports it,
 so scripts never load it. Start with `reprs`, which registers the displays of each class. `pictures` draws
 SVG. `live` contains the interactive views, `static` their JavaScript, and `labextension` the JupyterLab
-extension that saves their pictures in notebooks. `html` builds HTML, `terminal` formats for rich, and
-`styling` colours DataFrames.
+extension that saves their pictures in notebooks. `html` builds HTML, `printing` adds a PNG to it,
+`terminal` formats for rich, and `styling` colours DataFrames.
 
 How an event reaches the screen, for example when a master wins an election:
 
@@ -32,6 +32,7 @@ pictures of unfinished things, `workloads` displays the result of a workload, `e
 
 from agentflow.notebook import exercises as exercises
 from agentflow.notebook import histories as histories
+from agentflow.notebook import printing as printing
 from agentflow.notebook import reprs as reprs
 from agentflow.notebook import run_verdicts as run_verdicts
 from agentflow.notebook import workloads as workloads

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from agentflow._util.views import view
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
-from agentflow.notebook.html import block, fitting
+from agentflow.notebook.html import block, image
 from agentflow.notebook.pictures.replicas import describe, replicas_svg
 
 
@@ -14,6 +12,4 @@ from agentflow.notebook.pictures.replicas import describe, replicas_svg
 def raft_html(monitor: RaftMonitor) -> str:
     """Return a picture of each group."""
     groups = (group.names for group in monitor.groups)
-    return block(
-        *(fitting(partial(replicas_svg, monitor, names), describe(monitor, names)) for names in groups)
-    )
+    return block(*(image(replicas_svg(monitor, names), describe(monitor, names)) for names in groups))

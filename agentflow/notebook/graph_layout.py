@@ -16,6 +16,7 @@ import msgspec
 
 from agentflow._util.system.forks import free_in_children
 from agentflow._util.views import view
+from agentflow.notebook.html import block, image
 
 ENGINE_LOCK: Final = free_in_children(threading.Lock())
 """The WebAssembly engine aborts the process if two threads use it at once."""
@@ -161,6 +162,12 @@ def _dot_view(dot: str) -> Callable[[str], dict[str, str]]:
         return {"text/plain": f"The bundled Graphviz could not draw this; install the program 'dot'.\n{dot}"}
 
     return bundle
+
+
+@view("svg", str)
+def _svg_view(picture: str) -> str:
+    """Return the SVG of a graph as HTML."""
+    return block(image(picture, "a graph drawn by Graphviz"))
 
 
 def _wasm(dot: str, output: str = "plain", engine: str = "dot") -> str | None:

@@ -8,20 +8,15 @@ from __future__ import annotations
 import base64
 import html
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from agentflow._util.text import shorten
-
-PHONE: Final = 360
-"""The width in pixels at which pictures are drawn for phones."""
+from agentflow.notebook.pictures.theme import style
 
 PHONE_MEDIA: Final = "(max-width:600px)"
-MAX_PHONE_VARIANT_CHARS: Final = 60_000
-"""The maximum size, in characters, of a picture's phone variant.
-
-A larger one is left out, and the picture shrinks.
-"""
+REDUCED_MOTION_MEDIA: Final = "(prefers-reduced-motion:reduce)"
+SVG_URI: Final = "data:image/svg+xml;base64,"
 
 DARK_PAGES: Final = (
     "[data-jp-theme-light='false'],.vscode-dark,.dark,[data-theme='dark'],[data-bs-theme='dark']"
@@ -39,14 +34,17 @@ STYLE = (
     ".agentflow table{border-collapse:collapse;margin:4px 0 8px;font-variant-numeric:tabular-nums}"
     ".agentflow caption{text-align:left;font-variant:small-caps;color:var(--jp-content-font-color2,inherit)}"
     # The class is repeated to override JupyterLab's rule, which right-aligns all cells.
-    ".agentflow.agentflow table th,.agentflow.agentflow table td{text-align:left;padding:2px 12px 2px 0;border:0;"
+    ".agentflow.agentflow table th,.agentflow.agentflow table td{text-align:left;padding:2px 12px 2px 0;border:none;"
     "border-bottom:1px solid var(--jp-border-color2,#8884);background:none}"
     # JupyterLab breaks the lines of a <pre> in an output at any letter.
     ".agentflow.agentflow pre{white-space:pre-wrap;word-break:normal;overflow-wrap:anywhere}"
-    ".agentflow th{font-weight:600}"
+    # Quarto turns a numeric weight in a table into Typst that does not compile.
+    ".agentflow th{font-weight:bold}"
     # The classic notebook and its nbconvert template hide the disclosure triangle.
     ".agentflow summary{display:list-item;cursor:pointer;outline-offset:-2px;color:var(--jp-content-font-color2,inherit)}"
     ".agentflow.agentflow img{max-width:100%;height:auto;display:block;margin:4px 0}"
+    # Shrunk to the width of a phone, a picture would be illegible, so it scrolls.
+    f"@media screen and {PHONE_MEDIA}{{.agentflow.agentflow img{{max-width:none}}}}"
     "@media print{.agentflow{overflow:visible}}"
     # An SVG in an <img> follows the element's colour scheme and cannot see the page, so the page's theme is
     # passed on here. A page without a theme is white, whatever the system preference.
@@ -128,7 +126,17 @@ def folded(summary: str, *parts: str) -> str:
 
 def data_uri(svg: str) -> str:
     """Encode an SVG as a data URI."""
-    return f"data:image/svg+xml;base64,{base64.b64encode(svg.encode('utf-8', 'replace')).decode()}"
+    return SVG_URI + base64.b64encode(_without_unused_rules(svg).encode("utf-8", "replace")).decode()
+
+
+def _without_unused_rules(svg: str) -> str:
+    """Shorten our style sheet, which is half of a small picture, to the classes that the picture has."""
+    used = {name for names in set(re.findall(r"""class=["']([^"']*)""", svg)) for name in names.split()}
+    sheet = style()
+    shortened = re.sub(
+        r"(?<=[{}])\.([\w-]+)\{[^}]*\}", lambda rule: rule[0] if rule[1] in used else "", sheet
+    )
+    return svg.replace(sheet, shortened, 1)
 
 
 def image(svg: str, description: str, narrow: str = "") -> str:
@@ -144,7 +152,7 @@ def image(svg: str, description: str, narrow: str = "") -> str:
         A variant of the picture for phones.
     """
     usual = f"<img alt='{escape(description)}' src='{data_uri(svg)}'>"
-    if not narrow or narrow == svg or len(narrow) > MAX_PHONE_VARIANT_CHARS:
+    if not narrow:
         return usual
     return f"<picture>{source(PHONE_MEDIA, narrow)}{usual}</picture>"
 
@@ -152,11 +160,6 @@ def image(svg: str, description: str, narrow: str = "") -> str:
 def source(media: str, svg: str) -> str:
     """Return a `<source>` element that replaces a picture's image when a media query matches."""
     return f"<source media='{media}' srcset='{data_uri(svg)}'>"
-
-
-def fitting(draw: Callable[..., str], description: str) -> str:
-    """Return an image drawn at both the default and the phone width. `draw` must accept `width`."""
-    return image(draw(), description, draw(width=PHONE))
 
 
 def shown(cell: Any) -> str:

@@ -38,7 +38,7 @@ from agentflow.notebook.custom_nodes import (
     violation_of,
 )
 from agentflow.notebook.graph_layout import warm
-from agentflow.notebook.html import block, card, clean, escape, fitting, folded, image, remark, table
+from agentflow.notebook.html import block, card, clean, escape, folded, image, remark, table
 from agentflow.notebook.live import session
 from agentflow.notebook.live.agents import agents_still
 from agentflow.notebook.live.locks import LocksSection
@@ -149,7 +149,7 @@ def cluster_html(cluster: ClusterAPI) -> str:
         tables.append(table("runs", ("run", "workflow", "tasks", "state"), run_rows(status), TABLE_ROWS))
     return block(
         remark(as_of(cluster)),
-        fitting(partial(panel.cluster_svg, status), panel.describe(status)),
+        image(panel.cluster_svg(status), panel.describe(status)),
         agents_still(cluster),
         LocksSection.still(cluster),
         folded("as tables", *tables),
@@ -218,9 +218,7 @@ def run_html(run: Run) -> str:
         for i, row in enumerate(task_rows(status))
     )
     tables.append(table("tasks", ("task", "state", "after"), rows, TABLE_ROWS))
-    return block(
-        note, fitting(partial(runs.run_svg, status), runs.describe(status)), folded("as tables", *tables)
-    )
+    return block(note, image(runs.run_svg(status), runs.describe(status)), folded("as tables", *tables))
 
 
 # --- a workflow, a node ------------------------------------------------------------------------------------
@@ -251,7 +249,7 @@ def workflow_html(flow: Workflow) -> str:
     )
     text = f"workflow {flow.name}, {len(flow):,} tasks"
     tasks = table("tasks", ("task", "priority", "after", "group", "retries"), rows, 10)
-    return block(fitting(partial(flows.workflow_svg, flow), text), folded("as a table", tasks))
+    return block(image(flows.workflow_svg(flow), text), folded("as a table", tasks))
 
 
 @view("html", MasterHandle)

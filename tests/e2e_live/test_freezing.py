@@ -32,11 +32,12 @@ def outputs(notebook):
 
 
 def pictured(book, count, seconds=SOON_MS / 1000):
-    """What the notebook is saved as, once so many of its outputs hold a picture."""
+    """What the notebook is saved as, once so many of its outputs hold a picture, as HTML and as PNG."""
     limit = time.monotonic() + seconds
     while True:
         found = outputs(book.save())
-        if sum("data:image/svg+xml;base64" in each.get("text/html", "") for each in found) == count:
+        drawn = [each for each in found if "data:image/svg+xml;base64" in each.get("text/html", "")]
+        if len(drawn) == count and all("image/png" in each for each in drawn):
             return found
         assert time.monotonic() < limit, [list(each) for each in found]
         time.sleep(0.2)

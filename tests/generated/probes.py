@@ -208,7 +208,7 @@ def audit_tables(run):
         trial.expected.append((run, run.results(errors="return"), copy.deepcopy(run.printed)))
         return
     twin, outcomes, printed = trial.expected.popleft()
-    run.wait()._repr_mimebundle_()
+    run.wait()._repr_mimebundle_(exclude=["image/png"])
     deadline = time.monotonic() + trial.patience_secs
     # Tables never wait: without a leader they show an earlier state.
     while True:

@@ -43,7 +43,7 @@ class Tags(html.parser.HTMLParser):
 
 def shown(thing):
     """The bundle of an object, checked for what every bundle must be."""
-    bundle = thing._repr_mimebundle_()
+    bundle = thing._repr_mimebundle_(exclude=["image/png"])
     assert {"text/plain", "text/html"} <= set(bundle)
     assert all(isinstance(text, str) and text for text in bundle.values())
     assert "view failed" not in bundle["text/plain"], bundle["text/plain"]

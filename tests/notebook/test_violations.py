@@ -41,7 +41,7 @@ def crossed(node=Register, **options):
 
 
 def page_of(thing):
-    return thing._repr_mimebundle_()["text/html"]
+    return thing._repr_mimebundle_(include=["text/html"])["text/html"]
 
 
 def texts_in(page):

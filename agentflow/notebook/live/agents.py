@@ -5,14 +5,13 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from agentflow._util.text import plural, shorten
 from agentflow.cluster.api import ClusterAPI, backend_of
-from agentflow.notebook.html import clean, fitting, folded, table
+from agentflow.notebook.html import clean, folded, image, table
 from agentflow.notebook.live.scene import (
     Action,
     ClusterReading,
@@ -131,11 +130,11 @@ def agents_still(cluster: ClusterAPI) -> str:
         return ""
     boxes = mailboxes(backend)
     summary = _summary(boxes, traffic)
-    draw = partial(agents_svg, _all_agents(cluster, boxes, traffic), traffic.links, summary)
+    drawn = agents_svg(_all_agents(cluster, boxes, traffic), traffic.links, summary)
     columns = ("time", "from", "to", "type", "content", "outcome")
     rows = [_row(each, shows_values=True) for each in _latest(traffic.messages(), LISTED)]
     listed = table("messages", columns, ([row[column] for column in columns] for row in rows), LISTED)
-    return fitting(draw, f"agents: {summary}") + folded("the latest messages", listed)
+    return image(drawn, f"agents: {summary}") + folded("the latest messages", listed)
 
 
 def _all_agents(cluster: ClusterAPI, boxes: Sequence[MailStatus], traffic: Traffic) -> list[MailStatus]:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.ids import CLIENT
-from agentflow.notebook.html import fitting
+from agentflow.notebook.html import image
 from agentflow.notebook.live.scene import ClusterReading, Pace
 from agentflow.notebook.pictures import leases
 from agentflow.observe.status.clusters import PATIENCE_SECS, within
@@ -61,7 +61,7 @@ class LocksSection:
         chart = read() if backend.moves_time or backend.closed else within(PATIENCE_SECS, read)
         if chart is None:
             return ""
-        return fitting(partial(leases.leases_svg, chart), f"locks: {leases.summary(chart)}")
+        return image(leases.leases_svg(chart), f"locks: {leases.summary(chart)}")
 
 
 def _buttons(chart: LeaseChart, host: Host) -> list[tuple[str, str]]:

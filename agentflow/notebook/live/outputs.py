@@ -5,7 +5,8 @@ notebook is opened with another kernel. So they get only the picture and a marke
 mounts the widget. That needs no reply from the browser, which a busy kernel might not read. Other front ends
 get the MIME type, because some load a widget only when an output asks for it.
 
-A thread refreshes the pictures, and exits when none can change.
+A thread refreshes the pictures, and exits when none can change. It adds the PNG to a picture that has stopped
+changing, so a cell in JupyterLab does not wait for that.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from agentflow.introspection.cells import current_cell
 from agentflow.notebook.html import escape
 from agentflow.notebook.live import session
 from agentflow.notebook.live.session import Bundle
+from agentflow.notebook.printing import with_png
 
 WIDGET_MIME: Final = "application/vnd.jupyter.widget-view+json"
 
@@ -38,6 +40,9 @@ LOAD_SECS: Final = 4.0
 REFRESH_SECS: Final = 1.0
 REFRESH_SHARE: Final = 0.03
 """The minimum interval between refreshes, and the fraction of a core that all pictures together may use."""
+
+IDLE_SECS: Final = 10.0
+"""How long the picture of an unfinished subject must stay the same to get a PNG."""
 
 
 class Widget(Protocol):
@@ -114,6 +119,11 @@ class LiveOutput(session.Display):
         self._final_version: int | None = None
         """The version of the finished subject at the last refresh, or None if it had not finished."""
         self._load_by = time.monotonic() + LOAD_SECS
+        self._drawn_at = time.monotonic()
+        self._printed: tuple[Bundle, Bundle] = ({}, {})
+        """The latest picture that was given a PNG, without and with it."""
+        if not self._has_marker:
+            self._add_png(self._picture)  # the Qt console ignores updates
 
     @property
     def is_settled(self) -> bool:
@@ -136,6 +146,9 @@ class LiveOutput(session.Display):
     def bundle(self) -> Bundle:
         """Return the content of the output."""
         picture = self._kept_picture or self._picture
+        plain, printed = self._printed
+        if picture == plain:
+            picture = printed
         if not self._has_marker:
             # The browser's report may be queued behind a long cell, so the widget stays while its subject runs.
             return picture if self._is_static and self.over else widget_bundle(self._model_id, picture)
@@ -159,12 +172,23 @@ class LiveOutput(session.Display):
             self._final_version = version
         if version is not None:
             self._held = None
+        is_idle = not front_end.saves_pictures and time.monotonic() - self._drawn_at >= IDLE_SECS
+        if version is not None or self._kept_picture or is_idle:
+            self._add_png(self._kept_picture or self._picture)
 
     def freeze(self) -> None:
         """Replace the output with its static picture."""
         if self._pinned is None:
             self._draw()
-        self.publish(self._pinned or self._picture, update=True)
+        self.publish(self._add_png(self._pinned or self._picture), update=True)
+
+    def _add_png(self, picture: Bundle) -> Bundle:
+        """Return a picture with its PNG, and keep that for `bundle`."""
+        plain, printed = self._printed
+        if picture != plain:
+            printed = with_png(picture)
+            self._printed = picture, printed
+        return printed
 
     def _draw(self, *, unless_idle: bool = False) -> None:
         # A subject that is gone or cannot be reached keeps its last picture.
@@ -177,6 +201,7 @@ class LiveOutput(session.Display):
             is_idle = picture["text/plain"] == self._picture["text/plain"]
             if not (unless_idle and is_idle):
                 self._picture = picture
+                self._drawn_at = time.monotonic()
 
 
 def widget_bundle(model_id: str, picture: Bundle) -> Bundle:

@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from agentflow._util.text import shorten
-from agentflow._util.views import Viewable
+from agentflow._util.views import PNG, Viewable
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.errors import InvalidConfig
 from agentflow.introspection.cells import variable_of
@@ -186,7 +186,11 @@ class Scene:
     def still(self) -> dict[str, Any]:
         """Return a static MIME bundle of the current state, for a notebook without a kernel."""
         subject = self.subject
-        return {"text/plain": "gone"} if subject is None else dict(Viewable._repr_mimebundle_(subject))
+        return (
+            {"text/plain": "gone"}
+            if subject is None
+            else dict(Viewable._repr_mimebundle_(subject, exclude=[PNG]))
+        )
 
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
         """Return the action behind a button of the view."""

@@ -20,6 +20,7 @@ from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.cluster.cluster import close_all
 from agentflow.errors import AgentflowError
 from agentflow.introspection.cells import current_kernel, current_shell
+from agentflow.notebook.printing import with_png
 
 with contextlib.suppress(ImportError):
     # pyzmq needs a helper thread for messages over 64 KB, and stops it at exit. Importing it before `_end` is
@@ -70,7 +71,7 @@ class Display:
     def freeze(self) -> None:
         """Replace the output with its static picture."""
         if self.subject is not None:
-            self.publish(self.still(), update=True)
+            self.publish(with_png(self.still()), update=True)
 
 
 _lock = free_in_children(threading.Lock())
@@ -107,7 +108,7 @@ def show(subject: Any, still: Callable[[], Bundle], *, pin: bool) -> None:
     """Display the result of `still`. With `pin`, it is never refreshed."""
     after_each_cell(_after_cell)
     display = Display(subject, still)
-    display.publish(still(), update=False)
+    display.publish(with_png(still()), update=False)
     if not pin:
         with _lock:
             _displays.append(display)

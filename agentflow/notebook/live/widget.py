@@ -18,7 +18,7 @@ import ipywidgets
 import traitlets
 
 from agentflow._util.system.forks import in_children
-from agentflow._util.views import find
+from agentflow._util.views import find, offered
 from agentflow.introspection.cells import is_marimo
 from agentflow.notebook.graph_layout import is_warm
 from agentflow.notebook.live import outputs, session
@@ -57,8 +57,9 @@ class LazyWidget(ipywidgets.DOMWidget):  # type: ignore[misc]
             self.open()
         return super().model_id
 
-    def _repr_mimebundle_(self, **kwargs: Any) -> tuple[Bundle, dict[str, Any]]:
-        return outputs.widget_bundle(self.model_id, self.preview()), self.display_metadata
+    def _repr_mimebundle_(self, include: Any = None, exclude: Any = None) -> tuple[Bundle, dict[str, Any]]:
+        bundle = outputs.widget_bundle(self.model_id, self.preview())
+        return offered(bundle, include, exclude), self.display_metadata
 
 
 class LiveView(LazyWidget, anywidget.AnyWidget):

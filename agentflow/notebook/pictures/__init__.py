@@ -3,6 +3,7 @@
 The drawing functions are pure: they read no cluster, clock or file, so equal statuses give equal pictures.
 
 `plots` has the public methods, such as `cluster.plot.queue()`, and `picture` the object that they return.
+`raster` converts it to PNG.
 `report` writes HTML reports. `panel` composes the cluster picture from `masters`, `timeline` and
 `queue_depth`, and `film` animates the masters. `logs` draws their logs, and `replicas` those of a student's Raft.
 `details` draws queues, mailboxes and locks, `leases` the holders of locks over time, and `agents` who talks to whom.

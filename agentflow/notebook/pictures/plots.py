@@ -26,7 +26,6 @@ from agentflow.errors import InvalidConfig, NoSuchNode, NoSuchTask
 from agentflow.locks.checks import checked_key
 from agentflow.notebook.as_of import as_of
 from agentflow.notebook.graph_runs import moment_of, run_of, title_of
-from agentflow.notebook.html import PHONE
 from agentflow.notebook.log_reader import logs_of, with_started_nodes
 from agentflow.notebook.node_reader import Selector
 from agentflow.notebook.pictures import details, logs
@@ -398,10 +397,10 @@ def film(
             )
     followed = course(source.records(), chart)
 
-    def draw(theme: str, moving: bool, wide: float = width) -> str:
-        return films.film_svg(chart, followed, wide, theme, moving=moving)
+    def draw(theme: str, moving: bool) -> str:
+        return films.film_svg(chart, followed, width, theme, moving=moving)
 
-    return Film(draw, films.describe(chart), lambda moving: draw("auto", moving, min(width, PHONE)))
+    return Film(draw, films.describe(chart))
 
 
 def _check(width: float) -> None:

@@ -156,7 +156,10 @@ export function view(model, el, { name, draw, keep, history }) {
   }
 
   // The extension in `labextension` puts it into the saved notebook.
-  const picture = () => { root.picture = model.get("picture"); };
+  const picture = () => {
+    root.picture = model.get("picture");
+    root.images = lightImages(root.picture || "");
+  };
 
   model.on("change:picture", picture);
   model.on("change:fixed", fixed);
@@ -239,4 +242,12 @@ export function view(model, el, { name, draw, keep, history }) {
     model.off("comm:close", gone);
     root.remove();
   };
+}
+
+/** Load the images of a picture's HTML in their light colours, so that `labextension` can draw them during a save. */
+function lightImages(html) {
+  return [...html.matchAll(/ src='(data:image\/svg\+xml;base64,)([^']*)'/g)].map(([, prefix, encoded]) => {
+    const light = atob(encoded).replace("@media (prefers-color-scheme:dark)", "@media not all");
+    return Object.assign(new Image(), { src: prefix + btoa(light) });
+  });
 }

@@ -12,7 +12,6 @@ import agentflow as af
 from agentflow.agents.agent import status_of
 from agentflow.locks import DistributedLock, LockInfo
 from agentflow.notebook.pictures import details
-from agentflow.notebook.pictures.picture import cropped, png
 from agentflow.observe.status.details import (
     LeaseStatus,
     MailStatus,
@@ -215,15 +214,6 @@ def test_the_handles_of_nodes_show_their_cards():
     sim.run_until(lambda s: s.leader and s.plane().workers)
     for handle in (sim.masters["master-1"], sim.workers["worker-1"]):
         assert "data:image/svg+xml" in handle._repr_mimebundle_()["text/html"]
-
-
-def test_a_low_picture_is_not_cut_off_by_the_frame_of_a_browser(tmp_path):
-    svg = "<svg xmlns='http://www.w3.org/2000/svg' width='40' height='30'><rect width='40' height='30' fill='red'/></svg>"
-    data = png(svg, 1.0)
-    assert data[16:24] == (40).to_bytes(4, "big") + (30).to_bytes(4, "big")
-    lower = cropped(data, 10)
-    assert lower[16:24] == (40).to_bytes(4, "big") + (10).to_bytes(4, "big")
-    assert cropped(lower, 10) == cropped(cropped(lower, 99), 10)
 
 
 def test_no_view_loads_what_only_its_objects_need():

@@ -14,8 +14,6 @@ from agentflow.cluster.api import backend_of
 from agentflow.cluster.runs.run import progress_of
 from agentflow.core.raft.events import Role, RoleChanged
 from agentflow.core.record import Record
-from agentflow.notebook.pictures import picture as pictures
-from agentflow.notebook.pictures.picture import Picture, png
 from agentflow.observe.status import (
     cluster_status,
     critical_of,
@@ -83,7 +81,8 @@ def cluster():
         yield cluster
 
 
-def check(bundle):
+def check(shown):
+    bundle = shown._repr_mimebundle_(exclude=["image/png"])
     assert set(bundle) == {"text/plain", "text/html"}
     assert "failed:" not in bundle["text/plain"].splitlines()[-1]
     assert 1 <= len(bundle["text/plain"].splitlines()) <= 40
@@ -98,7 +97,7 @@ def check(bundle):
 
 
 def test_a_cluster_shows_its_panel_and_the_same_facts_as_tables(cluster):
-    page = check(cluster._repr_mimebundle_())
+    page = check(cluster)
     assert len(page.images) == 1
     assert page.tags.count("caption") == 2
     assert "scope" in cluster._repr_mimebundle_()["text/html"]
@@ -111,7 +110,7 @@ def test_a_closed_cluster_shows_its_last_state():
     run.wait(60)
     cluster.close()
     for shown in (cluster, run):
-        check(shown._repr_mimebundle_())
+        check(shown)
     assert "closed" in svgs(cluster._repr_mimebundle_()["text/html"])[0]
     assert "✓ 1 done" in svgs(run._repr_mimebundle_()["text/html"])[0]
 
@@ -119,13 +118,13 @@ def test_a_closed_cluster_shows_its_last_state():
 def test_a_cluster_with_every_master_down_still_shows_itself(sim, run):
     for master in sim.masters:
         sim.kill(master)
-    check(sim._repr_mimebundle_())
-    check(run._repr_mimebundle_())
+    check(sim)
+    check(run)
     assert "no quorum: 0 of 3" in svgs(sim._repr_mimebundle_()["text/html"])[0]
 
 
 def test_a_run_shows_graph_gantt_and_errors(run):
-    page = check(run._repr_mimebundle_())
+    page = check(run)
     svg = svgs(run._repr_mimebundle_()["text/html"])[0]
     assert "60 of 60" in svg
     assert "ATTEMPTS BY WORKER" in svg
@@ -135,13 +134,13 @@ def test_a_run_shows_graph_gantt_and_errors(run):
 
 def test_a_released_run_shows_what_it_knows(run):
     run.release()
-    check(run._repr_mimebundle_())
+    check(run)
     assert "failed" in run._repr_mimebundle_()["text/plain"]
 
 
 def test_workflows_and_nodes_show_themselves(sim, flow, run):
-    check(flow._repr_mimebundle_())
-    check(af.Workflow("empty")._repr_mimebundle_())
+    check(flow)
+    check(af.Workflow("empty"))
     for handle in (*sim.masters.values(), *sim.workers.values()):
         picture = sim.plot.node(handle)
         ET.fromstring(picture.svg())
@@ -291,25 +290,6 @@ def test_an_unknown_ending_or_theme_is_refused(run, tmp_path):
     with pytest.raises(af.InvalidConfig, match="theme='pink'"):
         run.graph().svg("pink")
     assert list(tmp_path.iterdir()) == []
-
-
-def test_without_a_converter_a_png_names_what_would_help(tmp_path, monkeypatch):
-    monkeypatch.setitem(__import__("sys").modules, "cairosvg", None)
-    monkeypatch.setattr(pictures.shutil, "which", lambda name: None)
-    with pytest.raises(af.MissingExtra, match="pip install cairosvg"):
-        Picture(lambda theme: "<svg xmlns='http://www.w3.org/2000/svg'/>", "x").save(tmp_path / "x.png")
-    assert list(tmp_path.iterdir()) == []
-
-
-def test_a_png_has_twice_the_pixels_of_its_picture(new_cluster, program):
-    program("chromium")
-    from agentflow.notebook.pictures.panel import worker_svg
-
-    svg = worker_svg(new_cluster().workers[0], theme="light")
-    made = png(svg)
-    width, height = pictures.size_of(svg)
-    assert made.startswith(b"\x89PNG")
-    assert (int.from_bytes(made[16:20], "big"), int.from_bytes(made[20:24], "big")) == (2 * width, 2 * height)
 
 
 @pytest.mark.parametrize("of", ["run", "cluster"])

@@ -6,20 +6,37 @@
 (() => {
   const WIDGET = "application/vnd.jupyter.widget-view+json";
   const HTML = "text/html";
+  const PNG = "image/png";
+
+  /** Return the data of a PNG with the images below each other, as in `printing.py`. A save cannot wait for the kernel. */
+  function printed(images) {
+    if (!images.length || !images.every((each) => each.naturalWidth)) return {};
+    const canvas = document.createElement("canvas");
+    canvas.width = Math.max(...images.map((each) => each.naturalWidth));
+    canvas.height = images.reduce((sum, each) => sum + each.naturalHeight, 0);
+    const context = canvas.getContext("2d");
+    for (const image of images) {
+      context.drawImage(image, 0, 0);
+      context.translate(0, image.naturalHeight);
+    }
+    const encoded = canvas.toDataURL(PNG).split(",")[1]; // empty if the canvas is too large
+    return encoded ? { [PNG]: encoded } : {};
+  }
 
   /** Return the data to save for an output that is rendered in `node`, or null to save it as it is. */
   function saved(output, node) {
-    const { [WIDGET]: widget, ...data } = output.data;
+    const { [WIDGET]: widget, [PNG]: png, ...data } = output.data;
     const roots = [...node.querySelectorAll(".af-live")];
     const pictures = roots.map((each) => each.picture || "").join("");
     // Where nothing can mount a view at a marker, as with ipywidgets 7, saving must not take the widget away.
     if (!pictures || !customElements.get("agentflow-view")) return null;
-    if (widget) return { ...data, [HTML]: `${pictures}<agentflow-view data-model="${widget.model_id}"></agentflow-view>` };
+    const withHtml = (html) => ({ ...data, [HTML]: html, ...printed(roots.flatMap((each) => each.images || [])) });
+    if (widget) return withHtml(`${pictures}<agentflow-view data-model="${widget.model_id}"></agentflow-view>`);
     const marker = node.querySelector("agentflow-view");
     // A pinned output keeps the picture of its own cell until its controls are used.
     if (!marker || ("pinned" in marker.dataset && !roots.some((each) => each.used))) return null;
     const html = pictures + marker.outerHTML;
-    return html === data[HTML] ? null : { ...data, [HTML]: html };
+    return html === data[HTML] && png ? null : withHtml(html);
   }
 
   /** Install the save hook in a notebook, and return a disposable that removes it. */

@@ -11,7 +11,6 @@ from typing import Final
 
 from agentflow._util.text import distinguished, plural
 from agentflow.ids import NodeId
-from agentflow.notebook.html import PHONE
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.labels import SHARES, Label, placed
 from agentflow.notebook.pictures.marks import mark
@@ -32,7 +31,7 @@ from agentflow.observe.status.spacetime import Cut, Hop
 PAD: Final = 16.0
 TOP: Final = 38.0
 FEW: Final = 12
-"""A graph with up to this many nodes is drawn narrower, has a variant for phones, and has labels on its messages."""
+"""A graph with up to this many nodes is drawn narrower, and has labels on its messages."""
 
 CROWD: Final = 24
 """Beside more nodes than this, values are written only if there are too many to tell their colours apart."""
@@ -63,15 +62,14 @@ def describe(run: GraphRun) -> str:
 
 def still(run: GraphRun, frame: Frame, width: float | None = None, note: str = "") -> Picture:
     """Return the picture of one moment."""
-    words, full = f"{describe(run)}, at {frame.time:.6g} s", width or usual_width(run.graph)
+    words, wide = f"{describe(run)}, at {frame.time:.6g} s", width or usual_width(run.graph)
 
-    def draw(theme: str, wide: float = full) -> str:
+    def draw(theme: str) -> str:
         body, height = Stage(run, wide - 2 * PAD).moment(frame)
         body = svg.caption(PAD, PAD + 11, "topology", words, wide - 2 * PAD) + svg.group(PAD, TOP, body)
         return svg.with_note(svg.document(wide, TOP + height + 10, body, f"topology of {words}", theme), note)
 
-    narrow = partial(draw, "auto", min(full, PHONE))
-    return Picture(draw, f"topology of {words}", narrow if len(run.graph.nodes) <= FEW else str)
+    return Picture(draw, f"topology of {words}")
 
 
 class Stage:

@@ -14,7 +14,6 @@ from typing import Final
 
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
-from agentflow.notebook.html import PHONE
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.film import FLIGHT_SECS, HOLD, LOST_SECS, NOTHING, SECONDS, Keyframes
 from agentflow.notebook.pictures.messages.topology import FEW, PAD, TOP, Stage, describe, usual_width
@@ -54,16 +53,13 @@ def graph_film(
             f"{MAX_MESSAGES:,} of {len(hops):,} messages are drawn: select with start=, end= or kinds="
         )
         hops = [hops[at * len(hops) // MAX_MESSAGES] for at in range(MAX_MESSAGES)]
-    run, full = run._replace(notes=notes), width or usual_width(run.graph)
+    run, wide = run._replace(notes=notes), width or usual_width(run.graph)
     words = f"{describe(run)}, {chart.start:.4g} s to {chart.end:.4g} s"
 
-    def draw(theme: str, moving: bool, wide: float = full) -> str:
+    def draw(theme: str, moving: bool) -> str:
         return _GraphFilm(Stage(run, wide - 2 * PAD), chart, hops, moving).document(words, theme)
 
-    def small(moving: bool) -> str:
-        return draw("auto", moving, min(full, PHONE))
-
-    return Film(draw, f"film of {words}", small if len(run.graph.nodes) <= FEW else None)
+    return Film(draw, f"film of {words}")
 
 
 def _last_time(run: GraphRun, chart: SpaceTime, *, may_shorten: bool) -> float:

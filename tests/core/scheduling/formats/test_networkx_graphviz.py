@@ -135,7 +135,7 @@ def test_a_drawing_and_its_edits_are_displayed_without_dot(monkeypatch, tmp_path
     monkeypatch.setenv("PATH", str(tmp_path))
     drawing = pickle.loads(pickle.dumps(Workflow(tasks=["<a>"]).to_graphviz())).copy()
     drawing.node("added")
-    picture = ElementTree.fromstring(drawing._repr_mimebundle_()["image/svg+xml"])
+    picture = ElementTree.fromstring(drawing._repr_mimebundle_(include=["image/svg+xml"])["image/svg+xml"])
     assert [each.text for each in picture.findall(".//{*}text")] == ["<a>", "added"]
     drawing.body.append("-> ->")
     assert "install the program 'dot'" in drawing._repr_mimebundle_()["text/plain"]

@@ -134,7 +134,9 @@ def frames(film):
 
 
 def graphs_in(shown):
-    found = re.findall("alt='topology[^']*' src='[^,]*,([^']*)", shown._repr_mimebundle_()["text/html"])
+    found = re.findall(
+        "alt='topology[^']*' src='[^,]*,([^']*)", shown._repr_mimebundle_(include=["text/html"])["text/html"]
+    )
     return [Seen(base64.b64decode(each).decode()) for each in found]
 
 
