@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import Enum
 from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.text import plural
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.control.commands import ClientCommand, describe_command
 from agentflow.core.nodes.messages import Progress, Updates
@@ -247,11 +249,21 @@ def _value(value: Any) -> str:
             ", ".join(f"{each:g}" if isinstance(each, float) else str(each) for each in value),
             MAX_VALUE_CHARS,
         )
-    if isinstance(value, list | tuple) and all(isinstance(each, list) for each in value):
-        return brief(" | ".join(map(_value, value)), MAX_VALUE_CHARS)  # the groups of a partition
-    if isinstance(value, list | tuple):
-        return str(len(value))
     try:
+        if isinstance(value, list | tuple):
+            return _items(value)
         return brief(value if isinstance(value, str) else repr(value), MAX_VALUE_CHARS)
     except Exception:  # a user-defined repr may raise
         return type(value).__name__
+
+
+def _items(items: Sequence[Any]) -> str:
+    """Show a short list whole, and say how many items a longer one has."""
+    if all(isinstance(each, list) for each in items):
+        return brief(" | ".join(map(_value, items)), MAX_VALUE_CHARS)  # the groups of a partition
+    # The reprs of the cluster's own messages are full of bookkeeping.
+    if len(items) <= MAX_VALUE_CHARS and not isinstance(items[0], msgspec.Struct):
+        whole = repr(items)
+        if len(whole) <= MAX_VALUE_CHARS:
+            return whole
+    return plural(len(items), "item")

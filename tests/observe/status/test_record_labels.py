@@ -7,7 +7,7 @@ import pytest
 
 from agentflow.core.raft.events import RaftEvent, WriteOvertaken
 from agentflow.core.record import Record
-from agentflow.observe.status.record_labels import describe_record
+from agentflow.observe.status.record_labels import describe_record, fields_of
 
 
 @pytest.mark.parametrize("event", typing.get_args(RaftEvent))
@@ -19,3 +19,9 @@ def test_every_raft_event_has_a_sentence_and_every_refusal_a_reason(event):
         said = describe_record(Record(0, 0.0, "a", kind, payload=event(*[reason] * len(fields))))
         assert said != f"a {kind.replace('-', ' ')}"
         assert ": " in said or not is_refusal
+
+
+def test_a_short_list_in_a_message_is_shown_whole_and_a_long_one_says_that_it_is_counted():
+    message = {"before": [(6, "x")], "entries": [(6, "x")] * 30}
+    fields = fields_of(Record(0, 0.0, "a", "send", payload=message))
+    assert fields == [("before", "[(6, 'x')]"), ("entries", "30 items")]
