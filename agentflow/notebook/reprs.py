@@ -351,10 +351,9 @@ def verdict_html(verdict: Verdict) -> str:
 
 
 def _outcome_html(verdict: Verdict) -> str:
-    """Return a headline, followed by the names of the properties if all hold, or else by the explanation."""
+    """Return a headline, followed by the explanation unless all properties hold."""
     if verdict:
-        names = " · ".join(dict.fromkeys(map(_property_label, verdict.promises())))
-        return f"<h4 class='good'>✓ No violations</h4><p class='sub'>Checked: {escape(names)}</p>"
+        return "<h4 class='good'>✓ No violations</h4>"
     first, _, rest = verdict.explanation.partition("\n")
     start = "<h4 class='bad'>✗ violated: " if verdict.is_violated else "<h4>? unknown: "
     return f"{start}{escape(first)}</h4>" + (f"<pre><code>{escape(rest)}</code></pre>" if rest else "")

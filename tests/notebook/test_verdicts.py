@@ -52,12 +52,13 @@ def test_a_notebook_shows_what_was_broken_first_and_says_what_the_others_mean():
     assert ("election safety", "satisfied", "At most one leader is elected in a term.") in rows
 
 
-def test_a_notebook_shows_the_outcome_and_what_was_checked_without_a_click():
+def test_a_notebook_shows_the_outcome_without_a_click_and_folds_the_properties():
     def visible(verdict):
         return verdict._repr_mimebundle_()["text/html"].partition("</style>")[2].partition("<details>")[0]
 
     kept = visible(af.Simulation(masters=1).run_for(6).check())
-    assert re.search("✓ No violations.*election safety.*linearizable", kept)
+    assert "✓ No violations" in kept
+    assert "election safety" not in kept
     for outcome, headline in (
         (Outcome.VIOLATED, "✗ violated: &lt;b&gt;: too &amp; few"),
         (Outcome.UNKNOWN, "? unknown: &lt;b&gt;: too &amp; few"),
@@ -73,5 +74,5 @@ def test_a_verdict_after_a_kill_does_not_display_that_no_node_fails():
     sim.run_until(lambda s: s.leader)
     sim.kill(sim.leader)
     verdict = sim.check()
-    assert "Checked: no node raises" in verdict._repr_mimebundle_()["text/html"]
+    assert ">no node raises<" in verdict._repr_mimebundle_()["text/html"]
     assert verdict.promises()[0].promise == "no node fails"
