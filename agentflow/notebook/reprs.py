@@ -149,7 +149,7 @@ def cluster_html(cluster: ClusterAPI) -> str:
         tables.append(table("runs", ("run", "workflow", "tasks", "state"), run_rows(status), TABLE_ROWS))
     return block(
         remark(as_of(cluster)),
-        fitting(partial(panel.cluster_svg, status), panel.describe(status)),
+        fitting(partial(panel.cluster_svg, status, opens_log=cluster.moves_time), panel.describe(status)),
         agents_still(cluster),
         LocksSection.still(cluster),
         folded("as tables", *tables),

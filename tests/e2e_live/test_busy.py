@@ -97,6 +97,7 @@ def test_controls_do_what_their_line_says(sheet):
     expect(panel).to_contain_text("partitioned for")
     panel.get_by_role("button", name="heal").click()
     expect(line).to_have_text("mine.heal()")
+    panel.get_by_role("button", name="network").click()
     panel.get_by_label("speed").select_option("0")
     expect(line).to_have_text("mine.speed = 0")
     panel.get_by_label("speed").select_option("1")

@@ -73,6 +73,8 @@ def test_the_panel_replays_the_election_after_a_kill_and_any_term_on_request(she
     kill.click()
     expect(replay.locator("option:checked")).to_contain_text("no majority")
     expect(panel).to_contain_text("no quorum: 1 of 3")
+    replay.get_by_role("button", name="back to now").click()
+    expect(panel.get_by_role("button", name=": crashed")).to_have_count(2)
     for crashed in panel.get_by_role("button", name=": crashed").all():
         crashed.press("Enter")
     expect(panel.get_by_role("button", name="restart", exact=True)).to_be_visible()

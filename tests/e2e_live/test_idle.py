@@ -45,6 +45,7 @@ def test_idle_views_animate_nothing_until_time_is_slowed_down(sheet):
     assert animations == 0
     assert max(paints_per_second) < 2.5
 
+    panel.get_by_role("button", name="network").click()
     panel.get_by_label("speed").select_option("0.2")
     book.page.wait_for_function("e => e.querySelector('.af-m-beat')", arg=panel.element_handle())
     book.execute("end.set()")

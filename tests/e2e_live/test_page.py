@@ -55,7 +55,7 @@ def test_links_lead_from_the_cluster_to_a_traceback_and_back_there_on_a_phone(vi
         page = visit(url)
         panel = page.get_by_test_id("af-cluster")
         expect(panel).to_contain_text("quorum 3 of 3")
-        expect(page.locator(":is(button, [role=button]):not(.af-sort, .af-reign)")).to_have_count(
+        expect(page.locator(":is(button, [role=button]):not(.af-sort, .af-reign, .af-fold)")).to_have_count(
             3
         )  # the masters: nothing here changes anything
         page.screenshot(path=pictures / "page-light.png", full_page=True)

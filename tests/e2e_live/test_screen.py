@@ -83,6 +83,7 @@ def test_keys_stay_in_the_controls_except_those_that_run_a_cell(sheet):
         menu.press(key)
         expect(line).to_contain_text(f"reprioritize('{priority}')")
         expect(book.at("af-queue")).to_contain_text(re.compile(f"{priority} (24|51)"))
+    page.get_by_role("button", name="network").click()
     page.get_by_role("slider", name="loss").press("ArrowRight")
     expect(line).to_have_text("cluster.network.loss = 0.01")
     page.get_by_role("button", name="check", exact=True).press("m")

@@ -300,6 +300,7 @@ def test_the_newest_entries_of_a_log_are_shown_however_narrow(sheet, width):
     assert book.run()
     panel = book.at("af-cluster")
     expect(panel).to_contain_text("quorum 3 of 3")
+    panel.get_by_role("button", name="log", exact=True).click()
     last = panel.locator(".af-log").first.locator(".af-cell").last
     expect(last).to_have_attribute("title", re.compile(r"entry 1\d\d\d of"))
     expect(panel.locator(".af-log").first.locator(".af-cell").nth(2)).to_be_visible()

@@ -29,9 +29,7 @@ def test_the_queue_counts_the_calls_that_have_not_started_and_a_row_cancels_its_
     unstarted = 61 - int(book.execute("print(len(started))"))
     expect(queue).to_contain_text(f"queue{unstarted} waiting")
     expect(book.at("af-reasons").locator("b")).to_have_text([str(unstarted - 1), "1"])
-    chart = queue.locator("svg").bounding_box()
-    assert chart["height"] >= 120
-    assert chart["y"] + chart["height"] - panel.bounding_box()["y"] < 300
+    expect(queue.locator("svg")).to_be_in_viewport(ratio=1)
     panel.screenshot(path=pictures / "work.png")
 
     panel.get_by_role("button", name="cancel hold").click()

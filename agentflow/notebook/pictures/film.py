@@ -17,7 +17,7 @@ from agentflow._util.text import plural
 from agentflow.notebook.html import escape
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.logs import Cell, cell
-from agentflow.notebook.pictures.masters import disc
+from agentflow.notebook.pictures.ring import WIDTH, Ring
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import style_within, term_class
 from agentflow.notebook.pictures.time_axis import axis
@@ -36,7 +36,7 @@ FLIGHT_SECS: Final = 0.9
 READING_SECS: Final = 2.2
 """The minimum playing time of a caption, unless the film would be too long."""
 
-STAGE: Final = 372.0
+STAGE: Final = WIDTH + 2 * PAD
 """The width of a film that shows only the nodes."""
 
 SECONDS: Final = (6.0, 90.0)
@@ -119,8 +119,9 @@ class _Film:
         self.stage = self.inner if stacked else self.inner * 0.42
         self.side = 0.0 if stacked else self.stage + 20
         count = len(self.masters)
-        self.r = 24.0 if count <= 5 else 19.0 if count <= 9 else 14.0
-        self.high = 216.0 if count <= 4 else 264.0 if count <= 9 else 320.0
+        self.ring = Ring(self.masters, self.stage)
+        self.r = self.ring.radius
+        self.high = self.ring.height
         if self.side:
             # Match the height of the logs and captions beside the ring.
             self.high = max(self.high, 27.0 * count + LINES * LINE_PX + 72)
@@ -153,7 +154,8 @@ class _Film:
         """Return the SVG of the nodes and messages alone."""
         stage = self._stage()
         return (
-            f"<svg width='{n(self.stage)}' height='{n(self.high + 12)}' role='img' aria-label='{escape(describe(self.chart))}'>"
+            f"<svg width='{n(self.stage)}' height='{n(self.high)}' viewBox='0 0 {n(self.stage)} {n(self.high)}' "
+            f"role='img' aria-label='{escape(describe(self.chart))}'>"
             f"<style>{style_within('svg')}</style>{self.frames.css()}{self._steps()}{stage}</svg>"
         )
 
@@ -194,17 +196,7 @@ class _Film:
 
     def _places(self) -> dict[str, Place]:
         """Position the masters on a ring, and the other nodes in rows below."""
-        count = len(self.masters)
-        around = [
-            (math.sin(2 * math.pi * i / count), -math.cos(2 * math.pi * i / count)) for i in range(count)
-        ]
-        lowest = max((y for _, y in around), default=0.0)
-        top, bottom = 46 + self.r, self.high - self.r - 26
-        across = min(self.stage / 2 - self.r - 36, 150.0)
-        found: dict[str, Place] = {}
-        for node, (x, y) in zip(self.masters, around, strict=True):
-            down = (y + 1) / (lowest + 1) if count > 1 else 0.5
-            found[node] = (self.stage / 2 + across * x, top + (bottom - top) * down)
+        found = dict(self.ring.at)
         fits = max(1, int(self.stage // BOX_PX))
         del self.others[fits * MAX_ROWS :]
         for first in range(0, len(self.others), fits):
@@ -216,9 +208,9 @@ class _Film:
 
     def _stage(self) -> str:
         parts = []
-        if len(self.masters) <= 7:
+        if not self.ring.is_crowded:
             parts += [
-                svg.line(*self.at[a], *self.at[b], "grid")
+                svg.line(*self.at[a], *self.at[b], "wire")
                 for i, a in enumerate(self.masters)
                 for b in self.masters[i + 1 :]
             ]
@@ -230,12 +222,9 @@ class _Film:
                 if cut.separates(a, b) and (a in self.masters or b in self.masters) and {a, b} <= ends
             )
             parts.append(self.during(cut.start, self.chart.end if cut.end is None else cut.end, walls))
-        middle = sum(self.at[node][1] for node in self.masters) / max(1, len(self.masters))
         for phase in self.course.phases:
-            x, y = self.at.get(phase.master.id, (0.0, 0.0))
             if phase.master.id in self.at:
-                drawn = disc(phase.master, x, y, self.r, min(9, len(self.masters)), y < middle - 10, None)
-                parts.append(self.during(phase.start, phase.end, drawn))
+                parts.append(self.during(phase.start, phase.end, self.ring.master(phase.master)))
         parts += [self._timer(each) for each in self.course.timers if each.master in self.at]
         for node in self.others:
             x, y = self.at[node]
@@ -296,7 +285,7 @@ class _Film:
     def _logs(self) -> tuple[str, float]:
         room = self.inner - self.side
         names = min(110.0, max([svg.measure(node, 12) + 12 for node in self.masters], default=0.0))
-        parts = [svg.caption(0, 0, "logs", "solid: known to be committed", room)]
+        parts = [svg.caption(0, 0, "logs", "number: term · solid: known to be committed", room)]
         last = max((each.index for each in self.course.held), default=0)
         first = max(1, last - int((room - names) // CELL_PX) + 1)
         if first > 1:

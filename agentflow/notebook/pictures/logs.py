@@ -1,6 +1,6 @@
 """Raft logs, one per row. Each column is a log index, and each entry shows its term by number and colour.
 
-An entry is solid if its node knows that it is committed, and dashed otherwise.
+An entry is solid if its node knows that it is committed, and pale and dashed otherwise.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def log_table(logs: Sequence[Log], width: float) -> tuple[str, float]:
     if names + status < width / 3:  # a narrow picture needs the room for entries
         side += status
     shown, last = _window(logs, max(1, int((width - side) // CELL)))
-    note = "solid: known to be committed"
+    note = "number: term · solid: known to be committed"
     if len(shown) < last:
         note = f"entries {shown.start:,} to {shown[-1]:,} of {last:,} · {note}"
     if any(log.base >= shown.start for log in logs):
@@ -136,9 +136,8 @@ def cell(each: Cell, x: float, y: float) -> str:
     if each.committed:
         box, ink = svg.rect(x, y, 22, 21, f"t{colour}", 3), f"k{colour}"
     else:
-        box, ink = (
-            svg.rect(x + 0.7, y + 0.7, 20.6, 19.6, f"a{colour} none dash", 3, " stroke-width='1.4'"),
-            "t",
-        )
+        box = svg.rect(x, y, 22, 21, f"t{colour}", 3, " fill-opacity='.3'")
+        box += svg.rect(x + 0.7, y + 0.7, 20.6, 19.6, f"a{colour} none dash", 3, " stroke-width='1.4'")
+        ink = "t"
     words = f"entry {each.index}, term {each.term}, {state}" + (f": {each.text}" if each.text else "")
     return svg.hint(words, box, svg.text(x + 11, y + 14.5, number, ink, 11, "middle", 21))

@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from agentflow._util.text import plural
-from agentflow.notebook.pictures import masters, queue_depth, svg, timeline
+from agentflow.notebook.pictures import masters, queue_depth, ring, svg, timeline
+from agentflow.notebook.pictures.logs import CELL, Cell, cell
 from agentflow.notebook.pictures.runs.progress import bar
-from agentflow.notebook.pictures.theme import term_class
 from agentflow.observe.status import ClusterStatus, MasterStatus, RunSummary, WorkerStatus
+from agentflow.observe.status.log_agreement import describe_logs
 from agentflow.observe.status.statuses import shared_memory_bytes
 from agentflow.observe.status.work import describe_unlisted, latest_groups
 
@@ -18,6 +19,9 @@ STACKED_BELOW: Final = 700.0
 MAX_RUNS: Final = 4
 MAX_ALERTS: Final = 4
 PAD: Final = 16.0
+
+Section = tuple[str, float]
+"""A drawing and its height."""
 
 
 def describe(status: ClusterStatus) -> str:
@@ -40,8 +44,10 @@ def describe(status: ClusterStatus) -> str:
     )
 
 
-def cluster_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto") -> str:
-    """Draw the cluster panel.
+def cluster_svg(
+    status: ClusterStatus, width: float = WIDE, theme: str = "auto", *, opens_log: bool = False
+) -> str:
+    """Draw the cluster panel in the layout of `static/panel.css`: the work on the left, and Raft on the right.
 
     Parameters
     ----------
@@ -51,13 +57,14 @@ def cluster_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto")
         The width in pixels; below 700 the parts are stacked.
     theme : {"auto", "light", "dark"}
         `auto` follows the viewer.
+    opens_log : bool
+        Whether the end of each master's log is drawn below the log's line.
 
     Examples
     --------
     >>> cluster_svg(ClusterStatus("demo", now=0.0)).startswith("<svg")
     True
     """
-    stacked = width < STACKED_BELOW
     parts, y = [_header(status, width)], 44.0
     parts.append(svg.line(0, y, width, y, "edge"))
     for alert in status.alerts[:MAX_ALERTS]:
@@ -72,31 +79,58 @@ def cluster_svg(status: ClusterStatus, width: float = WIDE, theme: str = "auto")
     if status.alerts:
         y += 8
         parts.append(svg.line(0, y, width, y, "edge"))
-    left = width if stacked else width * 0.36
-    right = width - 2 * PAD if stacked else width - left - 2 * PAD
-    log, log_height = masters.logs(status.masters, right)
-    run, run_height = _runs(status.runs, right, status.now)
-    side = log_height + 12 + run_height
-    ring_height = 250.0 if stacked else max(250.0, side + 2 * PAD)
-    parts.append(svg.group(0, y, masters.ring(status, left, ring_height)))
-    if stacked:
-        y += ring_height
-        parts += [
-            svg.line(0, y, width, y, "edge"),
-            svg.group(PAD, y + PAD, log),
-            svg.group(PAD, y + PAD + log_height + 12, run),
-        ]
-        y += side + 2 * PAD
+    if width < STACKED_BELOW:
+        drawn, height = _column([*_work(status, width), *_raft(status, width, opens_log)], width)
     else:
-        parts.append(svg.line(left, y, left, y + ring_height, "edge"))
-        parts.append(
-            svg.group(left + PAD, y + PAD, log) + svg.group(left + PAD, y + PAD + log_height + 12, run)
-        )
-        y += ring_height
-    parts.append(svg.line(0, y, width, y, "edge"))
-    foot, foot_height = _foot(status, width, stacked)
-    parts.append(svg.group(0, y, foot))
-    return svg.document(width, y + foot_height, "".join(parts), describe(status), theme)
+        right = max(ring.WIDTH, width / 2)
+        left = width - right
+        work, work_height = _column(_work(status, left), left)
+        raft, raft_height = _column(_raft(status, right, opens_log), right)
+        height = max(work_height, raft_height)
+        drawn = work + svg.line(left, 0, left, height, "edge") + svg.group(left, 0, raft)
+    parts.append(svg.group(0, y, drawn))
+    return svg.document(width, y + height, "".join(parts), describe(status), theme)
+
+
+def _column(sections: Sequence[Section], width: float) -> Section:
+    """Stack sections, with a line between them."""
+    parts = []
+    y = 0.0
+    for drawn, height in sections:
+        if y:
+            parts.append(svg.line(0, y, width, y, "edge"))
+        parts.append(svg.group(PAD, y + 10, drawn))
+        y += height + 20
+    return "".join(parts), y
+
+
+def _work(status: ClusterStatus, column: float) -> list[Section]:
+    """Draw the runs, the queue and the workers."""
+    width = column - 2 * PAD
+    points, end = queue_depth.recent(status.queue, status.waiting.time)
+    return [
+        _runs(status.runs, width, status.now),
+        queue_depth.queue(points, end, status.waiting, status.vacant, width, 90),
+        workers(status.workers, width),
+    ]
+
+
+def _raft(status: ClusterStatus, column: float, opens_log: bool) -> list[Section]:
+    """Draw the ring, the elections and the log."""
+    width = column - 2 * PAD
+    discs, ring_height = ring.ring(status, width)
+    title = svg.caption(0, 11, "masters", ring.ring_note(len(status.masters)), width)
+    log = svg.caption(0, 11, "log", describe_logs(status.masters), width)
+    log_height = 14.0
+    if opens_log:
+        rows, rows_height = masters.logs(status.masters, width)
+        log += svg.group(0, 20, rows)
+        log_height += rows_height
+    return [
+        (title + svg.group(0, 18, discs), ring_height + 18),
+        timeline.elections(status, width),
+        (log, log_height),
+    ]
 
 
 def _header(status: ClusterStatus, width: float) -> str:
@@ -110,7 +144,7 @@ def _header(status: ClusterStatus, width: float) -> str:
     facts = [
         ("leader", status.leader or "none", "t b" if status.leader or status.closed else "bad b"),
         ("term", f"{status.term:,}", "t b"),
-        ("commit", f"{status.commit:,}", "t b"),
+        ("commit", plural(status.commit, "log entry", "log entries"), "t b"),
     ]
     for name, value, cls in facts:
         wide = svg.measure(name, 12) + 6 + svg.measure(svg.fit(value, 150, 12), 12.8) + 18
@@ -119,8 +153,8 @@ def _header(status: ClusterStatus, width: float) -> str:
         parts.append(svg.text(x, 28, name, "m", 12))
         parts.append(svg.text(x + svg.measure(name, 12) + 4, 28, value, cls, 12, width=150))
         x += wide
-    if status.masters and not status.closed and x + 150 < width:
-        word = f"{'quorum' if enough else 'no quorum:'} {together} of {len(status.masters)}"
+    if status.masters and not status.closed and x + 200 < width:
+        word = f"{'quorum' if enough else 'no quorum:'} {together} of {plural(len(status.masters), 'master')}"
         cls = "good" if enough else "bad"
         parts.append(svg.circle(x + 4, 24, 4, cls) if enough else svg.cross(x + 4, 24, 4))
         parts.append(svg.text(x + 13, 28, word, cls, 12))
@@ -139,47 +173,16 @@ def _runs(runs: Sequence[RunSummary], width: float, now: float) -> tuple[str, fl
     if not runs:
         return svg.caption(0, 11, "runs", "none yet: cluster.submit(flow)", width), 18
     groups = latest_groups(runs, MAX_RUNS, MAX_RUNS)
-    parts, y = [], 0.0
+    parts = [svg.caption(0, 11, "runs", describe_unlisted(runs, groups), width)]
+    y = 20.0
     for run in groups:
         took = svg.seconds((now if run.finished is None else run.finished) - run.began)
-        parts.append(svg.group(0, y, svg.caption(0, 11, "run", f"{run.name}, {run.label}", width - 80)))
+        parts.append(svg.text(0, y + 11, f"{run.name}, {run.label}", "t", 12, width=width - 80))
         parts.append(svg.text(width, y + 11, took, "m", 11, "end"))
         drawn, height = bar(run.counts, width)
         parts.append(svg.group(0, y + 18, drawn))
         y += 18 + height + 8
-    if unlisted := describe_unlisted(runs, groups):
-        parts.append(svg.text(0, y + 8, unlisted, "m", 10.5))
-        y += 16
-    return "".join(parts), y
-
-
-def _foot(status: ClusterStatus, width: float, stacked: bool) -> tuple[str, float]:
-    """Draw the elections, queue and workers, side by side or stacked."""
-    column = width - 2 * PAD if stacked else width / 3 - 2 * PAD
-    gaps = status.vacant
-    drawn = [
-        timeline.elections(status, column),
-        queue_depth.queue(
-            *queue_depth.recent(status.queue, status.waiting.time), status.waiting, gaps, column
-        ),
-        workers(status.workers, column),
-    ]
-    parts = []
-    if stacked:
-        y = 0.0
-        for i, (part, height) in enumerate(drawn):
-            if i:
-                parts.append(svg.line(0, y, width, y, "edge"))
-            parts.append(svg.group(PAD, y + 12, part))
-            y += height + 24
-        return "".join(parts), y
-    tallest = max(height for _, height in drawn) + 26
-    for i, (part, _) in enumerate(drawn):
-        x = i * width / 3
-        if i:
-            parts.append(svg.line(x, 0, x, tallest, "edge"))
-        parts.append(svg.group(x + PAD, 12, part))
-    return "".join(parts), tallest
+    return "".join(parts), y - 8
 
 
 # --- one node ------------------------------------------------------------------------------------------------
@@ -187,9 +190,6 @@ def _foot(status: ClusterStatus, width: float, stacked: bool) -> tuple[str, floa
 
 def master_svg(master: MasterStatus, width: float = 420, theme: str = "auto") -> str:
     """Draw one master: its disc, its indexes and the end of its log."""
-    alone = ClusterStatus(
-        master.id, 0.0, masters=(master,), leader=master.id if master.role == "leader" else None
-    )
     facts: tuple[tuple[str, str | int], ...] = (
         ("role", masters.role_label(master)),
         ("term", master.term),
@@ -197,19 +197,14 @@ def master_svg(master: MasterStatus, width: float = 420, theme: str = "auto") ->
         ("applied", master.applied),
         ("last", master.last),
     )
-    parts = [svg.group(0, 0, masters.ring(alone, 140, 128))]
+    parts = [ring.disc(master, 70, 58, 25), svg.text(70, 104, master.id, "t", 12, "middle", 118)]
     if master.state == "down":
         facts = facts[:1]
     for i, (name, value) in enumerate(facts):
         parts.append(svg.text(150, 26 + 19 * i, name, "m", 12))
         parts.append(svg.text(214, 26 + 19 * i, f"{value:,}" if isinstance(value, int) else value, "t b", 12))
-    x = 16.0
-    for index, term in master.tail[-int((width - 32) // 25) :]:
-        colour = term_class(term)
-        done = index <= master.commit
-        parts.append(svg.rect(x, 134, 22, 20, f"t{colour}" if done else f"a{colour} dash", 3))
-        parts.append(svg.text(x + 11, 148, svg.term(term), f"k{colour}" if done else "t", 10.5, "middle", 21))
-        x += 25
+    for column, (index, term) in enumerate(master.tail[-int((width - 2 * PAD) // CELL) :]):
+        parts.append(cell(Cell(index, term, index <= master.commit), PAD + column * CELL, 134))
     label = f"{master.id}: {masters.role_label(master)}, term {master.term}, commit {master.commit} of {master.last}"
     return svg.document(width, 166, "".join(parts), label, theme)
 
@@ -355,6 +350,6 @@ def _groups(found: Sequence[WorkerStatus]) -> list[_WorkerRow]:
         share = running / slots if slots else 0.0
         cls = "absent" if not up else "s-retrying" if share >= 1 else "s-completed"
         tip = f"group {name}: {len(up)} of {len(members)} workers up, {running} of {slots} slots in use"
-        words = f"{running:,}/{slots:,}" if up else "all down"
+        words = f"{running:,}/{slots:,} busy" if up else "all down"
         rows.append((f"{name} ×{len(members)}", words, share, cls, tip, _usage(up)))
     return rows

@@ -20,6 +20,8 @@ TERMS: Final = (
     ("#b08fcc", "#1c1d20"),
     ("#36998c", "#1c1d20"),
     ("#d6cf7e", "#1c1d20"),
+    ("#8c3b5e", "#ffffff"),
+    ("#a5e0f2", "#1c1d20"),
 )
 """The fill and text colours that terms cycle through. They remain distinct for colour-blind readers."""
 
@@ -29,6 +31,8 @@ TERM_LINES: Final = (
     ("#8a5fb0", "#b08fcc"),
     ("#217468", "#4fb8aa"),
     ("#837b1e", "#d6cf7e"),
+    ("#8c3b5e", "#e08cb0"),
+    ("#1c8fb5", "#a5e0f2"),
 )
 """The terms' colours for thin lines and arrowheads, which need more contrast: (light theme, dark theme)."""
 
@@ -233,7 +237,7 @@ def term_class(term: int) -> int:
 
     Examples
     --------
-    >>> [term_class(term) for term in (1, 5, 6)]
-    [0, 4, 0]
+    >>> [term_class(term) for term in (1, 7, 8)]
+    [0, 6, 0]
     """
     return (term - 1) % len(TERMS)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from agentflow._util.text import plural
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.labels import Label, placed
 from agentflow.notebook.pictures.marks import mark, vacancy
@@ -15,7 +16,7 @@ from agentflow.observe.status.milestones import WORDS
 
 MAX_TERMS: Final = 10
 MAX_CANDIDATES: Final = 12
-GAP_PX: Final = 40.0
+GAP_PX: Final = 70.0
 """The width of an interval without a leader, regardless of its duration."""
 
 MARK_PX: Final = 11.0
@@ -30,10 +31,10 @@ def elections(status: ClusterStatus, width: float) -> tuple[str, float]:
     Bars are as long as the terms where there is room, and never too short for the leader's name.
     """
     lost = sum(1 for stand in status.candidacies if stand.outcome == "lost")
-    text = f"{len(status.reigns)} won" + (f", {lost} lost" if lost else "")
-    parts = [svg.caption(0, 11, "elections", text, width)]
+    text = f"{len(status.reigns)} won" + (f", {plural(lost, 'candidate')} lost" if lost else "")
+    parts = [svg.caption(0, 11, "elections", text, width - 90)]
     if not status.reigns:
-        return "".join([*parts, svg.text(0, 40, "no leader yet", "m", 12)]), 78
+        return "".join([*parts, svg.text(0, 40, "no leader yet", "m", 12)]), 56
     gaps = status.vacant
     vacant = bool(gaps) and gaps[-1][1] >= status.now and status.reigns[-1].ended is not None
     widest = min(120.0, max(svg.measure(reign.leader, 11) for reign in status.reigns) + 2 * MARK_PX)
@@ -47,19 +48,22 @@ def elections(status: ClusterStatus, width: float) -> tuple[str, float]:
     x = 0.0
     for i, reign in enumerate(reigns):
         wide = least + spare * lengths[i] / total
+        is_last = i + 1 == len(reigns)
+        until = status.now if is_last else reigns[i + 1].started
+        vacancy_secs = 0.0 if reign.ended is None else until - reign.ended
+        following = x + wide + GAP_PX
+        if vacancy_secs > 0 and (vacant or not is_last):
+            parts.append(_gap(x + wide, GAP_PX, vacancy_secs, is_last))
+        elif not is_last:
+            wide += GAP_PX - MARK_PX  # it led until the next term began, so a gap would mislead
         parts.append(_reign(reign, x, wide, status.now))
         end = next((m for m in status.milestones if m.node == reign.leader and m.time == reign.ended), None)
         if end is not None and end.kind in WORDS:
-            parts.append(svg.hint(end.sentence, mark(end.kind, x + wide, 51)))
-        after = reigns[i + 1].started if i + 1 < len(reigns) else (status.now if vacant else None)
-        if after is not None and reign.ended is not None and after > reign.ended:
-            parts.append(_gap(x + wide, GAP_PX, after - reign.ended, i + 1 == len(reigns)))
-        x += wide + GAP_PX
+            parts.append(svg.hint(end.sentence, mark(end.kind, x + wide, 38)))
+        x = following
     if left:
-        parts.append(svg.text(0, 98, f"{left} earlier not shown", "m", 10.5))
-    end_word = "closed" if status.closed else "now"
-    parts.append(svg.text(width, 98, f"{end_word} {svg.seconds(status.now)}", "m", 10.5, "end"))
-    return "".join(parts), 102
+        parts.append(svg.text(width, 11, f"and {left:,} earlier", "m", 11, "end"))
+    return "".join(parts), 56
 
 
 def _reign(reign: Reign, x: float, wide: float, now: float) -> str:
@@ -67,19 +71,22 @@ def _reign(reign: Reign, x: float, wide: float, now: float) -> str:
     took = svg.seconds((reign.ended or now) - reign.started)
     return svg.hint(
         f"term {reign.term}: {reign.leader} from {reign.started:.3f} s for {took}",
-        svg.text(x, 33, f"term {reign.term}" if wide > 44 else reign.term, "m", 10.5, width=wide),
-        svg.rect(x, 39, wide, 24, f"t{colour}", 3),
-        svg.text(x + wide / 2, 55, reign.leader, f"k{colour}", 11, "middle", wide - 6) if wide > 30 else "",
+        svg.rect(x, 20, wide, 36, f"t{colour}", 4),
+        svg.text(x + 7, 34, f"term {reign.term}", f"k{colour}", 11, width=wide - 9),
+        svg.text(x + 7, 49, reign.leader, f"k{colour}", 11, width=wide - 9),
     )
 
 
 def _gap(x: float, room: float, length: float, still: bool) -> str:
     """Draw a bracket under a leaderless interval, labelled with its duration."""
-    bracket = svg.path(f"M{n(x + 2)} 67v4h{n(room - 4)}v-4", "badline none", 1)
-    text = svg.text(
-        x + room / 2, 83, svg.seconds(length), "bad b" if still else "bad", 10, "middle", room + 30
+    look = "bad b" if still else "m"
+    middle = x + room / 2 + 3
+    return svg.hint(
+        f"no leader for {svg.seconds(length)}",
+        svg.path(f"M{n(x + 2)} 52v4h{n(room - 4)}v-4", "badline none", 1),
+        svg.text(middle, 34, "no leader", look, 10, "middle"),
+        svg.text(middle, 49, svg.seconds(length), look, 10, "middle", room),
     )
-    return svg.hint(f"no leader for {svg.seconds(length)}", bracket, text)
 
 
 def election_timeline(status: ClusterStatus, width: float) -> tuple[str, float]:

@@ -59,7 +59,7 @@ function agentShape(state, shape) {
   const select = () => selectMail(state, String(query?.agents) === String(names) ? null : { agents: names });
   Object.assign(shape.props, { key, class: isSelected ? null : "af-unselected", onClick: select });
   if (isAgent) {
-    Object.assign(shape.props, { role: "button", tabindex: 0, "aria-label": `messages of ${names[0]}`, onKeydown: onActivate(select) });
+    Object.assign(shape.props, { role: "button", tabindex: 0, "aria-label": `messages of ${names[0]}`, "aria-description": "List the messages of this agent.", onKeydown: onActivate(select) });
   }
   return shape;
 }
@@ -101,8 +101,8 @@ function mailList(state) {
   };
   return h("div", { key: "mail", class: "af-mail", "data-testid": isConversation ? "af-conversation" : "af-mail" },
     h("div", { key: "head", class: "af-row" }, title, h("span", { class: "af-push" }),
-      query ? button("all messages", { key: "switch", onClick: () => selectMail(state, null) })
-        : data.has_failures && button("failures", { key: "switch", onClick: () => selectMail(state, {}) })),
+      query ? button("all messages", { key: "switch", onClick: () => selectMail(state, null) }, "List the latest messages of all agents.")
+        : data.has_failures && button("failures", { key: "switch", onClick: () => selectMail(state, {}) }, "List only the messages that failed.")),
     h("div", { key: `list ${ui.asker}`, class: "af-mail-list", tabindex: 0, onPointermove: isConversation ? null : () => hold(listed), onPointerleave: () => hold(null) },
       isConversation ? messages.map((each) => conversationStep(each, messages[0].from, query.message)) : messages.map((each) => mailRow(state, each)).reverse(),
       listed && !messages.length ? h("small", null, query ? "none among the latest messages" : "none yet") : null,

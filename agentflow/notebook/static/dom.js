@@ -142,8 +142,11 @@ export function fit(value, most) {
   return `${text.slice(0, end)}…`;
 }
 
+const TERM_COLOURS = 7;
+
+/** Return the index of a term's colour, as `pictures/theme.py` does. */
 export function term(number) {
-  return (((number - 1) % 5) + 5) % 5;
+  return (number + TERM_COLOURS - 1) % TERM_COLOURS;
 }
 
 export function still() {
@@ -154,12 +157,13 @@ export function colour(root, name) {
   return getComputedStyle(root).getPropertyValue(`--af-${name}`).trim() || "#888";
 }
 
-export function caption(title, sub) {
-  return h("div", { class: "af-cap" }, h("b", null, title), sub ? h("span", null, sub) : null);
+export function caption(title, sub, titleProps) {
+  return h("div", { class: "af-cap" }, h("b", titleProps, title), sub ? h("span", null, sub) : null);
 }
 
-export function button(label, props, title) {
-  return h("button", { type: "button", class: "af-button", title: title || null, ...props }, label);
+/** Draw a button. `hints.js` shows its `hint`. */
+export function button(label, props, hint) {
+  return h("button", { type: "button", class: "af-button", "aria-description": hint || null, ...props }, label);
 }
 
 /** Return a key handler that calls `act` on the keys that press a button. */

@@ -3,18 +3,19 @@
 const FILM_DECK = `<style>
 .f{animation-play-state:paused}
 svg{display:block;margin:auto;max-width:100%;height:auto}
-p{margin:4px 0;min-height:2.8em;font-size:15px;line-height:1.4;font-weight:600}
+p{overflow:auto;line-height:1.3;font-weight:600}
 .deck{display:flex;flex-wrap:wrap;gap:6px;align-items:center;padding:4px 2px;font-size:12px}
 input{flex:1;width:50px}
 button{font:inherit;color:inherit;background:none;border:1px solid #8889;border-radius:5px;padding:3px 0;width:66px;cursor:pointer}
-</style><div class="deck" role="toolbar" aria-label="film"><button>◀ step</button><button></button><button>step ▶</button>
-<input type="range" min="0" aria-label="seek"><span></span></div>`;
+</style><div class="deck" part="deck" role="toolbar" aria-label="film"><button aria-description="Show the previous step.">◀ step</button>
+<button aria-description="Pause or continue."></button><button aria-description="Show the next step.">step ▶</button>
+<input type="range" min="0" aria-label="seek" aria-description="Go to a step."><span></span></div>`;
 
-/** Show a film's SVG in `holder`. With `narrated`, the sentence of the current step is written above it. */
-export function playFilm(holder, svg, narrated) {
+/** Show a film's SVG in `holder`. With `narrated`, the sentence of the current step is written below it. */
+export function playFilm(holder, svg, { narrated, onEnd } = {}) {
   // The names of a film's classes and keyframes must not reach the page.
   const root = holder.attachShadow({ mode: "open" });
-  const markup = `<p aria-live="polite" ${narrated ? "" : "hidden"}></p>${svg}${FILM_DECK}`;
+  const markup = `${svg}<p part="sentence" aria-live="polite" ${narrated ? "" : "hidden"}></p>${FILM_DECK}`;
   // The content security policy of the web page allows constructed style sheets, but no style elements.
   const styles = /<style>(.*?)<\/style>/gs;
   const sheet = new CSSStyleSheet();
@@ -41,6 +42,7 @@ export function playFilm(holder, svg, narrated) {
     play.textContent = playing ? "‖ pause" : "▶ play";
     clearTimeout(timer);
     if (playing) timer = setTimeout(() => go(now(), true), steps[at].end - time + 1);
+    else if (plays && holder.isConnected) onEnd?.();
   }
   // In the middle of a step, its messages are in flight.
   const show = (at) => steps[at] && go((steps[at].start + steps[at].end) / 2, false);

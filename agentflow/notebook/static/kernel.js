@@ -1,6 +1,7 @@
 // The connection to the kernel: receives snapshots, sends actions, and detects an unresponsive kernel.
 
 import { colour, h, legible } from "./dom.js";
+import { placeHint, trackHints } from "./hints.js";
 import { keepKeys } from "./keys.js";
 import { drawView, pinNotices } from "./notices.js";
 
@@ -39,6 +40,7 @@ export function view(model, el, { name, draw, keep, history }) {
   el.style.minWidth = "0";
   el.appendChild(root);
   keepKeys(root);
+  trackHints(root);
   const state = { root, page: { ...NOTEBOOK, ...model.page }, fixed: null, data: null, last: null, stale: "", updatedAt: performance.now(), answeredAt: performance.now() };
   let asked = 0;
   let frozen = false;
@@ -214,7 +216,10 @@ export function view(model, el, { name, draw, keep, history }) {
   theme.observe(document.body, { attributeFilter: ["data-jp-theme-light", "class"] });
   const scheme = window.matchMedia("(prefers-color-scheme: dark)");
   scheme.addEventListener("change", onRestyle);
-  const onScroll = () => visible && pinNotices(root);
+  const onScroll = () => {
+    if (visible) pinNotices(root);
+    placeHint(root);
+  };
   document.addEventListener("scroll", onScroll, true);
 
   picture();

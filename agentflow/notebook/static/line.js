@@ -12,6 +12,6 @@ export function line(summary, unfold) {
     summary.runs.map((run, i) => h("span", { key: `r${i}` }, `${fit(run.name, 30)} `,
       h("span", { class: "af-thin" }, BAR_ORDER.filter((state) => run.counts[state]).map((state) =>
         h("i", { key: state, class: `af-s-${state}`, style: `flex:${run.counts[state]}` }))), ` ${run.summary}`)),
-    unfold ? button("▾ panel", { key: "more", class: "af-mini", "aria-expanded": "false", onClick: unfold }) : null,
+    unfold ? button("▾ panel", { key: "more", class: "af-mini", "aria-expanded": "false", onClick: unfold }, "Unfold the whole panel.") : null,
     summary.alert ? h("span", { key: "alert", class: "af-lack af-wide", role: "alert" }, `! ${summary.alert}`) : null);
 }

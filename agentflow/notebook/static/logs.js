@@ -44,7 +44,7 @@ function logEntry(log, [index, t], [kind, text] = [], pitch) {
   return h("i", {
     key: index, title: `entry ${index} of term ${t}, ${committed ? "committed" : "not known to be committed"}${holds ? `: ${holds}` : ""}`,
     class: `af-cell${committed ? "" : " af-open"}${special ? ` af-${kind}` : ""}`,
-    style: committed ? `background:var(--af-t${term(t)});color:var(--af-k${term(t)})` : `border-color:var(--af-a${term(t)})`,
+    style: committed ? `background:var(--af-t${term(t)});color:var(--af-k${term(t)})` : `border-color:var(--af-a${term(t)});background:color-mix(in srgb,var(--af-t${term(t)}) 30%,transparent)`,
   }, t < 1000 ? t : h("span", { class: "af-long" }, brief(t, t < 1e4 ? 1 : 2)),
     pitch >= ENTRY_PX.labelled ? h("span", { key: "holds", class: "af-holds" }, special ? kind : text) : null);
 }
@@ -67,7 +67,7 @@ function logEntries(data, log, { first, pitch }) {
 }
 
 function logNumbers(data, log) {
-  if (!data.contents) return log.state === "down" ? "–" : `${count(log.commit)} / ${count(log.last)}`;
+  if (!data.contents) return log.state === "down" ? "" : [`commit ${count(log.commit)}`, h("small", null, `of ${count(log.last)}`)];
   const [match, next] = data.peers[log.id] || [];
   // Not "1 / 3", which is how the player's diagram writes an entry.
   return [log.state === "down" ? "on disk" : `commit ${count(log.commit)}`,
@@ -81,10 +81,9 @@ function logIndices({ first }, last) {
       Array.from({ length: last - first + 1 }, (_, i) => h("small", null, i % step ? "" : first + i))));
 }
 
-function logLegend({ contents }, rows, { first }) {
-  if (!contents) return "solid: known to be committed";
+function logLegend({ contents = [] }, rows, { first }) {
   const has = (kind) => contents.some((each) => each[0] === kind);
-  const compacted = rows.some((log) => logStart(log, first) > first);
+  const compacted = rows.some((log) => log.last && logStart(log, first) > first);
   return `number: term · solid: known to be committed${has("no-op") ? " · round: no-op" : ""}${has("configuration") ? " · underlined: configuration" : ""}${compacted ? " · line: snapshot" : ""}`;
 }
 
@@ -94,8 +93,9 @@ export function logs(state) {
   const rows = [...data.masters, ...(data.own_logs || [])];
   const last = Math.max(0, ...rows.map((each) => each.last));
   const columns = logColumns(state, last);
+  const legend = logLegend(data, rows, columns);
   return h("div", { key: "logs", class: "af-part" },
-    caption(data.contents ? "logs" : "replicated log", logLegend(data, rows, columns)),
+    data.contents ? caption("logs", legend) : h("small", null, legend),
     h("div", { class: `af-logs${rows.length > LOGS ? " af-manylogs" : ""}`, style: `--af-entry:${columns.pitch - 3}px`, role: "table", "aria-label": "replicated log", tabindex: rows.length > LOGS ? 0 : null, ref: (table) => queueMicrotask(() => measureLogs(state, table)) },
       data.contents ? logIndices(columns, last) : null,
       rows.map((each) => {
@@ -106,6 +106,6 @@ export function logs(state) {
             h("span", { class: "af-mark", "aria-hidden": "true" }, MARK[word.split(",")[0]] || "○"),
             h("span", null, fit(each.id, 18)), h("small", { class: word === "crashed" ? "af-bad" : "" }, word)),
           h("div", { class: "af-cells", role: "cell" }, logEntries(data, each, columns)),
-          h("div", { class: "af-numbers", role: "cell", title: data.contents ? null : "commit / last index" }, logNumbers(data, each)));
+          h("div", { class: "af-numbers", role: "cell" }, logNumbers(data, each)));
       })));
 }

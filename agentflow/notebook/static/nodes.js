@@ -1,21 +1,24 @@
 // Draws the masters: the ring with its messages, and elections over time. Shared by the panel and the player.
 
-import { h, patch, button, caption, count, fit, onActivate, seconds, still, term } from "./dom.js";
+import { h, button, caption, count, fit, many, onActivate, seconds, still, term } from "./dom.js";
+import { explained } from "./hints.js";
 
+const MAX_UNCROWDED = 7;
 const MANY = 15;
 const NS = "http://www.w3.org/2000/svg";
 
-export function places(masters, width, height) {
+/** Lay out nodes on a circle, in the form in which the panel is sent its ring. */
+export function circle(masters, height) {
+  const width = 420;
   const n = masters.length;
-  const r = n === 1 ? 0 : Math.min(width / 2 - 74, height / 2 - 52);
-  // With four or six masters, one is at the very bottom and needs two lines of text below it.
-  const middle = height / 2 - (n === 4 || n === 6 ? 10 : 0);
+  const r = n === 1 ? 0 : Math.min(width / 2 - 74, height / 2 - (n > MAX_UNCROWDED ? 52 : 66));
   const found = {};
   masters.forEach((each, i) => {
     const angle = (2 * Math.PI * i) / n - (n === 2 ? Math.PI : Math.PI / 2);
-    found[each.id] = [width / 2 + r * Math.cos(angle), middle + r * Math.sin(angle)];
+    found[each.id] = [width / 2 + r * Math.cos(angle), height / 2 + r * Math.sin(angle)];
   });
-  return found;
+  const radius = n > MAX_UNCROWDED ? Math.max(4, Math.min(15, (Math.PI * r) / n - 1.5)) : 24;
+  return { width, height, radius, at: found };
 }
 
 export function roleWord(master) {
@@ -30,10 +33,24 @@ function arc(x, y, r, share) {
   return `M${x} ${y - r}A${r} ${r} 0 ${share > 0.5 ? 1 : 0} 1 ${x + r * Math.sin(angle)} ${y - r * Math.cos(angle)}`;
 }
 
-/** Draw a master's name below its disc, or outside the ring if that is crowded. */
-function nameOf(master, [x, y], size, middle) {
-  const away = middle ? Math.hypot(x - middle[0], y - middle[1]) : 0;
-  if (!away) return h("text", { key: "id", x, y: y + size + 20, class: "af-name" }, fit(master.id, 20));
+/** Draw a master's name and role away from the centre, where the links are. A follower's role goes without saying. */
+function nameAndRole(master, [x, y], { radius, height }) {
+  const word = roleWord(master);
+  const hasWord = word !== "follower" && Boolean(master.role || master.state !== "up");
+  const first = y < height / 2 - 1 ? y - radius - (hasWord ? 29 : 12) : y + radius + 19;
+  const look = { crashed: " af-badfill", leader: " af-leads" }[word] ?? "";
+  return [h("text", { key: "id", x, y: first, class: "af-name" }, fit(master.id, 20)),
+    hasWord ? h("text", { key: "w", x, y: first + 13, class: `af-sub${look}` }, word) : null];
+}
+
+/** Write the word "term" and its number in a disc, or only the number in a small one. */
+function termLabel(number, [x, y], size, style) {
+  return h("text", { key: "t", x, y: y + 5, class: "af-term", style },
+    size < 20 ? number : [h("tspan", { x, y: y - 3, class: "af-termword" }, "term "), h("tspan", { x, y: y + 12 }, number)]);
+}
+
+/** Draw a master's name outside a crowded ring. */
+function nameOutside(master, [x, y], size, middle) {
   const label = outside(master, [x, y], size, middle);
   return h("text", { key: "id", x: label.x, y: label.y, class: "af-name", style: `text-anchor:${label.anchor};font-size:max(11px,var(--af-legible))` }, label.text);
 }
@@ -68,13 +85,13 @@ export function selectable(state, ui, id, label, ...parts) {
   };
   return h("g", {
     key: id, class: `af-node${picked ? " af-picked" : ""}`, tabindex: 0, role: "button", "aria-pressed": picked ? "true" : "false",
-    "aria-label": label, "data-node": id,
+    "aria-label": label, "aria-description": state.page.readonly ? label : `${label}; select it to inject a fault.`, "data-node": id,
     onClick: pick,
     onKeydown: onActivate(pick),
-  }, h("title", null, label), parts);
+  }, parts);
 }
 
-function disc(state, ui, master, at, size, middle, isNamed) {
+function disc(state, ui, master, at, size, name) {
   const [x, y] = at;
   const word = roleWord(master);
   const colour = term(master.term);
@@ -95,10 +112,9 @@ function disc(state, ui, master, at, size, middle, isNamed) {
     !leads && !dim && master.timeout_share > 0.01 ? h("path", { key: "fuse", d: arc(x, y, size + 5, master.timeout_share), class: "af-fuse" }) : null,
     word === "crashed" ? h("path", { key: "x", d: `M${x - arm} ${y - arm}L${x + arm} ${y + arm}M${x - arm} ${y + arm}L${x + arm} ${y - arm}`, class: "af-cross" }) : null,
     word === "paused" ? h("path", { key: "p", d: `M${x - 4} ${y - 8}V${y + 8}M${x + 4} ${y - 8}V${y + 8}`, class: "af-cross" }) : null,
-    !dim && word && master.role && size > 10 ? h("text", { key: "t", x, y: y + 5, class: "af-term", style: leads ? `fill:var(--af-k${colour})` : "" }, master.term) : null,
-    stands ? master.votes.map((_, i) => h("circle", { key: `v${i}`, cx: x + (i - (master.votes.length - 1) / 2) * 9, cy: y - size - 12, r: 3.2, style: `fill:var(--af-a${colour})` })) : null,
-    isNamed ? nameOf(master, at, size, middle) : null,
-    !middle && (dim || stands) ? h("text", { key: "w", x, y: y + size + 34, class: `af-sub${word === "crashed" ? " af-badfill" : ""}` }, word) : null,
+    !dim && word && master.role && size > 10 ? termLabel(master.term, at, size, leads ? `fill:var(--af-k${colour})` : "") : null,
+    stands ? master.votes.map((_, i) => h("circle", { key: `v${i}`, cx: x + (i - (master.votes.length - 1) / 2) * 9, cy: y - size - 9, r: 3.2, style: `fill:var(--af-a${colour})` })) : null,
+    name,
   );
 }
 
@@ -144,22 +160,24 @@ export function partitionable(state, ui, act, { name, width, height, cls = "" },
 }
 
 /** Draw the ring. `ui` holds the selected masters and the line being dragged; `act` runs an action. */
-export function ring(state, ui, act, height = 330, extra = null) {
+export function ring(state, ui, act, layout, extra = null) {
   const data = state.data;
-  const width = 420;
-  const at = places(data.masters, width, height);
+  const { width, height, radius: size, at } = layout;
   ui.at = at;
-  const crowd = data.masters.length > 7;
-  const middle = crowd ? [width / 2, height / 2] : null;
-  // In a large ring the discs shrink, and only the leader's links are drawn.
-  const many = data.masters.length > MANY;
-  const size = many ? Math.max(4, Math.min(15, (Math.PI * (height / 2 - 52)) / data.masters.length - 1.5)) : crowd ? 15 : 24;
-  const names = many ? named(data, at, size, middle, ui.picked) : null;
+  const crowd = data.masters.length > MAX_UNCROWDED;
+  const middle = [width / 2, height / 2];
+  // A large ring has only the leader's links, and the names that fit.
+  const isLarge = data.masters.length > MANY;
+  const names = isLarge ? named(data, at, size, middle, ui.picked) : null;
+  const nameOf = (master) => {
+    if (!crowd) return nameAndRole(master, at[master.id], layout);
+    return !names || names.has(master.id) ? nameOutside(master, at[master.id], size, middle) : null;
+  };
   const cut = new Map(data.cuts.map(([a, b, since]) => [`${a}|${b}`, since]));
   const links = [];
   data.masters.forEach((a, i) => data.masters.slice(i + 1).forEach((b) => {
     const since = cut.get(`${a.id}|${b.id}`) ?? cut.get(`${b.id}|${a.id}`);
-    if (many && since === undefined && a.id !== data.leader && b.id !== data.leader) return;
+    if (isLarge && since === undefined && a.id !== data.leader && b.id !== data.leader) return;
     const [x1, y1] = at[a.id];
     const [x2, y2] = at[b.id];
     links.push(h("line", { key: `${a.id}|${b.id}`, x1, y1, x2, y2, class: since === undefined ? `af-link${crowd ? " af-faint" : ""}` : "af-link af-cutlink" }));
@@ -172,7 +190,7 @@ export function ring(state, ui, act, height = 330, extra = null) {
   return partitionable(state, ui, act, { name: "masters", width, height },
     h("g", { key: "links" }, links),
     h("g", { key: "flights", own: true, class: "af-flights", "aria-hidden": "true", ref: (node) => { ui.flightLayer = node; } }),
-    data.masters.map((each) => disc(state, ui, each, at[each.id], size, middle, !names || names.has(each.id))),
+    data.masters.map((each) => disc(state, ui, each, at[each.id], size, nameOf(each))),
     extra ? extra(at, size) : null,
     data.cuts.length ? h("text", { key: "cut", x: 8, y: 16, style: "text-anchor:start", class: "af-sub af-badfill" }, `partitioned for ${seconds(longest)}`) : null,
   );
@@ -233,9 +251,8 @@ const REIGN_PX = 74;
 const GAP_PX = 62;
 
 /** Draw the newest terms that fit, with their leaders and the leaderless intervals between them. A click calls `open(term)`. */
-export function elections({ data, root }, share, open) {
-  const wide = root.clientWidth > 760;
-  const room = (wide ? share : 1) * root.clientWidth - 30;
+export function elections(data, width, open) {
+  const room = width - 30;
   const fits = Math.max(1, Math.floor((room - (data.leader ? 0 : GAP_PX) + GAP_PX) / (REIGN_PX + GAP_PX)));
   const reigns = data.reigns.slice(-fits);
   const earlier = data.won - reigns.length;
@@ -246,35 +263,43 @@ export function elections({ data, root }, share, open) {
     bits.push(h("button", {
       type: "button", onClick: () => open(t),
       key: `t${t}${leader}${began}`, class: "af-reign", style: `flex:${Math.max(5, 100 * Math.sqrt(until - began))} 1 0;background:var(--af-t${term(t)});color:var(--af-k${term(t)})`,
-      title: `term ${t}: ${leader} led for ${seconds(until - began)}. Click to replay its election.`,
+      "aria-description": `Replay the election of term ${t}, in which ${leader} ${ended === null ? "has led" : "led"} for ${seconds(until - began)}.`,
     }, h("small", null, `term ${t}`), h("span", null, leader)));
     const next = last ? (ended !== null && !data.closed ? data.now : null) : reigns[i + 1][2];
     if (next !== null && next - until > 0.0005) {
-      bits.push(h("div", { key: `g${t}${began}`, class: `af-gap${last ? " af-bad" : ""}`, title: "without a leader" }, seconds(next - until)));
+      bits.push(h("div", { key: `g${t}${began}`, class: `af-gap${last ? " af-bad" : ""}` }, h("div", null, "no leader "), seconds(next - until)));
     }
   });
   return h("div", { key: "elections", class: "af-part" },
-    caption("elections", `${count(data.won)} won${data.lost ? `, ${count(data.lost)} lost` : ""}`),
-    reigns.length ? h("div", { class: "af-reigns" }, bits) : h("div", { class: "af-soft" }, "no leader yet"),
-    reigns.length && earlier > 0 ? h("div", { key: "earlier" }, button(`and ${count(earlier)} earlier`, { class: "af-mini", onClick: () => open(reigns[0][0] - 1) }, "replay earlier elections")) : null);
+    h("div", { class: "af-runhead" },
+      caption("elections", `${count(data.won)} won${data.lost ? `, ${many(data.lost, "candidate")} lost` : ""}`, explained("A master that misses the leader becomes a candidate, and wins with the votes of a majority.")),
+      reigns.length && earlier > 0 ? button(`and ${count(earlier)} earlier`, { class: "af-mini", onClick: () => open(reigns[0][0] - 1) }, "Replay earlier elections.") : null),
+    reigns.length ? h("div", { class: "af-reigns" }, bits) : h("div", { class: "af-soft" }, "no leader yet"));
+}
+
+/** Count the masters that are up and on the largest side of any partition. */
+export function mastersTogether(data) {
+  return data.masters.filter((each) => each.state === "up").length - data.cut_off.length;
 }
 
 export function header(state, extra) {
   const data = state.data;
   if (state.stale) return h("div", { key: "head", class: "af-head" }, h("strong", null, data.title), extra);
   const apart = data.cut_off;
-  const together = data.masters.filter((each) => each.state === "up").length - apart.length;
+  const together = mastersTogether(data);
   const enough = together > data.masters.length / 2;
-  const quorum = `${enough ? "●" : "✕"} ${enough ? "quorum" : "no quorum:"} ${together} of ${data.masters.length}`;
+  const quorum = `${enough ? "●" : "✕"} ${enough ? "quorum" : "no quorum:"} ${together} of ${many(data.masters.length, "master")}`;
+  const quorumHint = `A quorum is a majority of the masters, here ${Math.floor(data.masters.length / 2) + 1}, that must reach one another to elect a leader or commit an entry.`;
   const missing = apart.length ? `, ${apart.length > 2 ? apart.length : apart.join(" and ")} cut off` : "";
   const top = Math.max(0, ...data.masters.map((each) => each.term));
   const commit = Math.max(0, ...data.masters.map((each) => each.commit));
   return h("div", { key: "head", class: "af-head" },
     h("strong", null, data.title),
-    h("span", null, "leader ", h("b", { "data-testid": "af-leader", class: data.leader || data.closed ? "" : "af-bad" }, data.leader || "none")),
-    h("span", null, "term ", h("b", null, count(top))),
-    h("span", null, "commit ", h("b", null, count(commit))),
-    data.masters.length && !data.closed ? h("span", { class: enough ? "af-good" : "af-bad", "data-testid": "af-quorum" }, quorum, missing ? h("span", { key: "cut", class: "af-bad" }, missing) : null) : null,
+    h("span", explained("The leader is the master that orders all commands and assigns the tasks."), "leader ", h("b", { "data-testid": "af-leader", class: data.leader || data.closed ? "" : "af-bad" }, data.leader || "none")),
+    h("span", explained("The term is a number that rises with each election, and each term has at most one leader."), "term ", h("b", null, count(top))),
+    h("span", explained("This many entries of the log are committed: a majority of the masters has them, and every later leader will."),
+      "commit ", h("b", null, count(commit)), commit === 1 ? " log entry" : " log entries"),
+    data.masters.length && !data.closed ? h("span", { class: enough ? "af-good" : "af-bad", "data-testid": "af-quorum", ...explained(quorumHint) }, quorum, missing ? h("span", { key: "cut", class: "af-bad" }, missing) : null) : null,
     data.closed ? h("span", { class: "af-soft" }, "closed") : null,
     h("span", { class: "af-push" }), extra);
 }
@@ -288,25 +313,25 @@ export function messageMark(kind, t, angle, lost) {
     : h("circle", { class: cls, style, r: kind === "beat" ? 3 : 4.5 });
 }
 
-/** Draw the buttons for the selected masters. */
-export function controls(state, ui, act) {
+/** Draw the buttons for the selected masters or, without a selection, a `legend` and how to select. */
+export function controls(state, ui, act, legend) {
   const data = state.data;
   const known = new Set(data.masters.map((each) => each.id));
   const picked = [...ui.picked].filter((id) => known.has(id));
   const one = picked.length === 1 ? data.masters.find((each) => each.id === picked[0]) : null;
   // A button acts on those of the selected nodes that it applies to, and is left out if there are none.
-  const offer = (name, states, props) => {
+  const offer = (name, states, hint, props) => {
     const nodes = data.masters.filter((each) => ui.picked.has(each.id) && states.includes(each.state));
-    return nodes.length ? button(name, { key: name, ...props, onClick: () => nodes.forEach((each) => act(name, { node: each.id })) }) : null;
+    return nodes.length ? button(name, { key: name, ...props, onClick: () => nodes.forEach((each) => act(name, { node: each.id })) }, hint) : null;
   };
-  if (!picked.length) return h("div", { key: "controls", class: "af-controls af-soft" }, "click nodes to select them, or drag a line between them to partition the network");
+  if (!picked.length) return h("div", { key: "controls", class: "af-controls af-soft" }, legend && h("small", null, legend), "click nodes to select them, or drag a line between them to partition the network");
   return h("div", { key: "controls", class: "af-controls", role: "toolbar", "aria-label": "actions for the selected nodes" },
     h("b", null, picked.join(", ")),
-    offer("kill", ["up", "starting", "paused"], { "data-testid": "af-kill" }),
-    offer("restart", ["down"], { "data-testid": "af-kill" }),
-    offer("pause", ["up", "starting"]),
-    offer("resume", ["paused"]),
-    one && one.role && one.id !== data.leader && one.state === "up" ? button("make leader", { key: "lead", onClick: () => act("transfer", { node: one.id }) }) : null,
-    picked.length < data.masters.length ? button("cut off", { key: "cut", onClick: () => act("partition", { side: picked }) }, "partition these nodes from the others") : null,
-    button("✕", { key: "none", "aria-label": "clear selection", onClick: () => { ui.picked.clear(); state.paint(); } }));
+    offer("kill", ["up", "starting", "paused"], "Crash the selected nodes, which keep only what is on their disks.", { "data-testid": "af-kill" }),
+    offer("restart", ["down"], "Start the selected nodes again from their disks.", { "data-testid": "af-kill" }),
+    offer("pause", ["up", "starting"], "Freeze the selected nodes, which keep their memory."),
+    offer("resume", ["paused"], "Let the selected nodes continue."),
+    one && one.role && one.id !== data.leader && one.state === "up" ? button("make leader", { key: "lead", onClick: () => act("transfer", { node: one.id }) }, "Ask the leader to hand over to this master.") : null,
+    picked.length < data.masters.length ? button("cut off", { key: "cut", onClick: () => act("partition", { side: picked }) }, "Partition these nodes from the others.") : null,
+    button("✕", { key: "none", "aria-label": "clear selection", onClick: () => { ui.picked.clear(); state.paint(); } }, "Clear the selection."));
 }

@@ -1,12 +1,14 @@
 // What a view must tell wherever it is scrolled to: that it is stale, its alerts, and the outcome of the last click.
 
 import { h, patch } from "./dom.js";
+import { hintBox, placeHint } from "./hints.js";
 
 /** Draw the parts of a view, below the reason why they are stale, if they are. */
 export function drawView({ root, stale }, parts) {
   root.classList.toggle("af-stale", Boolean(stale));
-  patch(root, [stale ? h("div", { key: "stale", class: "af-lost" }, h("div", { class: "af-pinned", role: "alert", "data-testid": "af-stale" }, stale)) : null, parts]);
+  patch(root, [stale ? h("div", { key: "stale", class: "af-lost" }, h("div", { class: "af-pinned", role: "alert", "data-testid": "af-stale" }, stale)) : null, hintBox(root), parts]);
   pinNotices(root);
+  placeHint(root);
 }
 
 /** Draw the line of Python for the last click, its error, and the alerts. `hint` stands in for the line. */

@@ -7,7 +7,7 @@ import { Model } from "./model.js";
 export function runLink(state, id) {
   if (state.page.link) return h("a", { href: state.page.link("run", id) }, id);
   const isOpen = state.opened?.id === id;
-  return button(id, { class: "af-link-button af-opener", "aria-expanded": String(isOpen), onClick: () => (isOpen ? state.opened.close() : openRun(state, id)) }, "open this run");
+  return button(id, { class: "af-link-button af-opener", "aria-expanded": String(isOpen), onClick: () => (isOpen ? state.opened.close() : openRun(state, id)) }, "Open this run below.");
 }
 
 /** Draw the run that is open, if any. */
@@ -15,8 +15,14 @@ export function openedRun({ opened, dead }) {
   if (dead) opened?.model.emit("comm:close");
   return opened && h("div", { key: opened.token, class: "af-section af-opened", "data-testid": "af-opened" },
     h("div", { key: "head", class: "af-row" }, caption("run", opened.error || opened.id), h("span", { class: "af-push" }),
-      button("×", { class: "af-mini", "aria-label": `close ${opened.id}`, onClick: opened.close })),
-    h("div", { key: "view", own: true, ref: (node) => node.firstChild || node.append(opened.el) }));
+      button("×", { class: "af-mini", "aria-label": `close ${opened.id}`, onClick: opened.close }, "Close this view without changing the run.")),
+    h("div", { key: "view", own: true, ref: (node) => node.firstChild || showRun(node, opened) }));
+}
+
+/** Attach the run's view, and scroll to it if it begins near or below the end of the window. */
+function showRun(node, opened) {
+  node.append(opened.el);
+  queueMicrotask(() => node.getBoundingClientRect().top > 0.75 * window.innerHeight && node.scrollIntoView({ block: "center" }));
 }
 
 function openRun(state, id) {

@@ -4,7 +4,7 @@ import { h, button, caption, count, fit, many, onActivate, seconds } from "./dom
 import { view } from "./kernel.js";
 import { drawView, notices } from "./notices.js";
 import { logs } from "./logs.js";
-import { elections, controls, messageMark, ring } from "./nodes.js";
+import { circle, elections, controls, messageMark, ring } from "./nodes.js";
 import { runs } from "./work.js";
 import { nodeStates, requestInput, topology } from "./own.js";
 import { instant, spacetime } from "./spacetime.js";
@@ -207,7 +207,7 @@ function draw(state) {
     data.note ? h("div", { key: "note", class: "af-pad af-explanation", role: "status", "data-testid": "af-note" }, data.note) : null,
     h("div", { key: "body", class: `af-body${hasLogs ? " af-with-logs" : ""}${data.graph ? (data.graph.is_large ? " af-above" : " af-beside") : ""}` },
       h("div", { key: "left", class: "af-left" }, data.graph ? topology(shown, ui, act, messagesInFlight(state, ui))
-        : shown.data.masters.length ? ring(shown, ui, act, 300, messagesInFlight(state, ui)) : h("div", { key: "none", class: "af-none af-soft" }, "this simulation has no nodes"),
+        : shown.data.masters.length ? ring(shown, ui, act, circle(shown.data.masters, 300), messagesInFlight(state, ui)) : h("div", { key: "none", class: "af-none af-soft" }, "this simulation has no nodes"),
         data.more_own ? h("div", { key: "others", class: "af-none af-soft" }, `and ${many(data.more_own, "more node")}`) : null,
         free ? controls(shown, ui, act) : null,
         free ? h("div", { key: "more", class: "af-knobs" }, killKey(data, ui, act), button("heal", { disabled: !data.cuts.length, onClick: () => act("heal") }, "remove all partitions"),
@@ -216,7 +216,7 @@ function draw(state) {
           button("script", { onClick: () => act("script") }, "show all manual actions as Python")) : null),
       h("div", { key: "right", class: "af-right" }, hasLogs ? logs(state) : details, free ? pendingPart(state, ui, act) : null)),
     diagramBelow ? spacetime(state, ui, act) : null,
-    hasLogs ? h("div", { key: "details", class: "af-right" }, details, masters ? elections(state, 1, (term) => act("election", { term })) : null) : null,
+    hasLogs ? h("div", { key: "details", class: "af-right" }, details, masters ? elections(data, root.clientWidth, (term) => act("election", { term })) : null) : null,
     ui.script ? h("div", { key: "script", class: "af-part af-pad" }, h("div", { class: "af-row" }, caption("script", "reproduces this run"), h("span", { class: "af-push" }),
       button(ui.copied ? "copied" : "copy", { class: "af-mini", onClick: () => { navigator.clipboard && navigator.clipboard.writeText(ui.script); ui.copied = true; state.paint(); } }),
       button("✕", { class: "af-mini", "aria-label": "close", onClick: () => { ui.script = ""; state.paint(); } })),

@@ -3,7 +3,7 @@
 import { h, button, count, seconds } from "./dom.js";
 import { view } from "./kernel.js";
 import { drawView, notices } from "./notices.js";
-import { controls, fly, ring } from "./nodes.js";
+import { circle, controls, fly, ring } from "./nodes.js";
 
 function draw(state, ui) {
   const { root, data } = state;
@@ -16,7 +16,7 @@ function draw(state, ui) {
       h("span", null, "messages ", h("b", { "data-testid": "af-sent" }, count(data.sent))),
       notices(state),
       state.stale ? null : button("heal", { key: "heal", disabled: !data.cuts.length, onClick: () => act("heal") })),
-    h("div", { key: "nodes", style: "max-width:480px;margin:auto" }, ring(state, ui, act), state.stale ? null : controls(state, ui, act)),
+    h("div", { key: "nodes", style: "max-width:480px;margin:auto" }, ring(state, ui, act, circle(state.data.masters, 330)), state.stale ? null : controls(state, ui, act)),
   ]);
   fly(state, ui);
 }

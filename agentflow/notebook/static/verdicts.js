@@ -11,7 +11,7 @@ export function verdicts(rows, ui, paint, until = "so far") {
   return h("span", { key: "verdicts", class: "af-verdicts" },
     bad.map(([promise, , why]) => h("span", { key: promise, class: "af-bad", title: why }, `✗ violated: ${promise}`)),
     unknown.length ? h("span", { key: "u", title: unknown.map((each) => each[0]).join(", ") }, `? ${many(unknown.length, "property", "properties")} undecided`) : null,
-    h("button", { key: "good", type: "button", class: `af-mini ${bad.length ? "" : "af-good"}`, "aria-expanded": String(Boolean(ui.propertyList)), "data-testid": "af-verdict", onClick: () => { ui.propertyList = !ui.propertyList; paint(); } }, bad.length ? `${many(good, "other property", "other properties")} satisfied` : `✓ ${many(good, "property", "properties")} satisfied ${until}`));
+    h("button", { key: "good", type: "button", class: `af-mini ${bad.length ? "" : "af-good"}`, "aria-expanded": String(Boolean(ui.propertyList)), "aria-description": "List the properties that were checked.", "data-testid": "af-verdict", onClick: () => { ui.propertyList = !ui.propertyList; paint(); } }, bad.length ? `${many(good, "other property", "other properties")} satisfied` : `✓ ${many(good, "property", "properties")} satisfied ${until}`));
 }
 
 /** Draw the list of properties, if it is expanded. */

@@ -1,11 +1,12 @@
 // Draws a cluster's work: its runs and its queue.
 
 import { h, bar, button, caption, count, many, seconds, WORDS } from "./dom.js";
+import { explained } from "./hints.js";
 import { runLink } from "./opened.js";
 
 const LAYERS = ["low", "medium", "high", "urgent"];
 // The room for the list of runs within the least height of `.af-work`.
-const RUNS_PX = 203;
+const RUNS_PX = 168;
 
 /** Draw the runs with their progress. With `act`, the unfinished ones can be changed. With `opens`, a click opens a row. */
 export function runs(state, act, opens) {
@@ -37,7 +38,7 @@ function runRow(state, run, act, opens) {
   let remark = isStalled ? `waits for ${run.reasons[0][1]}` : "";
   if (data.closed) remark = run.ended === null ? "when the cluster was closed" : "";
   const beside = act && run.ended === null && [priorityMenu(state, run, act),
-    button("cancel", { key: "cancel", "aria-label": `cancel ${run.name}`, onClick: () => act("cancel", run.runs) }, `cancel ${run.label}`)];
+    button("cancel", { key: "cancel", "aria-label": `cancel ${run.name}`, onClick: () => act("cancel", run.runs) }, `Cancel the unfinished tasks of ${run.label}.`)];
   const opener = run.id ? runLink(state, run.id) : groupButton(state, run);
   return h("div", { key: `${run.runs.key} ${run.runs.first}`, "data-testid": "af-run-row" },
     h("div", { class: "af-runhead" },
@@ -57,7 +58,7 @@ function priorityMenu({ last }, { name, priorities, runs: chosen }, act) {
   const ref = (menu) => queueMicrotask(() => {
     if (menu.current !== current || (refusal && menu.refusal !== refusal)) Object.assign(menu, { current, refusal, value: LAYERS.includes(current) ? current : "" });
   });
-  return h("select", { key: "priority", class: "af-input", "aria-label": `priority of ${name}`, title: "priority of the waiting tasks", onChange, ref },
+  return h("select", { key: "priority", class: "af-input", "aria-label": `priority of ${name}`, "aria-description": "Change the priority of the tasks that still wait.", onChange, ref },
     h("option", { value: "", hidden: true, disabled: true, label: LAYERS.includes(current) ? "" : current }), [...LAYERS].reverse().map((each) => h("option", { value: each, label: each })));
 }
 
@@ -67,7 +68,7 @@ function groupButton(state, { label, runs: { key } }) {
     state.members = isOpen ? null : { key, rows: [] };
     state.paint();
   };
-  return button(label, { class: "af-link-button af-opener", "aria-expanded": String(isOpen), onClick }, "list these runs");
+  return button(label, { class: "af-link-button af-opener", "aria-expanded": String(isOpen), onClick }, "List these runs.");
 }
 
 /** Draw the single runs of the row that is unfolded, and ask for them again when it has changed. */
@@ -118,7 +119,7 @@ export function queue({ data, stale }) {
   // A task in its back-off has a reason to wait, but is not in the queue yet.
   const delayed = data.reasons.reduce((total, [tasks]) => total + tasks, 0) - waits;
   const text = `${count(waits)} waiting${data.oldest ? `, oldest ${seconds(data.oldest)}` : ""}${delayed > 0 ? `, and ${count(delayed)} in back-off` : ""}${data.closed && waits ? ", when the cluster was closed" : ""}`;
-  return h("div", { key: "queue", class: "af-part", "data-testid": "af-queue" }, caption("queue", text),
+  return h("div", { key: "queue", class: "af-part", "data-testid": "af-queue" }, caption("queue", text, explained("The queue holds the tasks that are ready but have not started; pending tasks still need other tasks.")),
     top ? [
       h("div", { key: "peak", class: "af-ends" }, h("span", null, `peak: ${many(top, "task")}`),
         h("span", { class: "af-legend" }, LAYERS.map((name, i) => h("span", { key: name }, h("i", { style: `background:var(--af-p${i + 1})` }), `${name} ${count(data.waiting[i])}`)))),

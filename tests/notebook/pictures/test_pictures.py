@@ -63,11 +63,11 @@ def test_no_name_in_the_ring_of_masters_touches_a_disc(count, width):
         tuple(map(float, at)) for at in re.findall(r"<circle cx='([\d.]+)' cy='([\d.]+)' r='([\d.]+)'", drawn)
     ]
     names = re.findall(
-        r"<text x='([\d.]+)' y='([\d.]+)' [^>]*font-size='([\d.]+)'(?: text-anchor='(\w+)')?>(master-\d)",
+        r"<text x='([\d.]+)' y='([\d.]+)' [^>]*font-size='([\d.]+)'(?: text-anchor='(\w+)')?>(master-\d)<",
         drawn,
     )
-    assert len(names) == 2 * count, "the ring names each, then the log"
-    for at, base, size, anchor, name in names[:count]:
+    assert len(names) == count
+    for at, base, size, anchor, name in names:
         wide = svg.measure(name, float(size))
         left = float(at) - {"middle": wide / 2, "end": wide}.get(anchor, 0.0)
         top, bottom = float(base) - 0.75 * float(size), float(base)
@@ -111,7 +111,7 @@ def test_the_quorum_counts_masters_that_reach_one_another_and_names_the_others(r
     words = read(
         panel.cluster_svg(ClusterStatus("demo", 1.0, masters=three, cuts=cuts, leader="master-1"))
     ).words
-    assert "quorum 2 of 3 , master-3 cut off" in words
+    assert "quorum 2 of 3 masters , master-3 cut off" in words
 
 
 @pytest.mark.parametrize("title", ["demo", "etl of the nightly prices"])
@@ -139,6 +139,23 @@ def test_workers_show_their_cpu_and_memory_and_shared_memory_is_counted_once(rea
     assert "CPU 1,500 % memory of this process: 100 MB" in words(30, shares_memory=True)
 
 
+def test_the_saved_panel_has_the_work_on_the_left_and_raft_on_the_right_with_the_log_folded(
+    new_cluster, read
+):
+    drawn = panel.cluster_svg(new_cluster())
+    work, raft = drawn.split("translate(480 0)")
+    titles = re.compile(">([A-Z]+)<")
+    assert titles.findall(work) == ["RUNS", "QUEUE", "WORKERS"]
+    assert titles.findall(raft) == ["MASTERS", "ELECTIONS", "LOG"]
+    assert re.search(r"term \d master-1 leader", read(drawn).words)
+    assert "<title>entry " not in drawn
+    assert "<title>entry " in panel.cluster_svg(new_cluster(), opens_log=True)
+
+
+def test_the_seven_terms_of_figure_7_have_a_colour_each():
+    assert len({theme.TERMS[theme.term_class(term)] for term in range(1, 8)}) == 7
+
+
 def test_a_candidate_is_dashed_and_wears_its_votes(new_cluster):
     drawn = panel.cluster_svg(new_cluster(terms=3))
     candidate = drawn[drawn.index("<title>master-3: candidate") :]
@@ -148,7 +165,7 @@ def test_a_candidate_is_dashed_and_wears_its_votes(new_cluster):
 
 
 def test_the_number_of_a_term_is_always_written(new_cluster, read):
-    words = read(panel.cluster_svg(new_cluster(terms=4))).words.split()
+    words = read(panel.cluster_svg(new_cluster(terms=4), opens_log=True)).words.split()
     for term in ("1", "2", "3", "4"):
         assert term in words
 

@@ -1,5 +1,6 @@
 """Elections over time show how terms ended, who was away, and for how long nobody led."""
 
+import base64
 import re
 
 import pytest
@@ -46,10 +47,16 @@ def test_the_mark_of_a_kill_does_not_cover_the_leaders_name():
         sim.restart(gone)
     sim.run_for(60)
     drawn = sim.plot.panel(width=960).svg()
-    marks = [float(x) for x in re.findall(r"<circle cx='([\d.]+)' cy='51' r='7'", drawn)]
-    names = re.findall(r"<text x='([\d.]+)' y='55' [^>]*>(master-\d)<", drawn)
+    marks = [float(x) for x in re.findall(r"<circle cx='([\d.]+)' cy='38' r='7'", drawn)]
+    names = re.findall(r"<text x='([\d.]+)' y='49' [^>]*>(master-\d)<", drawn)
     assert marks
     assert names
-    for middle, name in names:
+    for left, name in names:
         half = measure(name, 11) / 2
-        assert not any(abs(x - float(middle)) < half + 7 for x in marks)
+        assert not any(abs(x - float(left) - half) < half + 7 for x in marks)
+
+
+def test_a_saved_simulation_shows_the_logs_that_its_player_shows():
+    sim = af.Simulation(masters=3, seed=1).run_for(6)
+    [encoded, *_] = re.findall(r"<img [^>]*base64,([\w+/=]+)", sim._repr_html_())
+    assert base64.b64decode(encoded).count(b"entry 1, term 1, committed") == 3
