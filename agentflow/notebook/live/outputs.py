@@ -115,7 +115,9 @@ class LiveOutput(session.Display):
         self._model_id = view.model_id
         self._is_in_lab = front_end.is_lab
         self._pinned = view.still() if pin else None
-        self._picture = self._pinned or view.preview()
+        # The Qt console ignores updates, so outside JupyterLab the first picture may be the only one.
+        first = view.still if self.over and not self._is_in_lab else view.preview
+        self._picture = self._pinned or first()
         self._final_version: int | None = None
         """The version of the finished subject at the last refresh, or None if it had not finished."""
         self._load_by = time.monotonic() + LOAD_SECS
@@ -123,7 +125,7 @@ class LiveOutput(session.Display):
         self._printed: tuple[Bundle, Bundle] = ({}, {})
         """The latest picture that was given a PNG, without and with it."""
         if not self._has_marker:
-            self._add_png(self._picture)  # the Qt console ignores updates
+            self._add_png(self._picture)
 
     @property
     def is_settled(self) -> bool:
