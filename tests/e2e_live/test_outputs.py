@@ -80,8 +80,8 @@ def test_a_server_without_anywidget_shows_current_pictures_and_the_remedy(sheet,
 def test_a_run_that_ended_off_screen_has_its_controls_and_a_saved_picture(sheet, without):
     book = sheet(SETUP + LONG, RUN, LONG, "gate.set()", height=700, without=without)
     assert book.run()
-    until(lambda: "image/png" in saved_with(book, 1, "19 done"), interval=POLL_S)
-    assert set(saved_with(book, 1, "19 done")) == {"text/html", "text/plain", "image/png"}
+    types = {"text/html", "text/plain", "image/png"}
+    until(lambda: set(saved_with(book, 1, "19 done")) == types, interval=POLL_S)
     expect(book.at("af-run")).not_to_be_in_viewport()
     book.page.evaluate(f"{NOTEBOOK}.scrollToItem(1)")
     open_card_and_retry(book)

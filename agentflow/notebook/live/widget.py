@@ -57,9 +57,9 @@ class LazyWidget(ipywidgets.DOMWidget):  # type: ignore[misc]
             self.open()
         return super().model_id
 
-    def _repr_mimebundle_(self, include: Any = None, exclude: Any = None) -> tuple[Bundle, dict[str, Any]]:
+    def _repr_mimebundle_(self, **kwargs: Any) -> tuple[Bundle, dict[str, Any]]:
         bundle = outputs.widget_bundle(self.model_id, self.preview())
-        return offered(bundle, include, exclude), self.display_metadata
+        return offered(bundle, kwargs.get("include"), kwargs.get("exclude")), self.display_metadata
 
 
 class LiveView(LazyWidget, anywidget.AnyWidget):

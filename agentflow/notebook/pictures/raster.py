@@ -69,6 +69,8 @@ def png(svg: str, *, scale: float = 2, max_pixels: float = 64e6, timeout: float 
         "serif_family": "DejaVu Sans",
         "sans_serif_family": "DejaVu Sans",
         "monospace_family": "DejaVu Sans Mono",
+        # Graphviz sizes its boxes for Helvetica, which is narrower.
+        "style_sheet": "#graph0 text{letter-spacing:-0.05em}",
     }
     command = [sys.executable, "-I", "-S", "-c", _PROGRAM, str(Path(resvg.origin).parents[1])]
     try:
