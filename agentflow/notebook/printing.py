@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import base64
 import functools
+import importlib.util
 import re
-import sys
 import textwrap
 from typing import Any, Final
 
@@ -55,8 +55,8 @@ def with_png(bundle: dict[str, Any]) -> dict[str, Any]:
 
 
 def _is_png_wanted() -> bool:
-    """Whether a PNG has a use here. Pyodide cannot make one, marimo exports HTML, and a terminal disables the type."""
-    if sys.platform == "emscripten" or is_marimo():
+    """Whether a PNG has a use here. Pyodide lacks resvg, marimo exports HTML, and a terminal disables the type."""
+    if importlib.util.find_spec("resvg_py") is None or is_marimo():
         return False
     formatter = getattr(current_shell(), "display_formatter", None)
     return formatter is None or PNG in formatter.active_types

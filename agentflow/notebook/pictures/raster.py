@@ -38,7 +38,7 @@ MAX_SIDE_PX: Final = 16_000
 """TeX refuses a picture of about 27,000 pixels at `DPI`."""
 
 GAP_PX: Final = 6
-TOLERANCES: Final = (20, 56)
+TOLERANCES: Final = (24, 60)
 """How far a palette may change a channel of a pale and of a dark colour. Fills keep their exact colours."""
 
 FILL_PX: Final = 4
