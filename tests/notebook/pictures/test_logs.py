@@ -34,7 +34,7 @@ def test_logs_of_every_length_stay_inside(entries, width, read, hostile):
 
 def test_the_heading_of_short_logs_is_whole(read):
     seen = read(logs_svg([Log("master-1", (Cell(1, 1, True),))], 960))
-    assert "solid: known to be committed" in [word for word, *_ in seen.texts]
+    assert "number: term · solid: known to be committed" in [word for word, *_ in seen.texts]
 
 
 def test_no_masters_have_no_logs(read):

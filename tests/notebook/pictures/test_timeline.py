@@ -58,5 +58,5 @@ def test_the_mark_of_a_kill_does_not_cover_the_leaders_name():
 
 def test_a_saved_simulation_shows_the_logs_that_its_player_shows():
     sim = af.Simulation(masters=3, seed=1).run_for(6)
-    [encoded, *_] = re.findall(r"<img [^>]*base64,([\w+/=]+)", sim._repr_html_())
+    [encoded, *_] = re.findall(r"<img [^>]*base64,([\w+/=]+)", sim._repr_mimebundle_()["text/html"])
     assert base64.b64decode(encoded).count(b"entry 1, term 1, committed") == 3
