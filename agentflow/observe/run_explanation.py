@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.ids import TaskId
@@ -10,17 +12,27 @@ from agentflow.observe.explaining import Explanation, Finding
 from agentflow.observe.status import RunStatus, run_status
 from agentflow.observe.status.run_facts import RunFacts
 
+_ABOUT_CAPACITY: Final = ("full", "next", "shared_core")
+"""The findings that advise more slots or cores, or promise a start."""
+
 
 def explain_run(run: RunFacts, ends: tuple[TaskId, ...]) -> Explanation:
     """Explain a run's time, and then its state. `ends` are its final tasks and maps."""
     status = run_status(run)
-    first, *rest = _state(run, status, ends)
+    findings = _state(run, status, ends)
+    if status.verdict.is_stopped:
+        findings = tuple(_unsaid(each) if each.cause in _ABOUT_CAPACITY else each for each in findings)
+    first, *rest = findings
     # The time adds no finding of its own, because programs read `cause` and `causes` as the state of the final task.
     text = f"{status.explanation} {first.said}".strip()
     if first.said and first.cause == "cached" and len(status.ids) == 1:  # there is no time to explain
         text = first.said
     facts = {"bottleneck": status.verdict.bottleneck, **first.facts}
     return Explanation([Finding(first.cause, text, facts), *rest])
+
+
+def _unsaid(finding: Finding) -> Finding:
+    return Finding(finding.cause, "", finding.facts)
 
 
 def _state(run: RunFacts, status: RunStatus, ends: tuple[TaskId, ...]) -> tuple[Finding, ...]:
@@ -36,19 +48,15 @@ def _state(run: RunFacts, status: RunStatus, ends: tuple[TaskId, ...]) -> tuple[
     if run.backend.closed and not SETTLED.issuperset(states):
         return (Finding("closed", snapshot_of(run.backend).closed),)
     if StateCode.RUNNING in states:
+        if status.verdict.is_stopped:
+            return diagnose_task(run.backend, run.id, status.ids[states.index(StateCode.RUNNING)]).findings
         return (Finding("running", ""),)
     if not SETTLED.issuperset(states):
         findings = diagnose_run(run.backend, run.id).findings
         # Otherwise the verdict has named the remedy, and a second one would compete with it.
-        may_be_stuck = status.verdict.bottleneck in (
-            "none",
-            "resource",
-            "lock",
-            "no_leader",
-        )
-        return (
-            findings if may_be_stuck else tuple(Finding(each.cause, "", each.facts) for each in findings[:1])
-        )
+        if status.verdict.is_stopped or status.verdict.bottleneck == "none":
+            return findings
+        return (_unsaid(findings[0]),)
     if StateCode.FAILED in states:
         return diagnose_task(run.backend, run.id, status.ids[states.index(StateCode.FAILED)]).findings
     if StateCode.CANCELLED in states:

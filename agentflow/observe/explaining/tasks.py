@@ -260,7 +260,7 @@ def running(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
         text = f"{name!r} was assigned to {live.worker.id} {ago}, and {how}."
         if why := snapshot.troubles.get(live.worker.id):
             text += f" {live.worker.id} cannot run it: {why}."
-    elif _is_silent(snapshot, live.worker.id):
+    elif is_unreachable(snapshot, live.worker.id):
         text = f"{name!r} started on {live.worker.id} {ago}."
     else:
         text = f"{name!r} is running on {live.worker.id} and started {ago}."
@@ -303,7 +303,7 @@ def beside(snapshot: ClusterSnapshot, run: RunState, task: int) -> list[Finding]
     return (silent or inside or _shared_core(snapshot, live)) + _previous_leader(snapshot, name, live)
 
 
-def _is_silent(snapshot: ClusterSnapshot, worker: NodeId) -> bool:
+def is_unreachable(snapshot: ClusterSnapshot, worker: NodeId) -> bool:
     """Whether the worker is down, paused or partitioned from the leader."""
     leader = snapshot.deployment.leader()
     return snapshot.state(worker) != "up" or (leader is not None and snapshot.is_cut(worker, leader))
@@ -314,7 +314,7 @@ def _silent(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding
     worker = live.worker.id
     if worker in snapshot.machines.unanswered:
         return [unresponsive(snapshot, worker)]
-    if not _is_silent(snapshot, worker):
+    if not is_unreachable(snapshot, worker):
         return []
     state, offline = snapshot.state(worker), snapshot.deployment.health.offline_after_secs
     silence = snapshot.silence(worker)

@@ -286,6 +286,8 @@ class Verdict(msgspec.Struct, frozen=True):
     text: str = ""
     halving_option: str = ""
     """The remedy as code, if it is one option that would save at least half of the time."""
+    is_stopped: bool = False
+    """Whether something stops the run at present. The text then names that, and has no remedy."""
 
 
 class Idle(msgspec.Struct, frozen=True):

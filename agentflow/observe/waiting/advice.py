@@ -11,6 +11,7 @@ from typing import Final
 from agentflow.core.control.runs import AttemptRow, RunState
 from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.status.run_time.bottlenecks import CHUNK_SECS, ITEM_SECS, chunksize_for, is_map
+from agentflow.observe.status.run_time.standstill import standstill_of
 from agentflow.observe.status.runs import run_status
 
 ROWS_PER_SEC: Final = 1500
@@ -29,13 +30,18 @@ def halving_option(run: RunFacts, waited_s: float) -> str:
 
     def from_sample() -> str:
         plane = run.backend.plane()
-        if (state := plane.runs.get(run.id)) is None:
+        if (state := plane.runs.get(run.id)) is None or standstill_of(run.backend, run.id):
             return ""
         groups = {each.group for each in state.options}
         able = [each for each in plane.workers.values() if each.takes_tasks and any(map(each.serves, groups))]
         return _chunks(state, sum(each.slots for each in able)) if able else ""
 
     return run.backend.read(from_sample)
+
+
+def makes_progress(run: RunFacts) -> bool:
+    """Return whether nothing stops the run, so that an option which was found earlier still applies."""
+    return run.backend.read(lambda: standstill_of(run.backend, run.id)) is None
 
 
 def _chunks(run: RunState, slots: int) -> str:

@@ -20,7 +20,7 @@ from agentflow.introspection.cells import current_kernel
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.status.clusters import within
 from agentflow.observe.status.run_facts import RunFacts
-from agentflow.observe.waiting.advice import halving_option
+from agentflow.observe.waiting.advice import halving_option, makes_progress
 from agentflow.observe.waiting.terminal_line import TerminalLine, terminal
 from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus
 from agentflow.runtime.wait import Waitable
@@ -209,8 +209,13 @@ class Watcher:
             over=over,
             unit=job.unit,
             has_total=job.has_total,
-            option=self._option,
+            option=self._current_option(),
         )
+
+    def _current_option(self) -> str:
+        run = self._run
+        applies = self._option and (run.done or within(PATIENCE_SECS, lambda: makes_progress(run)))
+        return self._option if applies else ""
 
     def _find_option(self) -> None:
         self._option = halving_option(self._run, time.monotonic() - self._began)

@@ -212,7 +212,8 @@ def test_a_run_without_any_worker_is_told_to_add_one_until_it_has_started():
     sim = af.Simulation(masters=1, workers=0)
     run = sim.map(abs, range(3))
     sim.run_for(5)
-    assert "for a worker. A suitable worker, from cluster.add_worker(...), would start them." in run.explain()
+    assert "The run is waiting for a worker." in run.explain()
+    assert "cluster.add_worker() adds one." in run.explain()
     sim.add_worker()
     assert "add_worker" not in run.wait().explain()
 

@@ -42,3 +42,14 @@ def test_a_narrow_terminal_drops_the_bar_and_not_the_advice():
     status = WaitStatus("map clean", (9000, 0, 0, 1000, 0, 0, 0, 0), 3.0, option="chunksize=100")
     assert line(status, 79).startswith("1,000 of 10,000 tasks, 3 s so far. chunksize=100 could")
     assert line(status, 200).startswith("map clean")
+
+
+def test_the_line_withdraws_its_advice_while_the_run_is_stopped():
+    sim = af.Simulation(masters=1, workers=1, seed=1).run_for(5)
+    run = sim.map(abs, range(40), duration=1)
+    watch = watcher.Watcher(progress_of(run), run)
+    watch._option = "chunksize=10"
+    sim.run_for(2.5)
+    assert watch._status(over=False).option
+    sim.pause("worker-1")
+    assert not watch._status(over=False).option

@@ -4,5 +4,5 @@
 * `measures` reduces the attempts and the waits to a few numbers.
 * `bottlenecks` has one rule for each way to lose time, which estimates what its remedy would save.
 * `verdict` chooses among them, and labels the idle stretches.
-* `reading` collects the facts from a cluster. The other modules are pure.
+* `reading` collects the facts from a cluster, and `standstill` what stops the run at present. The other modules are pure.
 """

@@ -57,6 +57,8 @@ class Bottleneck(NamedTuple):
     remedy: str
     option: str = ""
     """The remedy as code, if it is one option and lifts no limit of the user's."""
+    reason: Reason | None = None
+    """The wait that the remedy shortens, if that can stop a whole run."""
 
 
 def bottlenecks(run: Measures) -> Iterator[Bottleneck]:
@@ -84,13 +86,11 @@ def _limits(run: Measures) -> Iterator[Bottleneck]:
         fact = f"Tasks waited {seconds(run.waited_for(reason))} for {cause.text}{others}"
         if reason is Reason.OTHER_RUN:
             remedy = _overtaking(run, cause)
-        elif reason is Reason.RESOURCE and not run.run.tries:
-            remedy = f"A suitable worker{source} would start them"
         elif reason is Reason.NO_LEADER or cause == _ANY_WORKER:
             remedy = "No change to the run would help"
         else:
             remedy = _REMEDIES[reason].format(source=source) + _on_processes(run)
-        yield Bottleneck(reason.value, _saved_by_starting(run, reason), fact, remedy)
+        yield Bottleneck(reason.value, _saved_by_starting(run, reason), fact, remedy, reason=reason)
 
 
 def _saved_by_starting(run: Measures, reason: Reason) -> float:
@@ -123,7 +123,9 @@ def _retries(run: Measures) -> Iterator[Bottleneck]:
     if not run.repeated:
         if any(each.state == "POSTPONED" for each in run.run.tries):
             fact = f"Tasks raised NotYet and waited {delays} to be called again"
-            yield Bottleneck("not_yet", delay_secs, fact, "More workers would not help")
+            yield Bottleneck(
+                "not_yet", delay_secs, fact, "More workers would not help", reason=Reason.BACKOFF
+            )
         return
     on_path = set(run.run.critical)
     failed_secs = max(
@@ -141,7 +143,7 @@ def _retries(run: Measures) -> Iterator[Bottleneck]:
     else:
         fact = f"{failed} cost {seconds(failed_secs + delay_secs)}"
         remedy = "Preventing those failures would save the retries"
-    yield Bottleneck("retries", failed_secs + delay_secs, fact, remedy)
+    yield Bottleneck("retries", failed_secs + delay_secs, fact, remedy, reason=Reason.BACKOFF)
 
 
 def _start(run: Measures) -> Iterator[Bottleneck]:

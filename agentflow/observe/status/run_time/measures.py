@@ -13,6 +13,7 @@ from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.execution.placement.places import Places
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE
 from agentflow.execution.telemetry.losses import Losses
+from agentflow.observe.status.run_time.standstill import Standstill
 from agentflow.observe.status.run_time.timeline import covered_secs, run_clock, without_pauses
 from agentflow.observe.status.statuses import BAD_ENDS, AttemptStatus, RunStatus
 
@@ -59,6 +60,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         Whether a call can choose its own `executor=`.
     places : Places or None
         Where its functions were called, if some could leave this process.
+    standstill : Standstill or None
+        What stops it at present.
     """
 
     stretches: Sequence[Stretch] = ()
@@ -78,6 +81,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     queued_until: Mapping[str, float] = {}
     has_call_option: bool = False
     places: Places | None = None
+    standstill: Standstill | None = None
 
 
 class Measures:

@@ -14,6 +14,7 @@ from agentflow.execution.placement.places import Places
 from agentflow.executors.spawning import core_count, has_gil
 from agentflow.ids import NodeId, RunId
 from agentflow.observe.status.run_time.measures import Setting
+from agentflow.observe.status.run_time.standstill import standstill_of
 from agentflow.observe.waits import stretches_of
 
 
@@ -51,6 +52,7 @@ def setting_of(backend: BackendView, run_id: RunId, places: Places | None) -> Se
         queued_until={each: _queued_until(plane.runs[each], run) for each in ahead},
         has_call_option=backend.deployment.holds_nodes,
         places=places,
+        standstill=standstill_of(backend, run_id),
     )
     return setting if places is None else _with_options(setting, places)
 

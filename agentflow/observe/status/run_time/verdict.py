@@ -1,6 +1,7 @@
 """Says where a run's time went and what would help, and labels the stretches in which nothing ran.
 
-Law: a change is recommended only if it is estimated to save `WORTH_SHARE` of the run and at least `WORTH_SECS`.
+Law: a change is recommended only if it is estimated to save `WORTH_SHARE` of the run and at least `WORTH_SECS`,
+and never while something else stops the run.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.execution.placement.choice import Choice
 from agentflow.execution.placement.places import Place
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE
-from agentflow.observe.status.run_time.bottlenecks import bottlenecks, gil
+from agentflow.observe.status.run_time.bottlenecks import Bottleneck, bottlenecks, gil
 from agentflow.observe.status.run_time.measures import COMPUTING_SHARE, Measures, Setting
 from agentflow.observe.status.run_time.timeline import critical_of, run_clock
 from agentflow.observe.status.statuses import Idle, RunStatus, Verdict
@@ -43,17 +44,33 @@ def _verdict(run: Measures) -> Verdict:
     if not run.run.ids:
         return Verdict("none", "The run has no tasks.")
     if run.setting.is_closed and (left := sum(state not in SETTLED for state in run.run.states)):
-        return Verdict("none", f"The cluster was closed, which dropped {plural(left, 'unfinished task')}.")
-    best = max(bottlenecks(run), key=lambda each: each.saved_secs, default=None)
-    if best is not None and best.saved_secs >= max(WORTH_SECS, WORTH_SHARE * run.secs):
-        name, sentences = best.name, [best.fact, best.remedy]
-    else:
-        name, sentences = "none", _without_remedy(run)
+        return _worded(
+            run, "none", [f"The cluster was closed, which dropped {plural(left, 'unfinished task')}"]
+        )
+    best = _largest_loss(run)
+    if (stop := run.setting.standstill) and not run.run.done:
+        is_about_the_wait = best is not None and best.reason is stop.reason
+        if not (stop.is_passing and is_about_the_wait):
+            name = "none" if stop.reason is None or stop.is_passing else stop.reason.value
+            return replace(_worded(run, name, [stop.fact]), is_stopped=True)
     places = run.setting.places
-    if where := places and _where_calls_ran(places.of_run, set(run.by_function), is_done=run.run.done):
-        sentences.append(where)
-    option = best.option if best is not None and best.saved_secs >= run.secs / 2 else ""
-    return Verdict(name, visible(" ".join(f"{each}." for each in [*_outcome(run.run), *sentences])), option)
+    where = _where_calls_ran(places.of_run, set(run.by_function), is_done=run.run.done) if places else ""
+    if best is None:
+        return _worded(run, "none", [*_without_remedy(run), where])
+    option = best.option if best.saved_secs >= run.secs / 2 else ""
+    return replace(_worded(run, best.name, [best.fact, best.remedy, where]), halving_option=option)
+
+
+def _largest_loss(run: Measures) -> Bottleneck | None:
+    least_secs = max(WORTH_SECS, WORTH_SHARE * run.secs)
+    notable = (each for each in bottlenecks(run) if each.saved_secs >= least_secs)
+    return max(notable, key=lambda each: each.saved_secs, default=None)
+
+
+def _worded(run: Measures, bottleneck: str, sentences: list[str]) -> Verdict:
+    """Join the sentences that are not empty. The first is the main fact."""
+    text = " ".join(f"{each}." for each in [*_outcome(run.run), *sentences] if each)
+    return Verdict(bottleneck, visible(text))
 
 
 def _where_calls_ran(places: list[Place], called: set[str], *, is_done: bool) -> str:

@@ -1,0 +1,90 @@
+"""Finds what stops a run at present. Advice on its speed would be beside the point until that has ended."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from agentflow.backends.backend import BackendView
+from agentflow.backends.waiting import Cause, Reason
+from agentflow.core.control.runs import RunState
+from agentflow.core.raft.quorum import majority
+from agentflow.ids import NodeId, RunId
+from agentflow.observe.diagnosis import snapshot_of
+from agentflow.observe.explaining import ClusterSnapshot
+from agentflow.observe.explaining.tasks import is_unreachable
+
+_BETWEEN_CALLS: Final = (Reason.SLOTS, Reason.CORES, Reason.GIL, Reason.STARTING)
+"""What tasks wait for in the moment between two calls of a run that makes progress."""
+
+_PASSING: Final = (Reason.OTHER_RUN, Reason.RATE_LIMIT, Reason.MAX_RUNNING, Reason.MEMORY, Reason.BACKOFF)
+
+
+class Standstill(NamedTuple):
+    """Why a run makes no progress: a sentence without a full stop, and the reason if its tasks wait for one."""
+
+    fact: str
+    reason: Reason | None = None
+
+    @classmethod
+    def waiting_for(cls, cause: Cause) -> Standstill:
+        """Describe a wait."""
+        return cls(f"The run is waiting for {cause.text}", cause.reason)
+
+    @property
+    def is_passing(self) -> bool:
+        """Whether it is a wait for the run's turn, which needs no repair."""
+        return self.reason in _PASSING
+
+
+def standstill_of(backend: BackendView, run_id: RunId) -> Standstill | None:
+    """Return what stops a run; None if it makes progress or has ended. Call it inside `BackendView.read`."""
+    run = backend.plane().runs.get(run_id)
+    if run is not None and run.done:
+        return None
+    if backend.closed:
+        return Standstill("The cluster is closed")
+    if backend.deployment.leader() is None:
+        return Standstill.waiting_for(Cause(Reason.NO_LEADER))
+    snapshot = snapshot_of(backend)
+    voters = backend.deployment.voters
+    # A leader steps down only some time after it has lost its majority.
+    if sum(_responds(snapshot, each) for each in voters) < majority(voters):
+        return Standstill("The run is waiting for a majority of the masters", Reason.NO_LEADER)
+    if snapshot.speed == 0:
+        return Standstill("The run is paused with its cluster")
+    return None if run is None else _of_tasks(snapshot, run)
+
+
+def _responds(snapshot: ClusterSnapshot, node: NodeId) -> bool:
+    return not is_unreachable(snapshot, node) and node not in snapshot.machines.unanswered
+
+
+def _of_tasks(snapshot: ClusterSnapshot, run: RunState) -> Standstill | None:
+    account = snapshot.account()
+    assigned = {attempt: live for attempt, live in account.started.heads.items() if live.run is run}
+    causes: list[Cause] = []
+    is_starting = False
+    for attempt, live in assigned.items():
+        worker = live.worker.id
+        if not _responds(snapshot, worker):
+            causes.append(Cause(Reason.RESOURCE, f"{worker}, which does not respond"))
+        elif attempt in snapshot.asking:
+            causes.append(Cause(Reason.LOCK, ", ".join(run.option(live.task).locks)))
+        elif attempt in account.started.attempts:
+            return None
+        elif worker in snapshot.troubles:
+            causes.append(Cause(Reason.RESOURCE, f"{worker}, which cannot run tasks"))
+        else:
+            is_starting |= account.cause(run, live.task).reason in _BETWEEN_CALLS
+    if is_starting:
+        return None
+    workers = [each.id for each in snapshot.plane.workers.values() if each.takes_tasks]
+    if workers and not any(_responds(snapshot, each) for each in workers):
+        causes.append(Cause(Reason.RESOURCE, "a worker that responds"))
+    causes += [wait.cause for wait in account.waits().get(run.id, ())]
+    for cause in causes:
+        if cause.reason not in _BETWEEN_CALLS:
+            return Standstill.waiting_for(cause)
+    if run.borrowed and not causes:
+        return Standstill("The run is waiting for a result of another run")
+    return None
