@@ -1,6 +1,7 @@
 """A run names its bottleneck. Times are simulated or written down, so the machine's load cannot change a verdict."""
 
 import random
+import re
 import threading
 import time
 
@@ -110,6 +111,31 @@ def test_a_priority_is_advised_behind_an_old_backlog_unless_that_is_urgent(ahead
     sim.submit(flow_of([10] * 120)).reprioritize(ahead)
     sim.run_for(85)
     assert advice in sim.submit(abs, 1).wait().explain()
+
+
+def generated_flow(seed):
+    """Return stages of any width, whose tasks need some or all of the stage before."""
+    rng, flow, before = random.Random(seed), af.Workflow("job"), []
+    for _ in range(rng.randint(1, 4)):
+        width, secs = rng.choice([1, 1, 3, 12, 30]), rng.choice([0.2, 0.5, 2])
+        needed = min(len(before), rng.choice([1, 30]))
+        durations = [secs * rng.choices([1, 6], [15, 1])[0] for _ in range(width)]
+        before = [flow.add(int, duration=each, after=rng.sample(before, needed)) for each in durations]
+    return flow
+
+
+def test_what_is_said_about_more_slots_holds_when_a_generated_graph_gets_them():
+    seen = set()
+    for seed in range(30):
+        sims = [af.Simulation(masters=1, workers=count, seed=1).run_for(2) for count in (2, 8)]
+        few, many = (status_of(sim.submit(generated_flow(seed)).wait()) for sim in sims)
+        has_helped = many.elapsed < 0.9 * few.elapsed
+        if has_helped:
+            assert not re.search(r"would not|\bNo [^.]*would", few.explanation), seed
+        else:
+            assert few.verdict.bottleneck != "slots", seed
+        seen.add((few.verdict.bottleneck, has_helped))
+    assert seen >= {("slots", True), ("chain", True), ("straggler", True), ("chain", False)}
 
 
 def status_of(run):
@@ -325,7 +351,7 @@ def test_the_gil_is_not_blamed_for_a_tenth_of_a_core():
 @pytest.mark.parametrize("cores_used", [1.3, 2])
 def test_calls_that_fill_the_cores_together_are_not_advised_more_slots(cores_used):
     said = measured(160, 1, cores_used / 16, lanes=16, cores=2).explanation
-    assert f"computing on {cores_used:.1f} of 2 cores. No setting would help" in said
+    assert said.endswith(f"computing on {cores_used:.1f} of 2 cores.")
 
 
 def test_advice_for_more_slots_states_its_condition():
@@ -376,8 +402,9 @@ def test_only_an_option_that_saves_half_of_the_time_is_passed_to_the_progress_li
 
 def verdict_on_processes(tries, secs, **setting):
     """Explain a finished map of `f` on two cores."""
-    states = bytes(StateCode[each.state] for each in tries)
-    ids = tuple(f"f[{each.task}]" for each in tries)
+    latest = {each.task: each for each in tries}
+    states = bytes(StateCode[each.state] for each in latest.values())
+    ids = tuple(f"f[{task}]" for task in latest)
     status = RunStatus(
         id="run-1",
         name="map",
@@ -398,6 +425,16 @@ def test_the_cancelled_rest_of_a_batch_does_not_count_as_calls():
     done = [AttemptStatus(at, 1, "w", "COMPLETED", at / 100, (at + 1) / 100, cpu_s=0.01) for at in range(200)]
     rest = [AttemptStatus(at, 1, "w", "CANCELLED", 1.0, 2.0, batch=7) for at in range(200, 300)]
     assert "200 calls of f (10 ms each)" in verdict_on_processes(done + rest, 2.0)
+
+
+def test_a_lost_batch_counts_once_and_its_error_is_whole():
+    error = (
+        "BatchLost: its batch of 50 tasks failed (the process of pool-2 that ran this died with exit code 1)"
+    )
+    lost = [AttemptStatus(at, 1, "w", "LOST", 0.0, 4.0, error, batch=7) for at in range(50)]
+    again = [AttemptStatus(at, 2, "w", "COMPLETED", 4 + at / 50, 4.02 + at / 50) for at in range(50)]
+    said = verdict_on_processes(lost + again, 5.0)
+    assert said.startswith(f"1 lost batch cost 4 s. The error was {error}. ")
 
 
 @pytest.mark.parametrize(("core_wait_secs", "words"), [(0.0, "mostly waiting"), (1.8, "had no core")])

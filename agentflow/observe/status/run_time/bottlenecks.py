@@ -1,7 +1,8 @@
 """The ways in which a run loses time.
 
 Each rule states what it measured, and estimates what its remedy would save given the other limits: more slots cannot
-beat the longest chain, and no schedule can beat the cores.
+beat the longest chain, and no schedule can beat the cores. No rule says that some other change would not help, which one
+run cannot show.
 """
 
 from __future__ import annotations
@@ -12,12 +13,13 @@ from collections.abc import Iterator, Sequence
 from statistics import median_low
 from typing import Final, NamedTuple
 
-from agentflow._util.text import plural, seconds, short_repr, shorten
+from agentflow._util.text import plural, seconds, short_repr
 from agentflow.backends.waiting import Cause, Reason
 from agentflow.execution.placement.choice import SENT_BYTES_PER_SEC, START_SECS
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE
 from agentflow.observe.status.run_time.measures import COMPUTING_SHARE, GIL_CORES, MORE_SLOTS, Measures
 from agentflow.observe.status.run_time.timeline import covered_secs, critical_secs
+from agentflow.observe.status.statuses import AttemptStatus
 
 TINY_SECS: Final = 3e-4
 TINY_UNBATCHED_SECS: Final = 5e-3
@@ -35,6 +37,9 @@ STRAGGLER_FACTOR: Final = 3
 
 CROWDED: Final = 1.5
 """With this many calls for each GIL, core or slot, they compete for it."""
+
+ERROR_CHARS: Final = 300
+"""A longer error is named by its type."""
 
 _ANY_WORKER: Final = Cause(Reason.RESOURCE, "a worker")
 """No worker was up, as while a cluster starts."""
@@ -55,10 +60,13 @@ class Bottleneck(NamedTuple):
     saved_secs: float
     fact: str
     remedy: str
+    """Empty if none is known."""
     option: str = ""
     """The remedy as code, if it is one option and lifts no limit of the user's."""
     reason: Reason | None = None
     """The wait that the remedy shortens, if that can stop a whole run."""
+    detail: str = ""
+    """A further sentence, which keeps the fact short."""
 
 
 def bottlenecks(run: Measures) -> Iterator[Bottleneck]:
@@ -87,16 +95,15 @@ def _limits(run: Measures) -> Iterator[Bottleneck]:
         if reason is Reason.OTHER_RUN:
             remedy = _overtaking(run, cause)
         elif reason is Reason.NO_LEADER or cause == _ANY_WORKER:
-            remedy = "No change to the run would help"
+            remedy = ""
         else:
             remedy = _REMEDIES[reason].format(source=source) + _on_processes(run)
         yield Bottleneck(reason.value, _saved_by_starting(run, reason), fact, remedy, reason=reason)
 
 
 def _saved_by_starting(run: Measures, reason: Reason) -> float:
-    longest = max(run.path_secs, max(run.took.values(), default=0.0))
     # The tasks that still wait may be the ones that decide the run's length.
-    slack = run.secs if run.has_waiting_tasks else run.secs - longest
+    slack = run.secs if run.has_waiting_tasks else run.secs - run.longest_chain_secs
     return min(run.lost_to(reason), run.spare_secs, slack)
 
 
@@ -123,27 +130,49 @@ def _retries(run: Measures) -> Iterator[Bottleneck]:
     if not run.repeated:
         if any(each.state == "POSTPONED" for each in run.run.tries):
             fact = f"Tasks raised NotYet and waited {delays} to be called again"
-            yield Bottleneck(
-                "not_yet", delay_secs, fact, "More workers would not help", reason=Reason.BACKOFF
-            )
+            yield Bottleneck("not_yet", delay_secs, fact, "", reason=Reason.BACKOFF)
         return
     on_path = set(run.run.critical)
     failed_secs = max(
         run.total_secs([each for each in run.repeated if each.task in on_path]),
         run.busy_secs * run.total_secs(run.repeated) / (run.call_secs or math.inf),
     )
-    errors = Counter(each.error or each.state.lower().replace("_", " ") for each in run.repeated)
-    error = shorten(errors.most_common(1)[0][0].partition("\n")[0], 80)
-    tasks = {each.task for each in run.repeated}
-    whose = _name(run, min(tasks)) if len(tasks) == 1 else plural(len(tasks), "task")
-    failed = f"{plural(len(run.repeated), 'failed attempt')} of {whose} ({error})"
+    failed = _failures(run)
     if delay_secs > failed_secs:
         fact = f"Retries waited {delays} after {failed}"
         remedy = "Preventing those failures, or a shorter backoff=, would save most of that"
     else:
         fact = f"{failed} cost {seconds(failed_secs + delay_secs)}"
         remedy = "Preventing those failures would save the retries"
-    yield Bottleneck("retries", failed_secs + delay_secs, fact, remedy, reason=Reason.BACKOFF)
+    saved = failed_secs + delay_secs
+    yield Bottleneck("retries", saved, fact, remedy, reason=Reason.BACKOFF, detail=_commonest_error(run))
+
+
+def _failures(run: Measures) -> str:
+    """Count what had to be repeated. Which calls of a lost batch had begun is unknown, so it counts as one."""
+    batches = {each.batch for each in run.repeated if _is_of_lost_batch(each)}
+    counts = [plural(len(batches), "lost batch", "lost batches")] if batches else []
+    if attempts := [each for each in run.repeated if not _is_of_lost_batch(each)]:
+        tasks = {each.task for each in attempts}
+        whose = _name(run, min(tasks)) if len(tasks) == 1 else plural(len(tasks), "task")
+        noun = "lost attempt" if all(each.state == "LOST" for each in attempts) else "failed attempt"
+        counts.append(f"{plural(len(attempts), noun)} of {whose}")
+    return " and ".join(counts)
+
+
+def _is_of_lost_batch(attempt: AttemptStatus) -> bool:
+    return attempt.state == "LOST" and bool(attempt.batch)
+
+
+def _commonest_error(run: Measures) -> str:
+    errors = Counter(each.error.partition("\n")[0] for each in run.repeated if each.error)
+    if not errors:
+        return ""
+    error = max(errors, key=errors.__getitem__)
+    if len(error) > ERROR_CHARS:
+        error = error.partition(":")[0]
+    subject = "The error" if len(errors) == 1 else "The most frequent error"
+    return f"{subject} was {error.rstrip('.: ')}"
 
 
 def _start(run: Measures) -> Iterator[Bottleneck]:
@@ -281,9 +310,10 @@ def _slots(run: Measures) -> Iterator[Bottleneck]:
         return
     fact = f"Tasks waited {seconds(run.waited_for(Reason.SLOTS))} for a free slot, of which there "
     fact += "is 1" if setting.slots == 1 else f"are {setting.slots}"
+    detail = ""
     # On a busy machine this may be all that the calls can get, which only the user can judge.
     if setting.cores and run.cores_used > WAITING_SHARE:
-        fact += f", while the calls computed on {run.cores_used:.1f} of {plural(setting.cores, 'core')}"
+        detail = f"The calls computed on {run.cores_used:.1f} of {plural(setting.cores, 'core')}"
     option = f"af.Cluster({_slot_options(run, wanted)})"
     remedy = f"A cluster with {_slot_options(run, wanted)} would run {wanted} at once"
     if setting.group != "default":
@@ -299,7 +329,7 @@ def _slots(run: Measures) -> Iterator[Bottleneck]:
         remedy = f"{option} would run more of them at once"
     remedy += _if_slots_help(run, is_waiting=is_waiting)
     # Calls that compute may need processes as well.
-    yield Bottleneck("slots", saved, fact, remedy, option if is_waiting else "")
+    yield Bottleneck("slots", saved, fact, remedy, option if is_waiting else "", detail=detail)
 
 
 def _pool(run: Measures) -> Iterator[Bottleneck]:
@@ -362,7 +392,7 @@ def _straggler(run: Measures) -> Iterator[Bottleneck]:
     is_first_wave = {each.task for each in tries if each.started < halfway} <= slow and all(
         each.started < halfway for each in tries if run.took[each.task] > run.took[slowest] / 2
     )
-    if notable > 1 and is_first_wave:
+    if notable > 1 and is_first_wave and run.setting.executor != "simulated":
         fact += f", and only the first {notable:,} calls were that slow"
         remedy = "If they import or load something, further runs on this cluster are spared that"
         yield Bottleneck("starting", alone_secs, fact, remedy)
@@ -371,9 +401,7 @@ def _straggler(run: Measures) -> Iterator[Bottleneck]:
         fact += f", and the run waited {seconds(alone_secs)} for {notable:,} such stragglers"
     else:
         fact += f", and ran alone for {seconds(alone_secs)}"
-    remedy = (
-        f"More workers would not help, but splitting that work into several tasks would{_on_processes(run)}"
-    )
+    remedy = f"Splitting that work into several tasks would let the idle slots share it{_on_processes(run)}"
     if is_running and run.setting.executor in ("threads", "processes"):
         remedy += f"; run.explain({_name(run, slowest)}) shows where it is"
     saved = min(alone_secs * (1 - notable / run.setting.slots), run.spare_secs)
@@ -392,7 +420,7 @@ def _chain(run: Measures) -> Iterator[Bottleneck]:
     # With the waits between its tasks, as in the caption of the graph.
     took = seconds(critical_secs(run.run))
     fact = f"A chain of {len(chain):,} tasks {ends}, each needing the one before, took {took}"
-    remedy = "More workers would not help, but a shorter chain or faster steps would"
+    remedy = "A shorter chain, or faster steps, would shorten that"
     yield Bottleneck("chain", min(saved, run.spare_secs), fact, remedy)
 
 

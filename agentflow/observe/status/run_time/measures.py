@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from functools import cached_property
 from typing import Final, Literal
 
 import msgspec
@@ -213,6 +214,14 @@ class Measures:
     def path_secs(self) -> float:
         """The total duration of the latest attempts on the critical path."""
         return sum(self.took[task] for task in self.run.critical)
+
+    @cached_property
+    def longest_chain_secs(self) -> float:
+        """The run's duration if no task had waited. The critical path may be a shorter chain that started late."""
+        needs, ends = self.run.needs, dict(self.took)
+        for _, task in sorted([(each.started, each.task) for each in self.run.tries if needs[each.task]]):
+            ends[task] = self.took[task] + max([ends.get(need, 0.0) for need in needs[task]])
+        return max(ends.values(), default=0.0)
 
 
 def _is_interrupted(attempt: AttemptStatus) -> bool:

@@ -58,7 +58,9 @@ def _verdict(run: Measures) -> Verdict:
     if best is None:
         return _worded(run, "none", [*_without_remedy(run), where])
     option = best.option if best.saved_secs >= run.secs / 2 else ""
-    return replace(_worded(run, best.name, [best.fact, best.remedy, where]), halving_option=option)
+    return replace(
+        _worded(run, best.name, [best.fact, best.detail, best.remedy, where]), halving_option=option
+    )
 
 
 def _largest_loss(run: Measures) -> Bottleneck | None:
@@ -123,16 +125,15 @@ def _without_remedy(run: Measures) -> list[str]:
     if not status.tries:
         return ["No call was made" if status.done else "No call has started"]
     if run.secs < 2 * WORTH_SECS:
-        return ["No change would save noticeable time" if status.done else "The run has just begun"]
+        return [_main_calls(run) if status.done else "The run has just begun"]
     if run.busy_secs < run.secs / 2:
         cause = max(run.waited, key=run.waited.__getitem__, default=None)
         rest = "scheduling and passing values"
         if cause is not None and run.waited[cause] > run.secs / 4:
             rest = f"waiting for {cause.text}"
-        fact = f"The calls took {seconds(run.busy_secs)}, and most of the rest went into {rest}"
-        return [fact, "No change would save much"]
+        return [f"The calls took {seconds(run.busy_secs)}, and most of the rest went into {rest}"]
     for each in gil(run):
-        return [each.fact, "Processes would cost about as much as they save"] if status.done else [each.fact]
+        return [each.fact]
     if not run.is_measured:
         may_be_starting = run.setting.executor == "processes"
         return [_main_calls(run) + (", and may include starting the processes" if may_be_starting else "")]
@@ -148,10 +149,8 @@ def _without_remedy(run: Measures) -> list[str]:
     if cores and run.waited_for(Reason.GIL) > run.secs / 2 and run.cores_used <= COMPUTING_SHARE:
         return [fact, "Other work may have kept the machine busy"]
     if cores and (is_short_of_cores or run.fills_cores):
-        return [fact, "No setting would help, only faster code or more free cores"]
-    # The threads of the user's executor may share a GIL, which only its own settings can change.
-    setting = "setting of the cluster" if run.setting.executor == "other" else "setting"
-    return [_main_calls(run) + _activity(run), f"No {setting} would help, only faster calls"]
+        return [fact]
+    return [_main_calls(run) + _activity(run)]
 
 
 def _main_calls(run: Measures) -> str:
