@@ -288,6 +288,8 @@ class Verdict(msgspec.Struct, frozen=True):
     """The remedy as code, if it is one option that would save at least half of the time."""
     is_stopped: bool = False
     """Whether something stops the run at present. The text then names that, and has no remedy."""
+    headline: str = ""
+    """The one sentence of the text that views show. A brief run has none, nor has one with failed tasks."""
 
 
 class Idle(msgspec.Struct, frozen=True):
@@ -330,6 +332,8 @@ class RunStatus(msgspec.Struct, frozen=True):
     """The intervals from each end of the run to its retry."""
     verdict: Verdict = Verdict()
     idle: tuple[Idle, ...] = ()
+    places: dict[str, str] = {}
+    """Where each function ran, such as "processes", if that is known."""
 
     @property
     def counts(self) -> tuple[int, ...]:

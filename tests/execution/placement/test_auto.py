@@ -24,6 +24,14 @@ def test_calls_that_compute_move_while_the_first_still_runs_and_none_is_repeated
     until(lambda: not any(results(auto.map(notebook.simulate, range(80)))))  # the choice is remembered
 
 
+def test_the_counts_of_both_places_add_up_after_a_return_to_threads(notebook, auto):
+    notebook.run("import threading\ndef connect(n): return compute(), n >= 20 and threading.Lock()")
+    run = auto.map(notebook.connect, range(30))
+    here = sum(is_here for is_here, _ in results(run))
+    counts = f" ({here}) and in processes ({30 - here})" if here < 30 else ""
+    assert f"ran on threads{counts}, " in run.explain()
+
+
 def test_trifles_and_waits_stay_on_threads(notebook, auto):
     notebook.run("class Config: pause = 0.05\ndef wait(_): return time.sleep(Config.pause) or is_here()")
     assert all(results(auto.map(lambda _: True, range(100))))

@@ -126,7 +126,7 @@ def generated_flow(seed):
 
 def test_what_is_said_about_more_slots_holds_when_a_generated_graph_gets_them():
     seen = set()
-    for seed in range(30):
+    for seed in (*range(30), 63):  # the last has a chain that more slots shorten
         sims = [af.Simulation(masters=1, workers=count, seed=1).run_for(2) for count in (2, 8)]
         few, many = (status_of(sim.submit(generated_flow(seed)).wait()) for sim in sims)
         has_helped = many.elapsed < 0.9 * few.elapsed

@@ -104,8 +104,7 @@ class RunAnalysis:
         times = time_by_function(self.functions, tries, seen.now)
         self.colours = colours_of(self.functions, times, self.colours)
         return {
-            # The header has the current duration, which one in this sentence would lag behind.
-            "verdict": status.explanation if status.done else status.verdict.text,
+            "verdict": status.verdict.headline,
             "idle": [
                 [*(round((at - seen.submitted) * 1000, 2) for at in (each.start, each.end)), each.label]
                 for each in status.idle
@@ -115,7 +114,7 @@ class RunAnalysis:
             "retried": sum(each.number > 1 for each in tries),
             "lost": sum(each.state == "LOST" for each in tries),
             "fills": {self.numbers[name]: fill for name, fill in self.colours.items()},
-            "legend": legend_entries(times, self.colours),
+            "legend": legend_entries(times, self.colours, status.places),
             "times": [
                 [
                     short(each.name),

@@ -45,13 +45,16 @@ def colours_of(
     return {name: kept.get(name) or next(free) for name in names if name in chosen}
 
 
-def legend_entries(times: Sequence[FunctionTime], colours: Mapping[str, str]) -> list[tuple[str, str, str]]:
-    """Return the colour, the name and the time of each function that has run.
+def legend_entries(
+    times: Sequence[FunctionTime], colours: Mapping[str, str], places: Mapping[str, str]
+) -> list[tuple[str, str, str]]:
+    """Return the colour, the name, and the place and time of each function that has run.
 
     Examples
     --------
-    >>> legend_entries([FunctionTime("fit", 1, 3.0), FunctionTime("load", 1, 1.0)], {"fit": "blue"})
-    [('blue', 'fit', '3 s, 75 %'), ('#9aa2ab', 'load', '1 s, 25 %')]
+    >>> times = [FunctionTime("fit", 1, 3.0), FunctionTime("load", 1, 1.0)]
+    >>> legend_entries(times, {"fit": "blue"}, {"fit": "processes"})
+    [('blue', 'fit:', 'processes, 3 s, 75 %'), ('#9aa2ab', 'load', '1 s, 25 %')]
     """
     entries = [(colours[each.name], each.name, each.total_s) for each in times if each.name in colours]
     if others := [each for each in times if each.name not in colours]:
@@ -60,14 +63,14 @@ def legend_entries(times: Sequence[FunctionTime], colours: Mapping[str, str]) ->
     total = sum(each.total_s for each in times)
     short = abridged((name for _, name, _ in entries), _is_short)
     has_shares = len(entries) > 1 and total > 0
-    return [
-        (
-            fill,
-            short[name],
-            svg.seconds(took) + (f", {100 * took / total:.0f} %" if has_shares else ""),
-        )
-        for fill, name, took in entries
-    ]
+    legend = []
+    for fill, name, took in entries:
+        time = svg.seconds(took) + (f", {100 * took / total:.0f} %" if has_shares else "")
+        if name in places:
+            legend.append((fill, f"{short[name]}:", f"{places[name]}, {time}"))
+        else:
+            legend.append((fill, short[name], time))
+    return legend
 
 
 def abridged_names(ids: Sequence[str]) -> dict[int, str]:

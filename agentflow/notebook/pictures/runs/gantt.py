@@ -299,7 +299,7 @@ class _Painter:
         times = time_by_function(run.functions, tries, run.now)
         entries = [
             (_filled(0, -8, 9, 9, fill), f"{name} {took}")
-            for fill, name, took in legend_entries(times, self._colours)
+            for fill, name, took in legend_entries(times, self._colours, run.places)
         ]
         if any(each.state in BAD_ENDS for each in tries):
             entries.append((svg.rect(0, -8, 9, 9, "s-failed", 1.5), "✗ failed or lost"))

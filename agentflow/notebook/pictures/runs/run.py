@@ -50,7 +50,7 @@ def run_svg(run: RunStatus, width: float = WIDE, theme: str = "auto") -> str:
     drawn, height = bar(run.counts, room)
     parts.append(svg.group(PAD, 46, drawn))
     y = 46 + height + 10
-    for line in svg.wrapped(run.explanation, room, 12, 4) if run.explanation else ():
+    for line in svg.wrapped(run.verdict.headline, room, 12, 4) if run.verdict.headline else ():
         parts.append(svg.text(PAD, y + 8, line, "t verdict", 12))
         y += 18
     for line in svg.wrapped(run.provenance, room, 12, 4) if run.provenance else ():

@@ -4,5 +4,6 @@
 * `measures` reduces the attempts and the waits to a few numbers.
 * `bottlenecks` has one rule for each way to lose time, which estimates what its remedy would save.
 * `verdict` chooses among them, and labels the idle stretches.
+* `call_places` says which functions ran on threads, and which in processes.
 * `reading` collects the facts from a cluster, and `standstill` what stops the run at present. The other modules are pure.
 """

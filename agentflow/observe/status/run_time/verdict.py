@@ -14,10 +14,9 @@ from msgspec.structs import replace
 from agentflow._util.text import plural, seconds, shorten, visible
 from agentflow.backends.waiting import Reason, Stretch
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.execution.placement.choice import Choice
-from agentflow.execution.placement.places import Place
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE
 from agentflow.observe.status.run_time.bottlenecks import Bottleneck, bottlenecks, gil
+from agentflow.observe.status.run_time.call_places import CallPlaces
 from agentflow.observe.status.run_time.measures import COMPUTING_SHARE, Measures, Setting
 from agentflow.observe.status.run_time.timeline import critical_of, run_clock
 from agentflow.observe.status.statuses import Idle, RunStatus, Verdict
@@ -25,7 +24,8 @@ from agentflow.observe.status.statuses import Idle, RunStatus, Verdict
 WORTH_SHARE: Final = 0.2
 WORTH_SECS: Final = 0.1
 
-MAX_NAMED: Final = 3
+HEADLINE_SECS: Final = 3.0
+"""Nobody wonders where the time of a shorter run went."""
 
 IDLE_CALLS: Final = 0.25
 """A stretch looks empty if fewer calls were running on average."""
@@ -35,12 +35,15 @@ LABELLED_SHARE: Final = 0.05
 
 
 def explained(run: RunStatus, setting: Setting) -> RunStatus:
-    """Return the status with its critical path, its verdict and its idle stretches."""
+    """Return the status with its critical path, its verdict, its idle stretches and the places of its calls."""
     run = replace(run, critical=critical_of(run))
-    return replace(run, verdict=_verdict(Measures(run, setting)), idle=_idle(run, setting))
+    measures = Measures(run, setting)
+    places = CallPlaces(measures)
+    verdict = _verdict(measures, places.sentence())
+    return replace(run, verdict=verdict, idle=_idle(run, setting), places=places.by_function())
 
 
-def _verdict(run: Measures) -> Verdict:
+def _verdict(run: Measures, where: str) -> Verdict:
     if not run.run.ids:
         return Verdict("none", "The run has no tasks.")
     if run.setting.is_closed and (left := sum(state not in SETTLED for state in run.run.states)):
@@ -53,8 +56,6 @@ def _verdict(run: Measures) -> Verdict:
         if not (stop.is_passing and is_about_the_wait):
             name = "none" if stop.reason is None or stop.is_passing else stop.reason.value
             return replace(_worded(run, name, [stop.fact]), is_stopped=True)
-    places = run.setting.places
-    where = _where_calls_ran(places.of_run, set(run.by_function), is_done=run.run.done) if places else ""
     if best is None:
         return _worded(run, "none", [*_without_remedy(run), where])
     option = best.option if best.saved_secs >= run.secs / 2 else ""
@@ -72,40 +73,8 @@ def _largest_loss(run: Measures) -> Bottleneck | None:
 def _worded(run: Measures, bottleneck: str, sentences: list[str]) -> Verdict:
     """Join the sentences that are not empty. The first is the main fact."""
     text = " ".join(f"{each}." for each in [*_outcome(run.run), *sentences] if each)
-    return Verdict(bottleneck, visible(text))
-
-
-def _where_calls_ran(places: list[Place], called: set[str], *, is_done: bool) -> str:
-    """Say where the functions with these names were called, if an option has decided that."""
-    groups: dict[str, dict[str, None]] = {}
-    for place in places:
-        if place.asked and place.name in called:
-            groups.setdefault(_where_and_why(place), {})[place.name] = None
-    clauses: list[str] = []
-    for text, names in sorted(groups.items())[:MAX_NAMED]:
-        subject = "those" if clauses else "The calls"
-        functions = " and ".join(names) if len(names) < MAX_NAMED else plural(len(names), "function")
-        clauses.append(f"{subject} of {functions} {'ran' if is_done else 'run'} {text}")
-    if any(place.in_processes and place.on_threads for place in places):
-        clauses.append('only executor="processes" keeps every call out of the kernel, in case one crashes')
-    return "; ".join(clauses)
-
-
-def _where_and_why(place: Place) -> str:
-    if place.executor == "processes":
-        return f"in processes, because {place.why}"
-    if not place.in_processes:
-        if place.why == Choice.PROCESSES.value:
-            return "on threads, because the processes were still starting or busy"
-        return f"on threads, because {place.why}"
-    here, away = f"on threads ({place.on_threads:,})", f"in processes ({place.in_processes:,})"
-    # Calls may have tried a process before it was known that they wait, or have large results.
-    suits_threads = place.why in (Choice.WAITING.value, Choice.SHORT.value, Choice.LARGE.value)
-    has_returned = suits_threads and not place.is_mostly_in_processes
-    if has_returned or place.executor == "threads":
-        return f"{away} and then {here}, because {place.why}"
-    where = f"{here} until processes were ready, and then {away}" if place.on_threads else "in processes"
-    return f"{where}, because {Choice.PROCESSES.value}"
+    has_headline = run.secs >= HEADLINE_SECS and StateCode.FAILED not in run.run.states
+    return Verdict(bottleneck, visible(text), headline=visible(f"{sentences[0]}.") if has_headline else "")
 
 
 def _outcome(run: RunStatus) -> list[str]:

@@ -141,12 +141,26 @@ def test_a_cancelled_and_an_empty_run_are_shown(sim):
     assert data["done"]
 
 
-def test_the_verdict_says_where_the_calls_ran_as_explain_does():
+def test_the_legend_says_where_each_function_ran():
+    flow = af.Workflow("job")
+    flow.add(str, flow.add(abs, 1, executor="processes"))
     with af.Cluster(masters=1, workers=1) as cluster:
-        run = cluster.map(abs, range(4), executor="processes").wait()
-        _, data = look(RunScene(run), cluster)
-        assert "ran in processes" in data["verdict"]
-        assert data["verdict"] in str(run.explain())
+        mixed, plain = cluster.submit(flow).wait(), cluster.map(abs, range(4), chunksize=2).wait()
+        for run, words in (mixed, "abs: processes,"), (mixed, "str: threads,"), (plain, "abs: threads,"):
+            _, data = look(RunScene(run), cluster)
+            assert any(f"{name} {rest}".startswith(words) for _, name, rest in data["legend"])
+            assert words in run.plot.view().svg()
+
+
+@pytest.mark.parametrize(("secs", "last", "is_shown"), [(2, "1", True), (0.1, "1", False), (2, "x", False)])
+def test_only_a_long_run_without_failures_has_a_sentence_under_its_bar(sim, secs, last, is_shown):
+    run = sim.map(int, ["1"] * 59 + [last], duration=secs).wait()
+    (fact,) = [f"{each}." for each in run.explain().split(". ") if each.startswith("Tasks waited")]
+    _, data = look(RunScene(run), sim)
+    picture = run.plot.view().svg()
+    assert data["verdict"] == (fact if is_shown else "")
+    assert (fact in picture) == is_shown
+    assert "max_tasks=" not in picture
 
 
 def test_states_and_counts_agree(sim):

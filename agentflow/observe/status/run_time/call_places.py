@@ -1,0 +1,87 @@
+"""Says where the functions of a run were called: briefly for a legend, and with the reason for `explain()`.
+
+Law: a task that was called counts once, where its latest attempt went.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from typing import Final
+
+from agentflow._util.text import plural
+from agentflow.execution.placement.choice import Choice
+from agentflow.execution.placement.locations import Location
+from agentflow.execution.placement.places import Place
+from agentflow.observe.status.run_time.measures import Measures
+
+MAX_NAMED: Final = 3
+
+_WORDS: Final = {Location.THREAD: "threads", Location.PROCESS: "processes"}
+
+
+class CallPlaces:
+    """The number of each function's tasks on threads and in processes, at one moment."""
+
+    def __init__(self, run: Measures) -> None:
+        self._run = run
+        self._counts: dict[Place, Counter[Location]] = {}
+        self._used: defaultdict[str, set[Location]] = defaultdict(set)
+        for place in run.setting.places.of_run[:] if run.setting.places else ():
+            latest: dict[int, Location] = {}
+            for _, launch in sorted(place.launches.copy().items()):
+                latest |= dict.fromkeys(launch.tasks, launch.location)
+            if called := latest.keys() & run.took.keys():
+                self._counts[place] = Counter(map(latest.__getitem__, called))
+                self._used[run.run.functions[min(called)]].update(self._counts[place])
+
+    def by_function(self) -> dict[str, str]:
+        """Return "threads", "processes" or both, for each function of which that is known."""
+        setting = self._run.setting
+        if setting.places is None and setting.executor in _WORDS.values():
+            return dict.fromkeys(filter(None, self._run.by_function), setting.executor)
+        return {
+            name: " and ".join(_WORDS[each] for each in sorted(used))
+            for name, used in self._used.items()
+            if Location.EXECUTOR not in used
+        }
+
+    def sentence(self) -> str:
+        """Say where and why for the functions whose place an option has decided, without a full stop."""
+        groups: defaultdict[tuple[str, frozenset[Location]], list[Place]] = defaultdict(list)
+        for place, counts in self._counts.items():
+            if place.asked and Location.EXECUTOR not in counts:
+                groups[_why(place, counts), frozenset(counts)].append(place)
+        verb = "ran" if self._run.run.done else "run"
+        clauses: list[str] = []
+        for (why, _), places in list(groups.items())[:MAX_NAMED]:
+            names = dict.fromkeys(place.name for place in places)
+            functions = " and ".join(names) if len(names) < MAX_NAMED else plural(len(names), "function")
+            total = sum((self._counts[place] for place in places), Counter[Location]())
+            subject = "those" if clauses else "The calls"
+            clauses.append(f"{subject} of {functions} {verb} {_where(total)}, {why}")
+        if any(len(used) > 1 for _, used in groups):
+            clauses.append(
+                'only executor="processes" keeps every call out of the kernel, in case one crashes'
+            )
+        return "; ".join(clauses)
+
+
+def _where(counts: Counter[Location]) -> str:
+    if len(counts) > 1:
+        return f"on threads ({counts[Location.THREAD]:,}) and in processes ({counts[Location.PROCESS]:,})"
+    return "on threads" if Location.THREAD in counts else "in processes"
+
+
+def _why(place: Place, counts: Counter[Location]) -> str:
+    on_threads, in_processes = counts[Location.THREAD], counts[Location.PROCESS]
+    if not in_processes and place.why == Choice.PROCESSES.value:
+        return "because the processes were still starting or busy"
+    if not in_processes or place.executor == "processes":
+        return f"because {place.why}"
+    if not on_threads:
+        return f"because {Choice.PROCESSES.value}"
+    # Calls may have tried a process before it was known that they wait, or have large results.
+    suits_threads = place.why in (Choice.WAITING.value, Choice.SHORT.value, Choice.LARGE.value)
+    if place.executor == "threads" or (suits_threads and on_threads >= in_processes):
+        return f"and returned to threads because {place.why}"
+    return f"where they moved because {Choice.PROCESSES.value}"
