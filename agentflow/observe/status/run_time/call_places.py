@@ -37,7 +37,9 @@ class CallPlaces:
     def by_function(self) -> dict[str, str]:
         """Return "threads", "processes" or both, for each function of which that is known."""
         setting = self._run.setting
-        if setting.places is None and setting.executor in _WORDS.values():
+        # A returned workflow may have its own `executor=`, of which a run without places keeps no record.
+        is_left_to_workers = setting.places is None and not setting.has_grown
+        if is_left_to_workers and setting.executor in _WORDS.values():
             return dict.fromkeys(filter(None, self._run.by_function), setting.executor)
         return {
             name: " and ".join(_WORDS[each] for each in sorted(used))

@@ -59,6 +59,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         For each run that it waited for and could overtake, when the last task of that run left the queue.
     has_call_option : bool
         Whether a call can choose its own `executor=`.
+    has_grown : bool
+        Whether tasks were added to it while it ran.
     places : Places or None
         Where its functions were called, if some could leave this process.
     standstill : Standstill or None
@@ -81,6 +83,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     is_warm: bool = False
     queued_until: Mapping[str, float] = {}
     has_call_option: bool = False
+    has_grown: bool = False
     places: Places | None = None
     standstill: Standstill | None = None
 

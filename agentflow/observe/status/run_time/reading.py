@@ -51,6 +51,7 @@ def setting_of(backend: BackendView, run_id: RunId, places: Places | None) -> Se
         is_warm=plane.has_released_runs or follows_a_run,
         queued_until={each: _queued_until(plane.runs[each], run) for each in ahead},
         has_call_option=backend.deployment.holds_nodes,
+        has_grown=bool(run.grafts),
         places=places,
         standstill=standstill_of(backend, run_id),
     )

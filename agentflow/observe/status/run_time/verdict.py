@@ -93,14 +93,17 @@ def _without_remedy(run: Measures) -> list[str]:
     status = run.run
     if not status.tries:
         return ["No call was made" if status.done else "No call has started"]
-    if run.secs < 2 * WORTH_SECS:
-        return [_main_calls(run) if status.done else "The run has just begun"]
+    is_brief = run.secs < 2 * WORTH_SECS
+    if is_brief and not status.done:
+        return ["The run has just begun"]
     if run.busy_secs < run.secs / 2:
         cause = max(run.waited, key=run.waited.__getitem__, default=None)
         rest = "scheduling and passing values"
         if cause is not None and run.waited[cause] > run.secs / 4:
             rest = f"waiting for {cause.text}"
         return [f"The calls took {seconds(run.busy_secs)}, and most of the rest went into {rest}"]
+    if is_brief:
+        return [_main_calls(run)]
     for each in gil(run):
         return [each.fact]
     if not run.is_measured:

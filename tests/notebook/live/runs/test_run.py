@@ -150,6 +150,7 @@ def test_the_legend_says_where_each_function_ran():
             _, data = look(RunScene(run), cluster)
             assert any(f"{name} {rest}".startswith(words) for _, name, rest in data["legend"])
             assert words in run.plot.view().svg()
+        assert "abs: threads" not in cluster.submit(lambda: flow).wait().plot.view().svg()
 
 
 @pytest.mark.parametrize(("secs", "last", "is_shown"), [(2, "1", True), (0.1, "1", False), (2, "x", False)])
