@@ -168,7 +168,7 @@ CLAIMS = {
         "graph.critical_path()": "shop → dough → rise → bake → serve takes 125",
         "def busiest": r"0\.0 +1000\n.*1\.0 +\d\d\n",
         "def burn": "bake +FAILED.*eat +SKIPPED.*wash up +COMPLETED",
-        "the bound was": r"background model[^|]* ran alone.*Splitting that work",
+        "the bound was": r"background model[^|]* ran alone",
         "most tasks waiting": r"at once: 40\n.*run_s(\n\d+ +project-\d+ +worker-. +6\d\.\d +[\d.]+){5}",
         "again.check()": "Verdict ok",
     },

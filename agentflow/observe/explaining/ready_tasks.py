@@ -20,7 +20,7 @@ from agentflow.observe.explaining.tasks_ahead import ahead_at_limits, queued_tas
 
 _HELD_BACK: Final = {
     Reason.GIL: 'the calls hold the GIL, so they take turns. executor="processes" runs them in parallel',
-    Reason.CORES: "the running calls use all cores, so more at once would finish no sooner",
+    Reason.CORES: "the running calls use all cores",
     Reason.MEMORY: "the results of more calls at once would not fit into memory_limit=",
 }
 

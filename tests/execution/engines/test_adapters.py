@@ -830,7 +830,7 @@ def test_a_task_runs_on_the_dask_worker_that_has_its_resources_or_that_an_annota
         af.Cluster(masters=1, executor=client) as cluster,
     ):
         run, local = cluster.map(where, range(8), resources={"GPU": 1}), client.cluster
-        until(lambda: "A suitable worker would" in (text := run.explain()) and "add_worker" not in text)
+        until(lambda: "a worker of the engine" in (text := run.explain()) and "add_worker" not in text)
         local.worker_spec["gpu"] = {
             **local.new_spec,
             "options": {**local.new_spec["options"], "resources": {"GPU": 1}},

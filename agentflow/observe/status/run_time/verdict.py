@@ -130,7 +130,7 @@ def _main_calls(run: Measures) -> str:
     count = run.call_count(name)
     calls = f"{plural(count, 'call')} of {shorten(name, 60)}" if name else "listing and collecting items"
     each = f" ({seconds(run.secs_of[name] / count)} each)" if count > 1 and run.run.done else ""
-    share = "The time" if len(run.secs_of) == 1 else "The largest part"
+    share = "The time" if len(run.secs_of) == 1 else "The most time"
     return f"{share} went into {calls}{each}"
 
 
