@@ -1,6 +1,7 @@
 """Says where a run's time went and what would help, and labels the stretches in which nothing ran.
 
-Law: a change is recommended only if it is estimated to save `WORTH_SHARE` of the run and at least `WORTH_SECS`.
+Law: a change is recommended only if it is estimated to save `WORTH_SHARE` of the run and at least `WORTH_SECS`,
+and never while something else stops the run.
 """
 
 from __future__ import annotations
@@ -13,10 +14,9 @@ from msgspec.structs import replace
 from agentflow._util.text import plural, seconds, shorten, visible
 from agentflow.backends.waiting import Reason, Stretch
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.execution.placement.choice import Choice
-from agentflow.execution.placement.places import Place
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE
-from agentflow.observe.status.run_time.bottlenecks import bottlenecks, gil
+from agentflow.observe.status.run_time.bottlenecks import Bottleneck, bottlenecks, gil
+from agentflow.observe.status.run_time.call_places import CallPlaces
 from agentflow.observe.status.run_time.measures import COMPUTING_SHARE, Measures, Setting
 from agentflow.observe.status.run_time.timeline import critical_of, run_clock
 from agentflow.observe.status.statuses import Idle, RunStatus, Verdict
@@ -24,7 +24,8 @@ from agentflow.observe.status.statuses import Idle, RunStatus, Verdict
 WORTH_SHARE: Final = 0.2
 WORTH_SECS: Final = 0.1
 
-MAX_NAMED: Final = 3
+HEADLINE_SECS: Final = 3.0
+"""Nobody wonders where the time of a shorter run went."""
 
 IDLE_CALLS: Final = 0.25
 """A stretch looks empty if fewer calls were running on average."""
@@ -34,59 +35,46 @@ LABELLED_SHARE: Final = 0.05
 
 
 def explained(run: RunStatus, setting: Setting) -> RunStatus:
-    """Return the status with its critical path, its verdict and its idle stretches."""
+    """Return the status with its critical path, its verdict, its idle stretches and the places of its calls."""
     run = replace(run, critical=critical_of(run))
-    return replace(run, verdict=_verdict(Measures(run, setting)), idle=_idle(run, setting))
+    measures = Measures(run, setting)
+    places = CallPlaces(measures)
+    verdict = _verdict(measures, places.sentence())
+    return replace(run, verdict=verdict, idle=_idle(run, setting), places=places.by_function())
 
 
-def _verdict(run: Measures) -> Verdict:
+def _verdict(run: Measures, where: str) -> Verdict:
     if not run.run.ids:
         return Verdict("none", "The run has no tasks.")
     if run.setting.is_closed and (left := sum(state not in SETTLED for state in run.run.states)):
-        return Verdict("none", f"The cluster was closed, which dropped {plural(left, 'unfinished task')}.")
-    best = max(bottlenecks(run), key=lambda each: each.saved_secs, default=None)
-    if best is not None and best.saved_secs >= max(WORTH_SECS, WORTH_SHARE * run.secs):
-        name, sentences = best.name, [best.fact, best.remedy]
-    else:
-        name, sentences = "none", _without_remedy(run)
-    places = run.setting.places
-    if where := places and _where_calls_ran(places.of_run, set(run.by_function), is_done=run.run.done):
-        sentences.append(where)
-    option = best.option if best is not None and best.saved_secs >= run.secs / 2 else ""
-    return Verdict(name, visible(" ".join(f"{each}." for each in [*_outcome(run.run), *sentences])), option)
+        return _worded(
+            run, "none", [f"The cluster was closed, which dropped {plural(left, 'unfinished task')}"]
+        )
+    best = _largest_loss(run)
+    if (stop := run.setting.standstill) and not run.run.done:
+        is_about_the_wait = best is not None and best.reason is stop.reason
+        if not (stop.is_passing and is_about_the_wait):
+            name = "none" if stop.reason is None or stop.is_passing else stop.reason.value
+            return replace(_worded(run, name, [stop.fact]), is_stopped=True)
+    if best is None:
+        return _worded(run, "none", [*_without_remedy(run), where])
+    option = best.option if best.saved_secs >= run.secs / 2 else ""
+    return replace(
+        _worded(run, best.name, [best.fact, best.detail, best.remedy, where]), halving_option=option
+    )
 
 
-def _where_calls_ran(places: list[Place], called: set[str], *, is_done: bool) -> str:
-    """Say where the functions with these names were called, if an option has decided that."""
-    groups: dict[str, dict[str, None]] = {}
-    for place in places:
-        if place.asked and place.name in called:
-            groups.setdefault(_where_and_why(place), {})[place.name] = None
-    clauses: list[str] = []
-    for text, names in sorted(groups.items())[:MAX_NAMED]:
-        subject = "those" if clauses else "The calls"
-        functions = " and ".join(names) if len(names) < MAX_NAMED else plural(len(names), "function")
-        clauses.append(f"{subject} of {functions} {'ran' if is_done else 'run'} {text}")
-    if any(place.in_processes and place.on_threads for place in places):
-        clauses.append('only executor="processes" keeps every call out of the kernel, in case one crashes')
-    return "; ".join(clauses)
+def _largest_loss(run: Measures) -> Bottleneck | None:
+    least_secs = max(WORTH_SECS, WORTH_SHARE * run.secs)
+    notable = (each for each in bottlenecks(run) if each.saved_secs >= least_secs)
+    return max(notable, key=lambda each: each.saved_secs, default=None)
 
 
-def _where_and_why(place: Place) -> str:
-    if place.executor == "processes":
-        return f"in processes, because {place.why}"
-    if not place.in_processes:
-        if place.why == Choice.PROCESSES.value:
-            return "on threads, because the processes were still starting or busy"
-        return f"on threads, because {place.why}"
-    here, away = f"on threads ({place.on_threads:,})", f"in processes ({place.in_processes:,})"
-    # Calls may have tried a process before it was known that they wait, or have large results.
-    suits_threads = place.why in (Choice.WAITING.value, Choice.SHORT.value, Choice.LARGE.value)
-    has_returned = suits_threads and not place.is_mostly_in_processes
-    if has_returned or place.executor == "threads":
-        return f"{away} and then {here}, because {place.why}"
-    where = f"{here} until processes were ready, and then {away}" if place.on_threads else "in processes"
-    return f"{where}, because {Choice.PROCESSES.value}"
+def _worded(run: Measures, bottleneck: str, sentences: list[str]) -> Verdict:
+    """Join the sentences that are not empty. The first is the main fact."""
+    text = " ".join(f"{each}." for each in [*_outcome(run.run), *sentences] if each)
+    has_headline = run.secs >= HEADLINE_SECS and StateCode.FAILED not in run.run.states
+    return Verdict(bottleneck, visible(text), headline=visible(f"{sentences[0]}.") if has_headline else "")
 
 
 def _outcome(run: RunStatus) -> list[str]:
@@ -105,17 +93,19 @@ def _without_remedy(run: Measures) -> list[str]:
     status = run.run
     if not status.tries:
         return ["No call was made" if status.done else "No call has started"]
-    if run.secs < 2 * WORTH_SECS:
-        return ["No change would save noticeable time" if status.done else "The run has just begun"]
+    is_brief = run.secs < 2 * WORTH_SECS
+    if is_brief and not status.done:
+        return ["The run has just begun"]
     if run.busy_secs < run.secs / 2:
         cause = max(run.waited, key=run.waited.__getitem__, default=None)
         rest = "scheduling and passing values"
         if cause is not None and run.waited[cause] > run.secs / 4:
             rest = f"waiting for {cause.text}"
-        fact = f"The calls took {seconds(run.busy_secs)}, and most of the rest went into {rest}"
-        return [fact, "No change would save much"]
+        return [f"The calls took {seconds(run.busy_secs)}, and most of the rest went into {rest}"]
+    if is_brief:
+        return [_main_calls(run)]
     for each in gil(run):
-        return [each.fact, "Processes would cost about as much as they save"] if status.done else [each.fact]
+        return [each.fact]
     if not run.is_measured:
         may_be_starting = run.setting.executor == "processes"
         return [_main_calls(run) + (", and may include starting the processes" if may_be_starting else "")]
@@ -131,10 +121,8 @@ def _without_remedy(run: Measures) -> list[str]:
     if cores and run.waited_for(Reason.GIL) > run.secs / 2 and run.cores_used <= COMPUTING_SHARE:
         return [fact, "Other work may have kept the machine busy"]
     if cores and (is_short_of_cores or run.fills_cores):
-        return [fact, "No setting would help, only faster code or more free cores"]
-    # The threads of the user's executor may share a GIL, which only its own settings can change.
-    setting = "setting of the cluster" if run.setting.executor == "other" else "setting"
-    return [_main_calls(run) + _activity(run), f"No {setting} would help, only faster calls"]
+        return [fact]
+    return [_main_calls(run) + _activity(run)]
 
 
 def _main_calls(run: Measures) -> str:
@@ -142,7 +130,7 @@ def _main_calls(run: Measures) -> str:
     count = run.call_count(name)
     calls = f"{plural(count, 'call')} of {shorten(name, 60)}" if name else "listing and collecting items"
     each = f" ({seconds(run.secs_of[name] / count)} each)" if count > 1 and run.run.done else ""
-    share = "The time" if len(run.secs_of) == 1 else "The largest part"
+    share = "The time" if len(run.secs_of) == 1 else "The most time"
     return f"{share} went into {calls}{each}"
 
 
