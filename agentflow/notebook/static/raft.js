@@ -18,7 +18,7 @@ export function raftColumn(state, act) {
       h("div", { class: "af-stagehead" }, caption("masters", data.ring.note)),
       ring(state, ui, state.do, data.ring), act ? controls(state, ui, act, "dot: message · arc: election timer") : null),
     elections(data, width, (term) => openReplay(state, { term })),
-    foldedPart(state, "log", data.log_agreement, "The replicated log is the list of commands, such as submitting a run, of which each master keeps a copy.", () => logs(state)),
+    foldedPart(state, "log", state.stale ? "last seen" : data.log_agreement, "The replicated log is the list of commands, such as submitting a run, of which each master keeps a copy.", () => logs(state)),
     act ? foldedPart(state, "network", networkSummary(data), "Show the controls that lose, delay or slow down messages.", () => networkControls(data, act)) : null);
 }
 
