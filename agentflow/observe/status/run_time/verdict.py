@@ -25,7 +25,7 @@ WORTH_SHARE: Final = 0.2
 WORTH_SECS: Final = 0.1
 
 HEADLINE_SECS: Final = 3.0
-"""Nobody wonders where the time of a shorter run went."""
+"""The view of a shorter run has no sentence on where its time went."""
 
 IDLE_CALLS: Final = 0.25
 """A stretch looks empty if fewer calls were running on average."""
