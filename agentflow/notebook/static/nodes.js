@@ -7,15 +7,17 @@ const MAX_UNCROWDED = 7;
 const MANY = 15;
 const NS = "http://www.w3.org/2000/svg";
 
-/** Lay out nodes on a circle, in the form in which the panel is sent its ring. */
+/** Lay out nodes on a ring, in the form in which the panel is sent its ring. */
 export function circle(masters, height) {
   const width = 420;
   const n = masters.length;
   const r = n === 1 ? 0 : Math.min(width / 2 - 74, height / 2 - (n > MAX_UNCROWDED ? 52 : 66));
+  // The names of a small ring take room above and below it, but none at its sides.
+  const across = n > MAX_UNCROWDED ? r : 1.4 * r;
   const found = {};
   masters.forEach((each, i) => {
     const angle = (2 * Math.PI * i) / n - (n === 2 ? Math.PI : Math.PI / 2);
-    found[each.id] = [width / 2 + r * Math.cos(angle), height / 2 + r * Math.sin(angle)];
+    found[each.id] = [width / 2 + across * Math.cos(angle), height / 2 + r * Math.sin(angle)];
   });
   const radius = n > MAX_UNCROWDED ? Math.max(4, Math.min(15, (Math.PI * r) / n - 1.5)) : 24;
   return { width, height, radius, at: found };
