@@ -22,21 +22,39 @@ RECENT_SECS: Final = 120.0
 
 STEP_PX: Final = 2.0
 
+EMPTY_SHARE: Final = 0.2
+"""How far the chart of an empty queue continues after its fall, as a share of the time before it."""
+
 
 def recent(points: Sequence[QueuePoint], now: float) -> tuple[Sequence[QueuePoint], float]:
-    """Return the samples of the small chart, and its end: now, or when the queue became empty.
+    """Return the samples of the small chart, and its end: now, or shortly after the queue became empty.
 
     Examples
     --------
     >>> points, end = recent([QueuePoint(0, 5), QueuePoint(1), QueuePoint(900, 3), QueuePoint(901)], 5000)
     >>> [point.time for point in points], end
-    ([781.0, 900, 901], 901)
+    ([781.0, 900, 901], 925.0)
     """
-    end = now
+    fall = _last_fall(points)
+    if fall is None:
+        return _since(points, now - RECENT_SECS), now
+    shown = _since(points[: fall + 1], points[fall].time - RECENT_SECS)
+    return shown, _end_after(shown[0], points[fall])
+
+
+def _last_fall(points: Sequence[QueuePoint]) -> int | None:
+    """Return the position of the sample since which the queue is empty. None if tasks wait, or none ever did."""
     last_busy = max((i for i, point in enumerate(points) if point.depth), default=len(points))
-    if last_busy + 1 < len(points):
-        points, end = points[: last_busy + 2], points[last_busy + 1].time
-    begin = end - RECENT_SECS
+    return last_busy + 1 if last_busy + 1 < len(points) else None
+
+
+def _end_after(first: QueuePoint, fall: QueuePoint) -> float:
+    # This may be later than the present. Otherwise a chart drawn right after a cancellation would be full.
+    return fall.time + EMPTY_SHARE * (fall.time - first.time)
+
+
+def _since(points: Sequence[QueuePoint], begin: float) -> Sequence[QueuePoint]:
+    """Return the samples from `begin` on, or from the last time before it at which the queue was empty."""
     first = 0
     for i, point in enumerate(points):
         if point.time > begin:
@@ -44,10 +62,10 @@ def recent(points: Sequence[QueuePoint], now: float) -> tuple[Sequence[QueuePoin
         if point.depth == 0:
             first = i
     if not points or points[first].time > begin or points[first].depth:
-        return points, end
+        return points
     if first + 1 == len(points) or points[first + 1].time > begin:
-        return [msgspec.structs.replace(points[first], time=begin), *points[first + 1 :]], end
-    return points[first:], end
+        return [msgspec.structs.replace(points[first], time=begin), *points[first + 1 :]]
+    return points[first:]
 
 
 def thinned(points: Sequence[QueuePoint], now: float, most: int) -> list[QueuePoint]:
@@ -108,6 +126,8 @@ def queue(
     if not deepest:
         empty = f"empty for the last {svg.seconds(now - points[0].time)}" if points else "no task has waited"
         return "".join([*parts, svg.text(0, 40, empty, "m", 12)]), 50
+    if (fall := _last_fall(points)) is not None:
+        end = max(end, _end_after(points[0], points[fall]))
     kept = thinned(points, end, int((width - left) / STEP_PX))
     last_label = f"{svg.seconds(now - end)} ago" if end < now else "now"
     begin, end = kept[0].time, max(end, kept[-1].time, kept[0].time + 1e-6)
@@ -127,7 +147,9 @@ def queue(
     parts.append(svg.line(left, top + height, width, top + height, "wire"))
     parts.append(svg.text(left - 5, top + 8, svg.brief(deepest), "m", 10, "end"))
     parts.append(svg.text(left - 5, top + height, "0", "m", 10, "end"))
-    parts.append(svg.text(left, top + height + 12, f"{svg.seconds(max(now, end) - begin)} ago", "m", 10))
+    parts.append(
+        svg.text(left, top + height + 12, f"{svg.seconds(max(now, kept[-1].time) - begin)} ago", "m", 10)
+    )
     parts.append(svg.text(width, top + height + 12, last_label, "m", 10, "end"))
     y = top + height + 28
     return "".join([*parts, legend(y)]), y + 4

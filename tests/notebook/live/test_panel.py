@@ -134,9 +134,9 @@ def test_steering_counts_as_a_change_which_a_read_only_page_refuses(sim):
     assert [name for name in names if not PanelScene(sim).action(name, given).changes] == ["members", "mail"]
 
 
-def test_the_chart_of_an_empty_queue_ends_at_the_last_work(sim):
+def test_the_chart_of_an_empty_queue_ends_shortly_after_the_last_work(sim):
     sim.map(abs, range(40), duration=1).wait()
     ended = sim.now
     data = snapshot(sim.run_for(130))
-    assert data["queue"][0][0] < data["queue_end"] <= ended
+    assert data["queue"][-1][0] < data["queue_end"] <= ended + 2
     assert any(sum(layers) for _, *layers in data["queue"])
