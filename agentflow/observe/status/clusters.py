@@ -41,6 +41,9 @@ LOG_TAIL: Final = 12
 PATIENCE_SECS: Final = 1.0
 """How long a display waits for the loop before it falls back to the last known status."""
 
+ALERT_STALL_SECS: Final = 3.0
+"""A shorter stall of the kernel is left to `diagnose()`."""
+
 _SLICE_SECS: Final = 0.1
 
 _IS_UNFINISHED: Final = bytes(code not in SETTLED for code in range(256))
@@ -193,6 +196,8 @@ def _is_problem(finding: Finding) -> bool:
         return bool(finding.facts["given_up"])
     if finding.cause == "lock":  # another task releases it when it ends, but an outside holder may never
         return "holder" not in finding.facts
+    if finding.cause == "stalled":
+        return bool(finding.facts["stall_s"] >= ALERT_STALL_SECS)
     if finding.cause == "worker_draining":  # the user asked for it, and the worker's row shows it
         return False
     return finding.cause not in ("well", "full", "next", "in_use", "reserved", "rate_limit")

@@ -71,3 +71,10 @@ def test_a_backlog_is_an_alert_only_if_it_cannot_clear_by_itself(sim, options, c
     assert not run.done
     assert sim.diagnose().cause == cause
     assert len(cluster_status(backend_of(sim)).alerts) == alerts
+
+
+@pytest.mark.parametrize(("secs", "alerts"), [(0.6, 0), (2.5, 0), (4.0, 1)])
+def test_only_a_stall_of_several_seconds_is_an_alert(sim, secs, alerts):
+    backend_of(sim).deployment.host.stall(secs)
+    assert sim.diagnose().causes == ("stalled",)
+    assert len(cluster_status(backend_of(sim)).alerts) == alerts
