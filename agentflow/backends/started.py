@@ -1,4 +1,4 @@
-"""Which tasks are shown as running. Views, tables and metrics all ask here.
+"""Which tasks are shown as running, and which slots as busy. Views, tables and metrics all ask here.
 
 The masters mark a task as RUNNING when they assign it, but it may then wait behind the others of its batch, or for its
 worker to start it. Until then it is shown as READY, or as PENDING if it also waits for a dependency.
@@ -14,9 +14,10 @@ from collections.abc import Container
 import msgspec
 
 from agentflow.core.control.attempts import Live
+from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState, StateCode
-from agentflow.ids import AttemptId, RunId
+from agentflow.ids import AttemptId, NodeId, RunId
 
 
 class Started:
@@ -44,6 +45,7 @@ class Started:
         self.heads: dict[AttemptId, Live] = {}
         self.waiting: dict[AttemptId, tuple[Live, int]] = {}
         assigned = {attempt: (live, 1) for attempt, live in plane.live.singles.items()} | plane.live.ranges
+        self._slots: defaultdict[NodeId, set[AttemptId]] = defaultdict(set)
         previous = 0
         for attempt, (live, count) in sorted(assigned.items()):  # the attempts of a batch are adjacent
             work = live.batch or attempt
@@ -54,6 +56,7 @@ class Started:
                 self.waiting[attempt] = live, count
             else:
                 self.attempts[attempt] = live
+                self._slots[live.worker.id].add(live.worker.slot_of.get(attempt, attempt))
                 if count > 1:
                     self.waiting[attempt + 1] = msgspec.structs.replace(live, task=live.task + 1), count - 1
             previous = work
@@ -61,6 +64,13 @@ class Started:
         for live, count in self.waiting.values():
             state = StateCode.PENDING if live.run.waiting[live.task] else StateCode.READY
             self._shown[live.run.id].append((live.task, count, state))
+
+    def busy_slots(self, worker: WorkerState) -> int:
+        """Return the number of a worker's slots that have a call in progress.
+
+        A slot may have several: coroutines share one, and a call that waits for another run lends its own.
+        """
+        return min(len(self._slots[worker.id]), worker.slots)
 
     def states(self, run: RunState) -> bytes:
         """Return the `StateCode` of each task of a run."""

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Final, TypeVar
 
 from agentflow._util.system.forks import free_in_children
+from agentflow.backends.started import Started
 from agentflow.backends.waiting import Account
 from agentflow.core.agents.machine import AgentMachine
 from agentflow.core.control.plane import Plane
@@ -178,12 +179,12 @@ def _plane_samples(plane: Plane, now: float, unstarted: Collection[AttemptId]) -
     for priority in TaskPriority:
         yield Sample("queue_tasks", (priority.name,), depth[priority])
     yield Sample("queue_oldest_seconds", (), account.oldest_s(now) or 0.0)
-    yield from _registered(plane)
+    yield from _registered(plane, account.started)
 
 
-def _registered(plane: Plane) -> Iterator[Sample]:
+def _registered(plane: Plane, started: Started) -> Iterator[Sample]:
     workers = [worker for worker in plane.workers.values() if worker.reason != "removed"]
-    standing = Counter((worker.group, standing_of(worker)) for worker in workers)
+    standing = Counter((worker.group, standing_of(worker, started)) for worker in workers)
     for group in dict.fromkeys(worker.group for worker in workers):
         alive = [worker for worker in workers if worker.group == group and worker.alive]
         for state in _WORKER_STATES:

@@ -33,7 +33,13 @@ def snapshot_of(backend: BackendView) -> ClusterSnapshot:
             f"{backend.reopening} opens it again" if backend.reopening else "af.Cluster(...) makes a new one"
         )
         closed = f"{backend.called[:1].upper()}{backend.called[1:]} is closed. {advice}."
-    fields = {"closed": closed, "held": backend.telemetry().held(), **backend.diagnostics()}
+    telemetry = backend.telemetry()
+    fields = {
+        "closed": closed,
+        "queued": telemetry.unstarted(),
+        "held": telemetry.held(),
+        **backend.diagnostics(),
+    }
     return ClusterSnapshot(backend.deployment, backend.plane(), backend.now, **fields)
 
 

@@ -350,7 +350,6 @@ class RemoteBackend(RealtimeBackend):
             "asking": {attempt: locks for each in workers.values() for attempt, locks in each.asking.items()},
             "overdue": {attempt: text for each in workers.values() for attempt, text in each.overdue.items()},
             "troubles": {node: each.trouble for node, each in workers.items() if each.trouble},
-            "queued": {attempt for each in workers.values() for attempt in each.queued},
             "waits": {attempt: run for each in workers.values() for attempt, run in each.waits.items()},
             "expiring": self._expiring_certificates(),
             "objections": self.history.objections(

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import agentflow as af
 from agentflow.backends.worker_spec import WorkerSpec
-from agentflow.cluster.runs.run import progress_of
+from agentflow.cluster.runs.run import cluster_of, progress_of
 from agentflow.core.control.runs import StateCode
 from agentflow.monitoring.meter import Meter
 from agentflow.observe.status.clusters import cluster_status
@@ -20,6 +20,8 @@ def running_by_reader(run):
         "progress": progress.backend.task_counts(run.id)[StateCode.RUNNING],
         "run": run_status(progress).counts[StateCode.RUNNING],
         "cluster": cluster_status(progress.backend).runs[0].counts[StateCode.RUNNING],
+        "slots": cluster_status(progress.backend).workers[0].running,
+        "workers": cluster_of(run).frames.workers().running.sum(),
         "tasks": (run.frames.tasks().state == "RUNNING").sum(),
         "attempts": (run.frames.attempts().state == "RUNNING").sum(),
         "leader": metrics["tasks", "RUNNING"],

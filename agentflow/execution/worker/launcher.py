@@ -145,6 +145,8 @@ class RunnerLauncher:
         self._on_threads: dict[NodeId, WorkerRunner] = {}
         """For the calls with `executor="threads"` on a worker that has another executor."""
         self._retired: list[tuple[threading.Thread, WorkerRunner]] = []
+        self._dropped: dict[NodeId, list[AttemptId]] = {}
+        """What each worker had `queued` when it last stopped. It stays assigned until the masters notice."""
         self._warned: dict[RunId, AttemptId] = {}
         self._is_launching = False
         self._has_left_calls = False
@@ -193,7 +195,8 @@ class RunnerLauncher:
     @property
     def queued(self) -> frozenset[AttemptId]:
         """The first attempts of the batches that wait for admission, a thread, a process, or in a pool's queue."""
-        return frozenset[AttemptId]().union(*[worker.queued for worker in self._current()])
+        waiting = [worker.queued for worker in self._current()]
+        return frozenset[AttemptId]().union(*waiting, *self._dropped.copy().values())
 
     @property
     def held(self) -> dict[RunId, str]:
@@ -352,8 +355,10 @@ class RunnerLauncher:
 
     def retire(self, node_id: NodeId) -> None:
         """Close the runner of a worker that has stopped, without waiting for its running tasks."""
+        self._dropped[node_id] = []
         for worker_runner in (self._workers.pop(node_id, _NO_WORKER)[1], self._on_threads.pop(node_id, None)):
             if worker_runner is not None:
+                self._dropped[node_id] += worker_runner.queued
                 self._retire(node_id, worker_runner)
 
     def _retire(self, node_id: NodeId, worker_runner: WorkerRunner) -> None:

@@ -13,6 +13,7 @@ import msgspec
 
 from agentflow.backends.backend import BackendView
 from agentflow.backends.run_duration import paused_secs
+from agentflow.backends.started import Started
 from agentflow.backends.waiting.depths import depths
 from agentflow.core.control.runs import SETTLED, RunState
 from agentflow.core.raft.events import Role
@@ -123,8 +124,11 @@ def parts_of(backend: BackendView) -> dict[str, Any]:
         for node_id, machine in backend.masters_up().items()
     )
     ages, usages = backend.heartbeat_ages(), backend.telemetry().usage()
+    account = account_of(backend)
     registered = [
-        _worker(worker, ages.get(worker.id), state_of.get(worker.id, "up"), usages.get(worker.id))
+        _worker(
+            worker, account.started, ages.get(worker.id), state_of.get(worker.id, "up"), usages.get(worker.id)
+        )
         for worker in plane.workers.values()
     ]
     # With all masters down, the list of registered workers is unknown.
@@ -140,7 +144,6 @@ def parts_of(backend: BackendView) -> dict[str, Any]:
     cuts = tuple(
         (a, b) for i, a in enumerate(names) for b in names[i + 1 :] if blocked(a, b) or blocked(b, a)
     )
-    account = account_of(backend)
     waiting, waits = _point(now, account.depth()[1:], account.oldest_s(now)), account.waits()
     runs = tuple(
         RunSummary(
@@ -230,14 +233,16 @@ def _master(node_id: str, machine: Any, state: str, now: float) -> MasterStatus:
     )
 
 
-def _worker(worker: Any, age: float | None, hosted: str, usage: Usage | None) -> WorkerStatus:
+def _worker(
+    worker: Any, started: Started, age: float | None, hosted: str, usage: Usage | None
+) -> WorkerStatus:
     # To the masters any silent worker is OFFLINE; the host knows whether it is down or paused.
-    status = hosted.upper() if hosted in ("down", "paused") else standing_of(worker)
+    status = hosted.upper() if hosted in ("down", "paused") else standing_of(worker, started)
     found = WorkerStatus(
         worker.id,
         worker.group,
         status,
-        worker.active,
+        started.busy_slots(worker),
         worker.slots,
         worker.load,
         age,

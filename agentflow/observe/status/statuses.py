@@ -39,6 +39,8 @@ class WorkerStatus(msgspec.Struct, frozen=True):
 
     Attributes
     ----------
+    running : int
+        The number of its slots that have a call in progress.
     cpu_percent : float or None
         Its current CPU use; 100 is one core. It is an average since the previous status, so it is None in the
         first one for a few seconds.

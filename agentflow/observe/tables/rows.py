@@ -292,25 +292,26 @@ def error_rows(run: RunState | None) -> Iterator[tuple[Any, ...]]:
         yield (*kind, count, first[kind])
 
 
-def standing_of(worker: WorkerState) -> str:
+def standing_of(worker: WorkerState, started: Started) -> str:
     """Return a worker's status: `OFFLINE`, `DRAINING`, `BUSY` or `ACTIVE`."""
     if not worker.alive or worker.error:
         return "OFFLINE"
     if worker.draining:
         return "DRAINING"
-    return "BUSY" if worker.active >= worker.slots else "ACTIVE"
+    return "BUSY" if started.busy_slots(worker) >= worker.slots else "ACTIVE"
 
 
 def worker_rows(source: Source) -> Iterator[tuple[Any, ...]]:
     """Yield the rows of the `workers` table."""
     ages, usages = source.heartbeat_ages(), source.telemetry().usage()
+    started = Started(source.plane(), source.telemetry().unstarted())
     for worker in sorted(source.plane().workers.values(), key=lambda each: in_order(each.id)):
         usage = usages.get(worker.id) if worker.alive else None
         yield (
             worker.id,
-            standing_of(worker),
+            standing_of(worker, started),
             worker.group,
-            worker.active,
+            started.busy_slots(worker),
             worker.slots,
             worker.load,
             ages.get(worker.id) if worker.alive else None,

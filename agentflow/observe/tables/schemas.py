@@ -178,7 +178,7 @@ WORKERS: Final = Schema(
         Column("id", TEXT, "name of the worker"),
         Column("status", TEXT, "whether the worker accepts tasks", WORKER_STATUSES),
         Column("group", TEXT, "worker group"),
-        Column("running", COUNT, "number of attempts currently running"),
+        Column("running", COUNT, "number of slots with a call in progress"),
         Column("max_tasks", COUNT, "maximum number of concurrent attempts"),
         Column("load", NUMBER, "load score; lower is better"),
         Column("heartbeat_age_s", SECONDS, "time since the leader received the last heartbeat"),
