@@ -22,7 +22,7 @@ RECENT_SECS: Final = 120.0
 
 STEP_PX: Final = 2.0
 
-EMPTY_SHARE: Final = 0.2
+EMPTY_SHARE: Final = 0.125
 """How far the chart of an empty queue continues after its fall, as a share of the time before it."""
 
 
@@ -33,7 +33,7 @@ def recent(points: Sequence[QueuePoint], now: float) -> tuple[Sequence[QueuePoin
     --------
     >>> points, end = recent([QueuePoint(0, 5), QueuePoint(1), QueuePoint(900, 3), QueuePoint(901)], 5000)
     >>> [point.time for point in points], end
-    ([781.0, 900, 901], 925.0)
+    ([781.0, 900, 901], 916.0)
     """
     fall = _last_fall(points)
     if fall is None:

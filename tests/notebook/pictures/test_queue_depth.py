@@ -15,4 +15,4 @@ def test_the_chart_of_a_cancelled_queue_shows_its_fall(samples, now):
     for shown, end in (points, now), recent(points, now):
         drawn, _ = queue(shown, end, QueuePoint(now), (), width=400)
         assert ">0 waiting" in drawn
-        assert max(map(float, re.findall(r"H([\d.]+)V", drawn))) < 350
+        assert max(map(float, re.findall(r"H([\d.]+)V", drawn))) < 365
