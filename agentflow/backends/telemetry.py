@@ -65,7 +65,7 @@ class Telemetry(Protocol):
         return 0.0
 
     def held(self) -> Mapping[RunId, str]:
-        """Return why workers hold back the batches of recent runs, or did: "gil", "cores" or "memory"."""
+        """Return why workers hold back the batches of recent runs, or did: "gil", "cores", "memory" or "starting"."""
         return {}
 
 

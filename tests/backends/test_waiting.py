@@ -5,12 +5,14 @@ from collections import Counter
 
 import msgspec
 import pytest
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.backends.waiting import Account, Reason
 from agentflow.backends.waiting.stretches import MAX_STRETCHES
 from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.cluster.api import backend_of
+from agentflow.executors.processes import WorkerProcess
 from agentflow.notebook.live.tail import Tail
 from agentflow.observe.diagnosis import snapshot_of
 from agentflow.observe.explaining import explain_task
@@ -142,6 +144,39 @@ def test_tasks_behind_a_batch_that_is_held_back_wait_for_the_same_reason(sim):
     account = Account(sim.plane(), list(sim.plane().live)[1:], {run.id: "gil"})
     ((wait,),) = account.waits().values()
     assert (wait.cause.reason, wait.count, sum(account.depth())) == (Reason.GIL, 9, 9)
+
+
+@pytest.mark.usefixtures("moves_to_processes")
+@pytest.mark.parametrize("executor", ["processes", "auto"])
+def test_a_starting_pool_is_not_a_busy_core_while_another_call_runs(executor, gate, monkeypatch):
+    is_asked, is_up, await_ready = threading.Event(), threading.Event(), WorkerProcess.await_ready
+
+    def await_slow_start(process):
+        is_asked.set()
+        return is_up.wait(SOON) and await_ready(process)
+
+    monkeypatch.setattr(WorkerProcess, "await_ready", await_slow_start)
+    monkeypatch.setattr("agentflow.execution.admission.gate.core_count", lambda: 1)
+    with af.Cluster(masters=1, workers=1) as cluster:
+        cluster.submit(gate.passed)
+        run = cluster.map(abs, range(40), executor=executor)
+        try:
+            assert is_asked.wait(SOON)
+            until(lambda: cluster.read(lambda: waiting(cluster, run)).keys() == {"the executor"})
+            assert "core" not in run.explain(run.tasks[-1])
+        finally:
+            is_up.set()
+            gate.open()
+        assert run.wait(SOON).ok
+        assert backend_of(cluster).telemetry().held().get(run.id) != "starting"
+
+
+def test_no_task_waited_for_a_core_while_no_call_ran():
+    with af.Cluster(masters=1, workers=1, max_tasks=16) as cluster:
+        run = cluster.map(abs, range(8), executor="processes").wait(SOON)
+    idle = {each.cause.reason for each in history(cluster, run) if each.waits and not each.running}
+    assert Reason.STARTING in idle
+    assert Reason.CORES not in idle
 
 
 def test_more_workers_are_not_advised_while_slots_are_idle(sim):

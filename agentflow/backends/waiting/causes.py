@@ -90,6 +90,8 @@ class Occupant(NamedTuple):
     options: TaskOptions
     worker: NodeId
     has_started: bool
+    has_ended: bool = False
+    """It keeps the slot until the masters learn of that."""
 
 
 class _Room(NamedTuple):
@@ -137,6 +139,9 @@ class Moment:
             self._on[each.worker].append(each)
         self._unstarted = {each.run.id for each in occupants if not each.has_started}
         self._held = {run: Cause(Reason(reason)) for run in self._unstarted if (reason := held.get(run))}
+        if not any(each.has_started and not each.has_ended for each in occupants):
+            # `held` sums up a whole run. At this instant no call used a core, the GIL or memory.
+            self._held = dict.fromkeys(self._held, Cause(Reason.STARTING))
         self._locked = {key for each in occupants for key in each.options.locks}
         self._capped = Counter(each.options.cap.function for each in occupants if each.options.cap)
         self._rooms: dict[object, _Room] = {}

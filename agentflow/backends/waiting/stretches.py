@@ -102,6 +102,7 @@ def _slots(passages: Iterable[Passage]) -> list[Passage]:
     found: dict[AttemptId, Passage] = {}
     for each in passages:
         if first := found.get(each.slot):
+            first.finished = max(first.finished, each.finished)
             first.freed = max(first.freed, each.freed)
         elif each.slot:
             found[each.slot] = msgspec.structs.replace(each)
@@ -125,7 +126,9 @@ def _moments(
     for each in slots:
         options = each.run.option(each.task)
         for at in range(bisect_left(times, each.assigned), bisect_left(times, each.freed)):
-            occupants[at].append(Occupant(each.run, options, each.worker, each.started <= times[at]))
+            has_started = each.started <= times[at]
+            has_ended = each.finished <= times[at]
+            occupants[at].append(Occupant(each.run, options, each.worker, has_started, has_ended))
     for time, then in zip(times, occupants, strict=True):
         has_leader = not any(start <= time < end for start, end in leaderless)
         yield Moment(account.plane, then, account.held, has_leader=has_leader, past=time)

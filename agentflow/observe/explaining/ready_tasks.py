@@ -22,6 +22,7 @@ _HELD_BACK: Final = {
     Reason.GIL: 'the calls hold the GIL, so they take turns. executor="processes" runs them in parallel',
     Reason.CORES: "the running calls use all cores, so more at once would finish no sooner",
     Reason.MEMORY: "the results of more calls at once would not fit into memory_limit=",
+    Reason.STARTING: "it has yet to begin the calls that it was given, as when its processes are starting",
 }
 
 
@@ -317,12 +318,14 @@ def _occupied(
         able = [worker for worker in able if snapshot.state(worker.id) == "up"] or able
         slots, lent = sum(worker.slots for worker in able), sum(len(worker.lent) for worker in able)
         waits = f" ({plural(lent, 'task')} there waiting for other runs)" if lent else ""
+        is_each_busy = sum(map(snapshot.account().started.busy_slots, able)) == slots
+        state = "busy" if is_each_busy else "assigned"
         busy = (
-            "the only slot that could run it is busy"
+            f"the only slot that could run it is {state}"
             if slots == 1
-            else f"all {slots} slots of {able[0].id}, the only worker that could run it, are busy"
+            else f"all {slots} slots of {able[0].id}, the only worker that could run it, are {state}"
             if len(able) == 1
-            else f"all {slots} slots of the {len(able)} workers that could run it are busy"
+            else f"all {slots} slots of the {len(able)} workers that could run it are {state}"
         )
         return Finding(
             "full",
