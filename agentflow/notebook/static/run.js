@@ -74,7 +74,7 @@ function draw(state) {
   const toGo = (data.now / Math.max(1, settled + partial)) * (size - settled - partial);
   // Hide the estimate once no task has finished for twice the time until the last one did: it would only grow.
   const ended = ui.rows.length ? (ui.rows[ui.rows.length - 1][2] + ui.rows[ui.rows.length - 1][3]) / 1000 : 0;
-  const left = !state.stale && settled >= 5 && toGo >= 1 && data.now < 3 * ended ? `, about ${seconds(toGo)} to go` : "";
+  const left = data.has_estimate && !state.stale && settled >= 5 && toGo >= 1 && data.now < 3 * ended ? `, about ${seconds(toGo)} to go` : "";
   const running = state.stale ? "last seen after" : "running for";
   const end = !data.done ? running : size === data.counts[3] ? "done in" : "ended after";
   const took = data.timed ? `${end} ${seconds(data.now)}${data.done ? "" : left}` : "the masters have released this run";

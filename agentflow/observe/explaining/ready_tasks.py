@@ -72,9 +72,20 @@ def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bo
     ahead = tasks_ahead(snapshot, queued_task(plane, run, task), able) if placed else None
     found = _occupied(snapshot, run, task, waited, facts, able, ahead.counts.total() if ahead else None)
     text = found.said
-    if why := held_back(account, cause):  # the slots are taken but idle, so more of them would not help
+    if lack := _outage(snapshot, able):
+        text = f"{waits}, and cannot start without {lack}."
+    elif why := held_back(account, cause):  # the slots are taken but idle, so more of them would not help
         text = f"{waited}: {why}."
     return Finding(found.cause, text + (ahead.sentences(plane) if ahead else ""), found.facts)
+
+
+def _outage(snapshot: ClusterSnapshot, workers: list[WorkerState]) -> str:
+    """Name what is missing before any task can start on these workers, or return ""."""
+    if not snapshot.has_quorum():
+        return "a leader that has a majority"
+    if snapshot.speed == 0:
+        return "a running clock"
+    return "" if any(snapshot.responds(each.id) for each in workers) else "a worker that responds"
 
 
 def _limited(
@@ -126,10 +137,13 @@ def rate_limited(snapshot: ClusterSnapshot, rate: Rate, waits: str, facts: dict[
         next_s, when = None, f"{rate.period:g} s after a running one has been made"
     rest_s = (queued - 1) // rate.count * rate.period
     rest = f", and the last at least {rest_s:,.0f} s after that" if rest_s >= 1 else ""
+    outlook = f"the next can start {when}{rest}"
+    if lack := _outage(snapshot, [each for each in plane.workers.values() if each.takes_tasks]):
+        outlook = f"none can start without {lack}"
     return Finding(
         "rate_limit",
         f"{waits} for the rate limit of {rate.function}: {plural(rate.count, 'call')} per {rate.period:g} s in the "
-        f"whole cluster. {plural(queued, 'task is', 'tasks are')} queued for it; the next can start {when}{rest}.",
+        f"whole cluster. {plural(queued, 'task is', 'tasks are')} queued for it; {outlook}.",
         {
             **facts,
             "function": rate.function,

@@ -12,6 +12,7 @@ from agentflow.backends.waiting import Account
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.standing import Objection
 from agentflow.core.raft.events import Role, RoleChanged
+from agentflow.core.raft.quorum import majority
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.observe.tables.elections import Reign, reigns_of
 
@@ -134,6 +135,20 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
         """Whether messages between two nodes are blocked in at least one direction."""
         blocked = self.deployment.host.network.blocked
         return bool(blocked(one, other) or blocked(other, one))
+
+    def is_unreachable(self, node_id: NodeId) -> bool:
+        """Whether a node is down, paused or partitioned from the leader."""
+        leader = self.deployment.leader()
+        return self.state(node_id) != "up" or (leader is not None and self.is_cut(node_id, leader))
+
+    def responds(self, node_id: NodeId) -> bool:
+        """Whether the leader can reach a node, and its process answers."""
+        return not self.is_unreachable(node_id) and node_id not in self.machines.unanswered
+
+    def has_quorum(self) -> bool:
+        """Whether a leader can reach a majority. It steps down only some time after it has lost that."""
+        voters = self.deployment.voters
+        return self.deployment.leader() is not None and sum(map(self.responds, voters)) >= majority(voters)
 
     def leaderless(self) -> float:
         """Return the seconds without a leader since the last change to a node or the network."""

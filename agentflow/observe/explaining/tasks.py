@@ -14,7 +14,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.poison import STILL_CONNECTED
 from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode
 from agentflow.execution.telemetry.stacks import Stack
-from agentflow.ids import AttemptId, NodeId, RunId, TaskId
+from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.introspection.cells import place_in_code
 from agentflow.observe.explaining.findings import Explanation, Finding, format_error, some, with_full_stop
 from agentflow.observe.explaining.masters import commit_problems
@@ -260,7 +260,7 @@ def running(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
         text = f"{name!r} was assigned to {live.worker.id} {ago}, and {how}."
         if why := snapshot.troubles.get(live.worker.id):
             text += f" {live.worker.id} cannot run it: {why}."
-    elif is_unreachable(snapshot, live.worker.id):
+    elif snapshot.is_unreachable(live.worker.id):
         text = f"{name!r} started on {live.worker.id} {ago}."
     else:
         text = f"{name!r} is running on {live.worker.id} and started {ago}."
@@ -303,18 +303,12 @@ def beside(snapshot: ClusterSnapshot, run: RunState, task: int) -> list[Finding]
     return (silent or inside or _shared_core(snapshot, live)) + _previous_leader(snapshot, name, live)
 
 
-def is_unreachable(snapshot: ClusterSnapshot, worker: NodeId) -> bool:
-    """Whether the worker is down, paused or partitioned from the leader."""
-    leader = snapshot.deployment.leader()
-    return snapshot.state(worker) != "up" or (leader is not None and snapshot.is_cut(worker, leader))
-
-
 def _silent(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> list[Finding]:
     """Report that the task's worker is unreachable but has not been declared dead yet."""
     worker = live.worker.id
     if worker in snapshot.machines.unanswered:
         return [unresponsive(snapshot, worker)]
-    if not is_unreachable(snapshot, worker):
+    if not snapshot.is_unreachable(worker):
         return []
     state, offline = snapshot.state(worker), snapshot.deployment.health.offline_after_secs
     silence = snapshot.silence(worker)

@@ -39,11 +39,6 @@ def halving_option(run: RunFacts, waited_s: float) -> str:
     return run.backend.read(from_sample)
 
 
-def makes_progress(run: RunFacts) -> bool:
-    """Return whether nothing stops the run, so that an option which was found earlier still applies."""
-    return run.backend.read(lambda: standstill_of(run.backend, run.id)) is None
-
-
 def _chunks(run: RunState, slots: int) -> str:
     """Return `chunksize=` if the latest calls of a map were shorter than their scheduling."""
     # Tasks that are not batched have a limit or a lock, which chunks would change.

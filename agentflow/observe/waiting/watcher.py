@@ -20,7 +20,8 @@ from agentflow.introspection.cells import current_kernel
 from agentflow.observe.diagnosis import diagnose_run
 from agentflow.observe.status.clusters import within
 from agentflow.observe.status.run_facts import RunFacts
-from agentflow.observe.waiting.advice import halving_option, makes_progress
+from agentflow.observe.status.run_time.standstill import Standstill, allows_estimate, standstill_of
+from agentflow.observe.waiting.advice import halving_option
 from agentflow.observe.waiting.terminal_line import TerminalLine, terminal
 from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus
 from agentflow.runtime.wait import Waitable
@@ -94,6 +95,8 @@ class Watcher:
         self._timer: asyncio.TimerHandle | None = None
         self._why, self._asked = "", 0.0
         self._option = ""
+        self._standstill: Standstill | None = None
+        """As of the latest poll that the loop has answered."""
         # One run says little about a job of several, and a simulation's times are not those of the wait.
         self._advice_due = list(ADVICE_SECS) if job is None and not run.backend.moves_time else []
 
@@ -182,7 +185,8 @@ class Watcher:
     def _status(self, *, over: bool) -> WaitStatus:
         run, now = self._run, time.monotonic()
         counts = self._counts(ended=over)
-        is_running = counts[StateCode.RUNNING] > 0
+        standstill = None if run.done else self._standstill
+        is_running = counts[StateCode.RUNNING] > 0 and standstill is None
         if self._job is None:
             job = JobCounts(run.flow.name, "task", len(run.ids) - run.left, 0, len(run.ids))
         else:
@@ -199,35 +203,37 @@ class Watcher:
             # An answer that comes later appears with the next poll.
             within(PATIENCE_SECS, lambda: self._draw(self._find_option))
         self._time_left.note(now, ended)
+        has_estimate = job.has_total and not self._goal and allows_estimate(standstill)
         return WaitStatus(
             name=job.name,
             counts=counts,
             waited_s=now - self._began,
-            left_s=None if self._goal or not job.has_total else self._time_left.estimate(now, left),
+            left_s=self._time_left.estimate(now, left) if has_estimate else None,
             goal=self._goal,
             why=self._why,
             over=over,
             unit=job.unit,
             has_total=job.has_total,
-            option=self._current_option(),
+            option="" if standstill else self._option,
         )
-
-    def _current_option(self) -> str:
-        run = self._run
-        applies = self._option and (run.done or within(PATIENCE_SECS, lambda: makes_progress(run)))
-        return self._option if applies else ""
 
     def _find_option(self) -> None:
         self._option = halving_option(self._run, time.monotonic() - self._began)
+
+    def _poll(self) -> tuple[int, ...] | None:
+        """Note what stops the run, and return the masters' counts at the same instant."""
+        run = self._run
+        self._standstill = standstill_of(run.backend, run.id)
+        return run.backend.task_counts(run.id)
 
     def _counts(self, *, ended: bool) -> tuple[int, ...]:
         """Count the tasks by state, using the client's record for finished tasks and the masters' for the rest."""
         run, backend = self._run, self._run.backend
         known: Sequence[int] | None = None
         if backend.moves_time:
-            known = backend.task_counts(run.id)
+            known = backend.read(self._poll)
         elif not ended:
-            known = within(PATIENCE_SECS, lambda: backend.task_counts(run.id))
+            known = within(PATIENCE_SECS, lambda: backend.read(self._poll))
         told = run.counts
         counts, left = [0] * len(StateCode), told["unsettled"]
         for state in StateCode:

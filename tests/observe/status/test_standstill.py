@@ -4,7 +4,8 @@ import pytest
 
 import agentflow as af
 from agentflow.cluster.runs.run import progress_of
-from agentflow.observe.waiting.advice import halving_option, makes_progress
+from agentflow.observe.status.run_time.standstill import standstill_of
+from agentflow.observe.waiting.advice import halving_option
 
 MASTERS = ("master-1", "master-2", "master-3")
 
@@ -18,7 +19,7 @@ def short_of_slots(**last):
     run = sim.submit(flow)
     sim.run_for(15)
     assert "max_tasks=16" in halving_option(progress_of(run), waited_s=15)
-    assert makes_progress(progress_of(run))
+    assert not standstill_of(progress_of(run).backend, run.id)
     return sim, run
 
 
@@ -29,7 +30,7 @@ def assert_stopped(run, awaited, way_out):
     assert "would" not in said
     assert "adds slots" not in said
     assert not halving_option(progress_of(run), waited_s=15)
-    assert not makes_progress(progress_of(run))
+    assert standstill_of(progress_of(run).backend, run.id)
 
 
 @pytest.mark.parametrize(

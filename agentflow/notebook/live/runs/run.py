@@ -35,6 +35,7 @@ from agentflow.observe.status import AttemptStatus, RunStatus
 from agentflow.observe.status.descriptions import Descriptions
 from agentflow.observe.status.milestones import Milestone, during
 from agentflow.observe.status.provenance import provenance, read_cache_hits
+from agentflow.observe.status.run_time.standstill import allows_estimate, standstill_of
 from agentflow.observe.status.run_time.timeline import run_clock
 from agentflow.observe.status.runs import finished_attempt, running_attempts, submitted_needs
 from agentflow.observe.status.stale_results import recomputing_line, stale_ids, stale_note
@@ -72,6 +73,7 @@ class RunReading(msgspec.Struct):
     done: bool
     known: bool = True
     cached: bytes = b""
+    has_estimate: bool = False
 
 
 class RunScene(Scene):
@@ -202,6 +204,7 @@ class RunScene(Scene):
                 finished,
                 tables.done,
                 cached=tables.cached() if may_have_cached or any(row.is_cached for row in rows) else b"",
+                has_estimate=allows_estimate(standstill_of(progress_of(run).backend, run.id)),
             )
 
         found: RunReading | None = cluster.read(look)
@@ -269,6 +272,7 @@ class RunScene(Scene):
             "failed": counts[StateCode.FAILED],
             "done": is_done,
             "known": seen.known,
+            "has_estimate": seen.has_estimate,
             "closed": reading.cluster.closed,
             "timed": self._seen is not None,
             "leader": reading.cluster.leader is not None,

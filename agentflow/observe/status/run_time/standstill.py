@@ -7,11 +7,9 @@ from typing import Final, NamedTuple
 from agentflow.backends.backend import BackendView
 from agentflow.backends.waiting import Cause, Reason
 from agentflow.core.control.runs import RunState
-from agentflow.core.raft.quorum import majority
-from agentflow.ids import NodeId, RunId
+from agentflow.ids import AttemptId, RunId
 from agentflow.observe.diagnosis import snapshot_of
 from agentflow.observe.explaining import ClusterSnapshot
-from agentflow.observe.explaining.tasks import is_unreachable
 
 _BETWEEN_CALLS: Final = (Reason.SLOTS, Reason.CORES, Reason.GIL, Reason.STARTING)
 """What tasks wait for in the moment between two calls of a run that makes progress."""
@@ -36,6 +34,11 @@ class Standstill(NamedTuple):
         return self.reason in _PASSING
 
 
+def allows_estimate(standstill: Standstill | None) -> bool:
+    """Return whether a run's pace so far predicts its end. The pauses of a rate limit are a part of that pace."""
+    return standstill is None or standstill.reason is Reason.RATE_LIMIT
+
+
 def standstill_of(backend: BackendView, run_id: RunId) -> Standstill | None:
     """Return what stops a run; None if it makes progress or has ended. Call it inside `BackendView.read`."""
     run = backend.plane().runs.get(run_id)
@@ -46,17 +49,11 @@ def standstill_of(backend: BackendView, run_id: RunId) -> Standstill | None:
     if backend.deployment.leader() is None:
         return Standstill.waiting_for(Cause(Reason.NO_LEADER))
     snapshot = snapshot_of(backend)
-    voters = backend.deployment.voters
-    # A leader steps down only some time after it has lost its majority.
-    if sum(_responds(snapshot, each) for each in voters) < majority(voters):
+    if not snapshot.has_quorum():
         return Standstill("The run is waiting for a majority of the masters", Reason.NO_LEADER)
     if snapshot.speed == 0:
         return Standstill("The run is paused with its cluster")
     return None if run is None else _of_tasks(snapshot, run)
-
-
-def _responds(snapshot: ClusterSnapshot, node: NodeId) -> bool:
-    return not is_unreachable(snapshot, node) and node not in snapshot.machines.unanswered
 
 
 def _of_tasks(snapshot: ClusterSnapshot, run: RunState) -> Standstill | None:
@@ -66,10 +63,15 @@ def _of_tasks(snapshot: ClusterSnapshot, run: RunState) -> Standstill | None:
     is_starting = False
     for attempt, live in assigned.items():
         worker = live.worker.id
-        if not _responds(snapshot, worker):
+        if not snapshot.responds(worker):
             causes.append(Cause(Reason.RESOURCE, f"{worker}, which does not respond"))
         elif attempt in snapshot.asking:
             causes.append(Cause(Reason.LOCK, ", ".join(run.option(live.task).locks)))
+        elif inner := _awaited_run(snapshot, attempt, run):
+            standstill = _of_tasks(snapshot, inner)
+            if standstill is None or standstill.is_passing:
+                return None
+            causes.append(Cause(Reason.RESOURCE, f"{inner.id} ({inner.name}), which makes no progress"))
         elif attempt in account.started.attempts:
             return None
         elif worker in snapshot.troubles:
@@ -79,7 +81,7 @@ def _of_tasks(snapshot: ClusterSnapshot, run: RunState) -> Standstill | None:
     if is_starting:
         return None
     workers = [each.id for each in snapshot.plane.workers.values() if each.takes_tasks]
-    if workers and not any(_responds(snapshot, each) for each in workers):
+    if workers and not any(snapshot.responds(each) for each in workers):
         causes.append(Cause(Reason.RESOURCE, "a worker that responds"))
     causes += [wait.cause for wait in account.waits().get(run.id, ())]
     for cause in causes:
@@ -88,3 +90,12 @@ def _of_tasks(snapshot: ClusterSnapshot, run: RunState) -> Standstill | None:
     if run.borrowed and not causes:
         return Standstill("The run is waiting for a result of another run")
     return None
+
+
+def _awaited_run(snapshot: ClusterSnapshot, attempt: AttemptId, run: RunState) -> RunState | None:
+    """Return the nested run that an attempt of `run` waits for. Its level is higher, so there is no cycle."""
+    if attempt not in snapshot.waits:
+        return None
+    awaited, _ = snapshot.waits[attempt]
+    inner = snapshot.plane.runs.get(awaited)
+    return inner if inner is not None and inner.level > run.level else None
