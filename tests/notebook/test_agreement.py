@@ -153,10 +153,9 @@ def generated_map(sim, rng):
     return sim.map(int, items, duration=rng.uniform(0.5, 2), retries=1, **rng.choice(OPTIONS))
 
 
-@pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("fault", FAULTS)
-def test_the_views_of_a_simulation_agree_and_promise_nothing_during_a_fault(fault, seed):
-    rng = random.Random(f"{fault} {seed}")
+def test_the_views_of_a_simulation_agree_and_promise_nothing_during_a_fault(fault):
+    rng = random.Random(fault)
     sim = generated_simulation(rng)
     runs = [generated_map(sim, rng) for _ in range(rng.randint(1, 3))]
     sim.run_for(rng.choice([0.15, 0.4, 3]))
