@@ -22,7 +22,7 @@ _HELD_BACK: Final = {
     Reason.GIL: 'the calls hold the GIL, so they take turns. executor="processes" runs them in parallel',
     Reason.CORES: "the running calls use all cores",
     Reason.MEMORY: "the results of more calls at once would not fit into memory_limit=",
-    Reason.STARTING: "it has yet to begin the calls that it was given, as when its processes are starting",
+    Reason.STARTING: "its processes are starting, or the call waits for its turn there",
 }
 
 
