@@ -189,10 +189,10 @@ def _registered(plane: Plane, started: Started) -> Iterator[Sample]:
         alive = [worker for worker in workers if worker.group == group and worker.alive]
         for state in _WORKER_STATES:
             yield Sample("workers", (group, state), standing[group, state])
-        used = sum(min(worker.busy, worker.slots) for worker in alive)
+        assigned = sum(min(worker.busy, worker.slots) for worker in alive)
         free = sum(max(worker.slots - worker.busy, 0) for worker in alive if worker.takes_tasks)
-        yield Sample("worker_slots", (group,), used + free)
-        yield Sample("worker_slots_used", (group,), used)
+        yield Sample("worker_slots", (group,), assigned + free)
+        yield Sample("worker_slots_used", (group,), sum(map(started.busy_slots, alive)))
 
 
 def _worker_samples(worker: Worker, unstarted: Collection[AttemptId]) -> Iterator[Sample]:

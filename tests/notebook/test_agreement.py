@@ -23,7 +23,7 @@ from agentflow.notebook.live.runs.run import RunScene
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.pictures.theme import WORDS
-from agentflow.notebook.reprs import cluster_text, run_html, run_text
+from agentflow.notebook.reprs import cluster_text, run_text
 from agentflow.observe.status import cluster_status
 from agentflow.observe.waiting import TimeLeft, Watcher, progress_text
 
@@ -113,7 +113,7 @@ def promises(run):
         str(run.explain(run.tasks[-1])),
         str(cluster_of(run).diagnose()),
         progress_text(progress_line(run)),
-        *re.findall(r">([^<]+)</text>", run_html(run)),
+        *re.findall(r">([^<]+)</text>", run.plot.view().svg()),
         live["verdict"],
         "the live view shows the time to go" if live["has_estimate"] else "",
     ]
@@ -171,15 +171,16 @@ def test_the_views_of_a_simulation_agree_and_promise_nothing_during_a_fault(faul
 
 
 @pytest.mark.parametrize("needs", [{"locks": ["table"]}, {"resources": {"gpu": 1}}, {"group": "api"}])
-def test_the_estimate_ends_when_only_tasks_are_left_that_cannot_start(sim, needs):
+def test_a_run_has_no_estimate_if_its_remaining_tasks_cannot_start(sim, needs):
     sim.submit(int, locks=["table"], duration=100)
     flow = af.Workflow("job")
     for options in [{}] * 14 + [needs] * 5:
         flow.add(int, duration=1, **options)
     run = sim.submit(flow)
     sim.run_for(1.5)
-    assert progress_line(run).left_s
-    assert live_data(RunScene(run))["has_estimate"]
+    may_finish = "locks" in needs  # the lock may be free in time, but no worker comes by itself
+    assert bool(progress_line(run).left_s) == may_finish
+    assert live_data(RunScene(run))["has_estimate"] == may_finish
     sim.run_for(2)
     assert not promises(run)
 
@@ -236,6 +237,7 @@ def test_a_busy_slot_has_a_started_call_with_each_executor(
         try:
             run = blocked_map(cluster, random.Random(fault), gate, tmp_path, executor=of_map)
             await_agreement(cluster, run, tmp_path)
+            until(lambda: slots_used_metric(cluster) == running_tasks(cluster))
             until(lambda: progress_line(run).left_s)
             FAULTS[fault](cluster)
             if of_map:  # the calls that waited for one of the two processes have still not started
@@ -256,6 +258,10 @@ def test_a_busy_slot_has_a_started_call_at_a_home(gate, tmp_path):
         finally:
             gate.open()
             cluster.shutdown()
+
+
+def slots_used_metric(cluster):
+    return sum(map(float, re.findall(r"(?m)^agentflow_worker_slots_used{.*} (.+)", cluster.metrics())))
 
 
 def running_tasks(cluster):

@@ -96,6 +96,7 @@ class Watcher:
         self._why, self._asked = "", 0.0
         self._option = ""
         self._standstill: Standstill | None = None
+        self._allows_estimate = True
         """As of the latest poll that the loop has answered."""
         # One run says little about a job of several, and a simulation's times are not those of the wait.
         self._advice_due = list(ADVICE_SECS) if job is None and not run.backend.moves_time else []
@@ -203,7 +204,7 @@ class Watcher:
             # An answer that comes later appears with the next poll.
             within(PATIENCE_SECS, lambda: self._draw(self._find_option))
         self._time_left.note(now, ended)
-        has_estimate = job.has_total and not self._goal and allows_estimate(standstill)
+        has_estimate = job.has_total and not self._goal and self._allows_estimate
         return WaitStatus(
             name=job.name,
             counts=counts,
@@ -224,6 +225,7 @@ class Watcher:
         """Note what stops the run, and return the masters' counts at the same instant."""
         run = self._run
         self._standstill = standstill_of(run.backend, run.id)
+        self._allows_estimate = allows_estimate(run.backend, run.id, self._standstill)
         return run.backend.task_counts(run.id)
 
     def _counts(self, *, ended: bool) -> tuple[int, ...]:

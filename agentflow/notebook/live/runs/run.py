@@ -179,7 +179,8 @@ class RunScene(Scene):
     def _look(self, run: Any, reading: ClusterReading) -> RunReading:
         cluster = cluster_of(run)
         seen_so_far = len(self._analysis.finished)
-        telemetry = progress_of(run).backend.telemetry()
+        backend = progress_of(run).backend
+        telemetry = backend.telemetry()
         if self._progress_pace.is_due:
             with self._progress_pace.spending(reading):
                 telemetry.refresh_output()
@@ -204,7 +205,7 @@ class RunScene(Scene):
                 finished,
                 tables.done,
                 cached=tables.cached() if may_have_cached or any(row.is_cached for row in rows) else b"",
-                has_estimate=allows_estimate(standstill_of(progress_of(run).backend, run.id)),
+                has_estimate=allows_estimate(backend, run.id, standstill_of(backend, run.id)),
             )
 
         found: RunReading | None = cluster.read(look)

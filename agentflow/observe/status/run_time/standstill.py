@@ -6,7 +6,9 @@ from typing import Final, NamedTuple
 
 from agentflow.backends.backend import BackendView
 from agentflow.backends.waiting import Cause, Reason
-from agentflow.core.control.runs import RunState
+from agentflow.core.control.demand import demand_of
+from agentflow.core.control.plane import Plane
+from agentflow.core.control.runs import SETTLED, RunState
 from agentflow.ids import AttemptId, RunId
 from agentflow.observe.diagnosis import snapshot_of
 from agentflow.observe.explaining import ClusterSnapshot
@@ -34,9 +36,27 @@ class Standstill(NamedTuple):
         return self.reason in _PASSING
 
 
-def allows_estimate(standstill: Standstill | None) -> bool:
-    """Return whether a run's pace so far predicts its end. The pauses of a rate limit are a part of that pace."""
-    return standstill is None or standstill.reason is Reason.RATE_LIMIT
+def allows_estimate(backend: BackendView, run_id: RunId, standstill: Standstill | None) -> bool:
+    """Return whether a run's pace so far predicts its end. Call it inside `BackendView.read`."""
+    # The pauses of a rate limit are a part of that pace.
+    if standstill is not None and standstill.reason is not Reason.RATE_LIMIT:
+        return False
+    plane = backend.plane()
+    run = plane.runs.get(run_id)
+    return run is not None and not _lacks_worker(plane, run)
+
+
+def _lacks_worker(plane: Plane, run: RunState) -> bool:
+    """Whether no worker could take one of the unfinished tasks, so that the run will stop there."""
+    workers = [each for each in plane.workers.values() if each.takes_tasks]
+    demands = enumerate(map(demand_of, run.options))
+    unmet = {option for option, demand in demands if not any(each.meets(demand) for each in workers)}
+    if not unmet:
+        return False
+    return any(
+        option in unmet and state not in SETTLED
+        for option, state in zip(run.option_of, run.state, strict=True)
+    )
 
 
 def standstill_of(backend: BackendView, run_id: RunId) -> Standstill | None:
