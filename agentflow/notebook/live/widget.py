@@ -18,7 +18,7 @@ import ipywidgets
 import traitlets
 
 from agentflow._util.system.forks import in_children
-from agentflow._util.views import find
+from agentflow._util.views import find, offered
 from agentflow.introspection.cells import is_marimo
 from agentflow.notebook.graph_layout import is_warm
 from agentflow.notebook.live import outputs, session
@@ -58,7 +58,8 @@ class LazyWidget(ipywidgets.DOMWidget):  # type: ignore[misc]
         return super().model_id
 
     def _repr_mimebundle_(self, **kwargs: Any) -> tuple[Bundle, dict[str, Any]]:
-        return outputs.widget_bundle(self.model_id, self.preview()), self.display_metadata
+        bundle = outputs.widget_bundle(self.model_id, self.preview())
+        return offered(bundle, kwargs.get("include"), kwargs.get("exclude")), self.display_metadata
 
 
 class LiveView(LazyWidget, anywidget.AnyWidget):
