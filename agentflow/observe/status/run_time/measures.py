@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from functools import cached_property
 from typing import Final, Literal
 
 import msgspec
@@ -13,6 +14,7 @@ from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.execution.placement.places import Places
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE
 from agentflow.execution.telemetry.losses import Losses
+from agentflow.observe.status.run_time.standstill import Standstill
 from agentflow.observe.status.run_time.timeline import covered_secs, run_clock, without_pauses
 from agentflow.observe.status.statuses import BAD_ENDS, AttemptStatus, RunStatus
 
@@ -57,8 +59,12 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         For each run that it waited for and could overtake, when the last task of that run left the queue.
     has_call_option : bool
         Whether a call can choose its own `executor=`.
+    has_grown : bool
+        Whether tasks were added to it while it ran.
     places : Places or None
         Where its functions were called, if some could leave this process.
+    standstill : Standstill or None
+        What stops it at present.
     """
 
     stretches: Sequence[Stretch] = ()
@@ -77,7 +83,9 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     is_warm: bool = False
     queued_until: Mapping[str, float] = {}
     has_call_option: bool = False
+    has_grown: bool = False
     places: Places | None = None
+    standstill: Standstill | None = None
 
 
 class Measures:
@@ -209,6 +217,14 @@ class Measures:
     def path_secs(self) -> float:
         """The total duration of the latest attempts on the critical path."""
         return sum(self.took[task] for task in self.run.critical)
+
+    @cached_property
+    def longest_chain_secs(self) -> float:
+        """The run's duration if no task had waited. The critical path may be a shorter chain that started late."""
+        needs, ends = self.run.needs, dict(self.took)
+        for _, task in sorted([(each.started, each.task) for each in self.run.tries if needs[each.task]]):
+            ends[task] = self.took[task] + max([ends.get(need, 0.0) for need in needs[task]])
+        return max(ends.values(), default=0.0)
 
 
 def _is_interrupted(attempt: AttemptStatus) -> bool:
