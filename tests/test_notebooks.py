@@ -454,6 +454,8 @@ def test_a_notebook_is_committed_as_it_is_after_a_run_and_nothing_in_it_needs_a_
         assert kinds <= {"text/html", "image/png"}, (
             "no widget, and no SVG, for which nbconvert needs Inkscape"
         )
+        unfolded = output.get("data", {}).get("text/html", "").partition("<details")[0]
+        assert "image/png" in kinds or "<img" not in unfolded, "a picture reaches PDF and Word"
     shown = json.dumps(refreshing.outputs(code))
     assert not re.search(r"/(home|root|tmp|usr|work)/| at 0x[0-9a-f]{6}", shown), "this machine's own"
     assert len(text) < (MOST_BYTES if path in LESSONS else QUICKSTART_BYTES)
