@@ -96,7 +96,7 @@ def _open(candidates: Sequence[Stretch], names: Sequence[NodeId], term: int, end
 
 # --- the script of a film -----------------------------------------------------------------------------------
 
-_STATES = {"crash": "down", "stop": "down", "pause": "paused", "resume": "up", "restart": "up", "start": "up"}
+_STATES = {"crash": "down", "stop": "down", "pause": "paused", "resume": "up", "start": "up"}
 
 
 UNEXPIRED_SHARE = 0.7
@@ -241,6 +241,9 @@ def _phases(records: Iterable[Record], end: float) -> list[MasterPhase]:
         elif isinstance(fact, VoteCounted) and fact.granted and node in now:
             votes = (*status.votes, fact.voter) if fact.voter not in status.votes else status.votes
             become(node, record.time, msgspec.structs.replace(status, votes=votes))
+        elif record.kind == "restart" and node in now:
+            # A master keeps its term on disk, but not its role.
+            become(node, record.time, MasterStatus(node, term=status.term))
         elif record.kind in _STATES and node in now:
             become(node, record.time, msgspec.structs.replace(status, state=_STATES[record.kind], votes=()))
     return [*found, *(MasterPhase(since, end, status) for since, status in now.values() if since <= end)]

@@ -7,9 +7,13 @@ import re
 import pytest
 
 import agentflow as af
+from agentflow.core.raft.events import Role, RoleChanged
+from agentflow.core.record import Record
 from agentflow.notebook.live.players.player import PlayerScene
 from agentflow.notebook.live.replay import GONE, NO_WINNER, replay
 from agentflow.observe.status.election_log import ElectionLog
+from agentflow.observe.status.narration import course
+from agentflow.observe.status.spacetime import SpaceTime
 
 
 @pytest.fixture
@@ -77,3 +81,13 @@ def test_a_click_on_a_term_moves_the_player_to_its_election(sim):
     scene = PlayerScene(sim.run_for(10))
     scene.action("election", {"term": 2}).call()
     assert (scene.head.cursor, sim.now) == (10, 20)
+
+
+def test_a_leader_is_a_follower_from_the_moment_that_it_restarts():
+    records = [
+        Record(0, 1.0, "a", "role", payload=RoleChanged(Role.LEADER, 2)),
+        Record(1, 2.0, "a", "crash", type="kill"),
+        Record(2, 3.0, "a", "restart"),
+    ]
+    shown = course(records, SpaceTime("", 0.0, 4.0)).phases[-1].master
+    assert (shown.state, shown.role, shown.term) == ("up", "follower", 2)
