@@ -193,6 +193,28 @@ def test_a_run_has_an_estimate_between_the_calls_of_its_rate_limit(sim):
     assert status.left_s
 
 
+def test_the_explanation_counts_the_slots_that_the_panel_shows_after_workers_have_gone():
+    sim = af.Simulation(masters=1, workers=4, seed=1).run_for(5)
+    run = sim.map(abs, range(600), duration=3)
+    sim.run_for(10)
+    sim.kill("worker-2")
+    sim.drain("worker-3")
+    sim.run_for(60)
+    assert "8 of 8 slots in use" in sim.plot.panel().svg()
+    assert "8 of 16 remained. worker-2 and worker-3 stopped taking tasks" in run.explain()
+
+
+def test_the_timeline_of_a_retried_run_omits_an_election_that_it_did_not_live_through():
+    sim = af.Simulation(masters=3, workers=1, seed=1).run_for(5)
+    run = sim.map(int, ["1", "x"], duration=1).wait()
+    sim.run_for(1).kill(sim.leader)
+    sim.run_for(20)
+    run.retry()
+    run.wait()
+    assert "no leader" not in run.gantt().svg()
+    assert "leaderless" not in str(live_data(RunScene(run)))
+
+
 # --- with real threads and processes ------------------------------------------------------------------------
 
 

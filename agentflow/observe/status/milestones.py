@@ -98,6 +98,16 @@ def during(found: Iterable[Milestone], begin: float, end: float) -> list[Milesto
     ]
 
 
+def outside(found: Iterable[Milestone], pauses: Sequence[tuple[float, float]]) -> list[Milestone]:
+    """Leave out what began and ended between the end of a run and its retry, which its timeline omits."""
+
+    def is_within(milestone: Milestone, begin: float, end: float) -> bool:
+        last = milestone.ended if milestone.kind == "leaderless" else milestone.time
+        return begin < milestone.time and last is not None and last < end
+
+    return [each for each in found if not any(is_within(each, *pause) for pause in pauses)]
+
+
 def end_of(found: Iterable[Milestone], node: NodeId, begin: float, end: float) -> float:
     """Return when the node first went down between `begin` and `end`, or `end` if it stayed up.
 

@@ -16,7 +16,7 @@ from agentflow.observe.status.clusters import PATIENCE_SECS, within
 from agentflow.observe.status.descriptions import Descriptions
 from agentflow.observe.status.failures import causes_of
 from agentflow.observe.status.functions import function_names, recorded_functions
-from agentflow.observe.status.milestones import Milestone, during, end_of, milestones
+from agentflow.observe.status.milestones import Milestone, during, end_of, milestones, outside
 from agentflow.observe.status.provenance import provenance, read_cache_hits
 from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.status.run_time.reading import setting_of
@@ -56,7 +56,7 @@ def run_status(run: RunFacts) -> RunStatus:
         status if setting is None else explained(status, setting),
         provenance=provenance(run, stale_advice(run)),
         causes=causes_in(run),
-        milestones=tuple(during(events, status.submitted, end)),
+        milestones=tuple(outside(during(events, status.submitted, end), status.pauses)),
     )
 
 

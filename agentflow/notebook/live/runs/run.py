@@ -33,7 +33,7 @@ from agentflow.notebook.pictures.runs.functions import OTHER, abridged_names
 from agentflow.notebook.pictures.theme import FUNCTION_INK
 from agentflow.observe.status import AttemptStatus, RunStatus
 from agentflow.observe.status.descriptions import Descriptions
-from agentflow.observe.status.milestones import Milestone, during
+from agentflow.observe.status.milestones import Milestone, during, outside
 from agentflow.observe.status.provenance import provenance, read_cache_hits
 from agentflow.observe.status.run_time.standstill import allows_estimate, standstill_of
 from agentflow.observe.status.run_time.timeline import run_clock
@@ -351,7 +351,7 @@ class RunScene(Scene):
                 self._workers.get(short(each.node), -1),
                 None if each.ended is None else round(self._axis_ms(each.ended, begun)),
             ]
-            for each in during(reading.tail.milestones, begun, end)[-MARKS:]
+            for each in outside(during(reading.tail.milestones, begun, end), self._analysis.pauses)[-MARKS:]
         ]
 
     def _axis_ms(self, at: float, begun: float) -> float:

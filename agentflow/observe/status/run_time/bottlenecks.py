@@ -17,6 +17,7 @@ from agentflow._util.text import plural, seconds, short_repr
 from agentflow.backends.waiting import Cause, Reason
 from agentflow.execution.placement.choice import SENT_BYTES_PER_SEC, START_SECS
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE
+from agentflow.observe.explaining.findings import listed
 from agentflow.observe.status.run_time.measures import COMPUTING_SHARE, GIL_CORES, MORE_SLOTS, Measures
 from agentflow.observe.status.run_time.timeline import covered_secs, critical_secs
 from agentflow.observe.status.statuses import AttemptStatus
@@ -214,7 +215,7 @@ def _tiny_calls(run: Measures) -> Iterator[Bottleneck]:
         else ""
     )
     remedy = option or "Making more calls in each task, as chunksize= does,"
-    fact = f"{len(tiny):,} tiny calls ({seconds(typical)} each) spent {seconds(saved)} on scheduling"
+    fact = f"{len(run.took):,} tiny calls (typically {seconds(typical)} each) spent {seconds(saved)} on scheduling"
     yield Bottleneck("tiny_calls", saved, fact, f"{remedy} would save most of that", option)
 
 
@@ -308,11 +309,15 @@ def _slots(run: Measures) -> Iterator[Bottleneck]:
         wanted = min(wanted, setting.cores)
     if wanted <= setting.slots or any(gil(run)):
         return
-    fact = f"Tasks waited {seconds(run.waited_for(Reason.SLOTS))} for a free slot, of which there "
-    fact += "is 1" if setting.slots == 1 else f"are {setting.slots}"
+    fact = f"Tasks waited {seconds(run.waited_for(Reason.SLOTS))} for a free slot, of which "
     detail = ""
+    if absent := setting.absent_slots:
+        fact += f"{max(setting.slots - sum(absent.values()), 0)} of {setting.slots} remained"
+        detail = f"{listed(absent)} stopped taking tasks"
+    else:
+        fact += "there is 1" if setting.slots == 1 else f"there are {setting.slots}"
     # On a busy machine this may be all that the calls can get, which only the user can judge.
-    if setting.cores and run.cores_used > WAITING_SHARE:
+    if not absent and setting.cores and run.cores_used > WAITING_SHARE:
         detail = f"The calls computed on {run.cores_used:.1f} of {plural(setting.cores, 'core')}"
     option = f"af.Cluster({_slot_options(run, wanted)})"
     remedy = f"A cluster with {_slot_options(run, wanted)} would run {wanted} at once"

@@ -59,6 +59,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         For each run that it waited for and could overtake, when the last task of that run left the queue.
     has_call_option : bool
         Whether a call can choose its own `executor=`.
+    absent_slots : dict
+        Those of the `slots` whose workers have stopped taking tasks during the run, by worker.
     has_grown : bool
         Whether tasks were added to it while it ran.
     places : Places or None
@@ -83,6 +85,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     is_warm: bool = False
     queued_until: Mapping[str, float] = {}
     has_call_option: bool = False
+    absent_slots: dict[str, int] = {}
     has_grown: bool = False
     places: Places | None = None
     standstill: Standstill | None = None

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
+from bisect import bisect
 from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from agentflow.backends.backend import BackendView
+from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.scheduling.tasks import TaskPriority
 from agentflow.execution.placement.places import Places
@@ -41,6 +43,7 @@ def setting_of(backend: BackendView, run_id: RunId, places: Places | None) -> Se
         stretches=stretches,
         workers=max(len(workers), 1),
         slots=max(sum(each.slots for each in workers), 1),
+        absent_slots={each.id: each.slots for each in workers if _was_absent(each, end)},
         group=(next(iter(groups)) if len(groups) == 1 else None) or "default",
         is_dedicated=len(groups) == 1 and any(each.is_dedicated for each in workers),
         result_bytes=sum(row.bytes for row in run.rows),
@@ -56,6 +59,12 @@ def setting_of(backend: BackendView, run_id: RunId, places: Places | None) -> Se
         standstill=standstill_of(backend, run_id),
     )
     return setting if places is None else _with_options(setting, places)
+
+
+def _was_absent(worker: WorkerState, at: float) -> bool:
+    """Whether a worker was draining at a time, or has been lost since before it."""
+    is_draining = bisect(worker.drain_times, at) % 2 == 1
+    return is_draining or (not worker.alive and worker.lost_at < at)
 
 
 def _with_options(setting: Setting, places: Places) -> Setting:
