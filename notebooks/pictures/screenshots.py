@@ -209,7 +209,7 @@ SHOTS = {
     "live-queue.png": Shot(WORK, "cluster.watch('queue')", "highest score"),
     "live-workers.png": Shot(WORK, "cluster.watch('workers')", "worker-2"),
     "live-messages.png": Shot(WORK, "cluster.watch('messages')", "worker-2", height_max=207),
-    "web-dashboard.png": Shot(WORK, "page = cluster.serve(0)\npage.url", "token", web_page, height_max=676),
+    "web-dashboard.png": Shot(WORK, "page = cluster.serve(0)\npage.url", "token", web_page, height_max=552),
     "live-run.png": Shot(WORK, "run", "ValueError"),
     "live-card.png": Shot(WORK, "run", "ValueError", card),
     "run-report.png": Shot(WORK, "run.report('run.html')", "run.html", report),

@@ -71,6 +71,8 @@ def test_the_panel_fits_a_laptop_and_its_one_ring_replays_an_election_and_return
     expect(panel.locator(".af-log")).to_have_count(3)
     expect(panel.get_by_role("button", name="make leader")).to_be_visible()
     expect(panel.locator(UNEXPLAINED)).to_have_count(0)
+    panel.get_by_role("button", name="kill leader").click()
+    expect(panel).to_contain_text("16 last seen running")
     book.execute("end.set()")
 
 

@@ -155,6 +155,8 @@ def _header(status: ClusterStatus, width: float) -> str:
         x += wide
     if status.masters and not status.closed and x + 200 < width:
         word = f"{'quorum' if enough else 'no quorum:'} {together} of {plural(len(status.masters), 'master')}"
+        if not apart and x + 360 < width:
+            word += f", {len(status.masters) // 2 + 1} needed"
         cls = "good" if enough else "bad"
         parts.append(svg.circle(x + 4, 24, 4, cls) if enough else svg.cross(x + 4, 24, 4))
         parts.append(svg.text(x + 13, 28, word, cls, 12))

@@ -57,7 +57,7 @@ function draw(state) {
     header(state, [data.closed || state.stale ? null : h("span", { key: "rate", ...explained("This many tasks have ended per second lately.") }, "tasks/s ", h("b", null, data.rate === null ? "–" : data.rate.toLocaleString("en-US", { maximumSignificantDigits: 2 }))),
       data.line ? button("▴ line", { key: "less", class: "af-mini", "aria-expanded": "true", onClick: () => { ui.open = false; state.paint(); } }, "Fold the panel into one line.") : null]),
     free || data.alerts.length || state.last ? h("div", { key: "status", class: "af-status" }, free ? quickActions(state, act) : notices(state)) : null,
-    ui.verdicts ? h("div", { key: "judged", class: "af-part af-pad" }, verdicts(ui.verdicts, ui, state.paint, `until ${seconds(ui.checkedAt)}`)) : null,
+    ui.verdicts ? h("div", { key: "judged", class: "af-part af-pad" }, verdicts(ui.verdicts, ui, state.paint, `in the first ${seconds(ui.checkedAt)}`)) : null,
     violations(ui.verdicts, () => null),
     propertyList(ui.verdicts, ui),
     h("div", { key: "columns", class: "af-columns" },

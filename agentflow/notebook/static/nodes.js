@@ -104,7 +104,7 @@ function disc(state, ui, master, at, size, name) {
   const arm = Math.min(7, size * 0.6);
   const label = word && master.role ? `${master.id}: ${word}, term ${master.term}, commit ${master.commit} of ${master.last}` : `${master.id}: ${word || "up"}`;
   return selectable(state, ui, master.id, label,
-    h("circle", { cx: x, cy: y, r: size + (size < 15 ? 2 : 13), class: "af-pick" }),
+    h("circle", { cx: x, cy: y, r: size + (size < 15 ? 2 : 8), class: "af-pick" }),
     h("circle", {
       cx: x, cy: y, r: size,
       class: `af-disc${dim ? " af-dim" : ""}${stands ? " af-dash" : ""}`,
@@ -284,14 +284,19 @@ export function mastersTogether(data) {
   return data.masters.filter((each) => each.state === "up").length - data.cut_off.length;
 }
 
+export function hasQuorum(data) {
+  return mastersTogether(data) > data.masters.length / 2;
+}
+
 export function header(state, extra) {
   const data = state.data;
   if (state.stale) return h("div", { key: "head", class: "af-head" }, h("strong", null, data.title), extra);
   const apart = data.cut_off;
   const together = mastersTogether(data);
-  const enough = together > data.masters.length / 2;
+  const enough = hasQuorum(data);
   const quorum = `${enough ? "●" : "✕"} ${enough ? "quorum" : "no quorum:"} ${together} of ${many(data.masters.length, "master")}`;
-  const quorumHint = `A quorum is a majority of the masters, here ${Math.floor(data.masters.length / 2) + 1}, that must reach one another to elect a leader or commit an entry.`;
+  const needed = Math.floor(data.masters.length / 2) + 1;
+  const quorumHint = `A quorum is a majority of the masters, here ${needed}, that must reach one another to elect a leader or commit an entry.`;
   const missing = apart.length ? `, ${apart.length > 2 ? apart.length : apart.join(" and ")} cut off` : "";
   const top = Math.max(0, ...data.masters.map((each) => each.term));
   const commit = Math.max(0, ...data.masters.map((each) => each.commit));
@@ -301,7 +306,7 @@ export function header(state, extra) {
     h("span", explained("The term is a number that rises with each election, and each term has at most one leader."), "term ", h("b", null, count(top))),
     h("span", explained("This many entries of the log are committed: a majority of the masters has them, and every later leader will."),
       "commit ", h("b", null, count(commit)), commit === 1 ? " log entry" : " log entries"),
-    data.masters.length && !data.closed ? h("span", { class: enough ? "af-good" : "af-bad", "data-testid": "af-quorum", ...explained(quorumHint) }, quorum, missing ? h("span", { key: "cut", class: "af-bad" }, missing) : null) : null,
+    data.masters.length && !data.closed ? h("span", { class: enough ? "af-good" : "af-bad", "data-testid": "af-quorum", ...explained(quorumHint) }, quorum, missing ? h("span", { key: "cut", class: "af-bad" }, missing) : `, ${needed} needed`) : null,
     data.closed ? h("span", { class: "af-soft" }, "closed") : null,
     h("span", { class: "af-push" }), extra);
 }

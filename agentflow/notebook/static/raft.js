@@ -42,7 +42,7 @@ const speedText = (speed) => (speed === 0 ? "stopped" : `×${speed}`);
 
 /** Name the settings that are in effect, so that the fold hides none. */
 function networkSummary(data) {
-  const settings = [data.loss && `loss ${lossText(data)}`, data.latency[1] >= 0.5 && `latency ${latencyText(data)}`, data.paced && data.speed !== 1 && `speed ${speedText(data.speed)}`];
+  const settings = [data.cuts.length && "partitioned", data.loss && `loss ${lossText(data)}`, data.latency[1] >= 0.5 && `latency ${latencyText(data)}`, data.paced && data.speed !== 1 && `speed ${speedText(data.speed)}`];
   return settings.filter(Boolean).join(", ") || "no added loss or latency";
 }
 
