@@ -54,7 +54,7 @@ function workerRow(each, ui, act) {
   return h("div", { key: each.key, class: "af-worker" },
     h("span", { title: each.name }, fit(each.name, 22)),
     h("span", { class: `af-meter af-${kind}`, title: cpu, role: "meter", "aria-label": each.name, "aria-valuenow": each.busy, "aria-valuemin": 0, "aria-valuemax": each.room }, h("i", { style: `width:${share * 100}%` })),
-    h("small", { class: remedy && each.status !== "PAUSED" ? "af-bad" : "" }, each.gone ? `${remedy ? "✕ " : ""}${word}` : each.text ? `${each.busy}/${each.room}${each.text}` : each.busy ? `${each.busy}/${each.room} ${word}` : word),
+    h("small", { class: remedy && each.status !== "PAUSED" ? "af-bad" : "" }, each.gone ? `${remedy ? "✕ " : ""}${word}` : each.text ? `${each.busy}/${each.room} busy${each.text}` : each.busy ? `${each.busy}/${each.room} ${word}` : word),
     each.node && ui.act ? h("span", { key: "actions", class: "af-actions" },
       actions.map((does) => button(does, { class: "af-mini", "aria-label": `${does} ${each.node}`, onClick: () => act(does, { node: each.node }) }, WORKER_HINTS[does]))) : null,
     usage ? h("small", { key: "usage", class: "af-usage", "data-testid": "af-usage" }, usage) : null);

@@ -32,7 +32,7 @@ def describe_logs(masters: Sequence[MasterStatus]) -> str:
     found = [f"{name} {text}" for name, text in differences if text]
     absent = [f"{each.id} is {each.state}" for each in masters if not _has_known_log(each)]
     if len(absent) > 1:
-        absent = [f"{len(absent)} are not up"]
+        absent = [f"{len(absent)} masters are not up"]
     entries = plural(newest.last, "entry", "entries")
     if found:
         return _joined(found + absent)

@@ -54,7 +54,7 @@ def test_the_line_agrees_with_a_comparison_of_whole_logs():
         ([], "a has 3 entries"),
         ([status("b", [1, 1, 2])], "all 2 masters agree on 3 entries"),
         ([status("b", [1, 1, 2]), MasterStatus("c", "down")], "2 masters agree; c is down"),
-        ([MasterStatus(name, "down") for name in "bc"], "a has 3 entries; 2 are not up"),
+        ([MasterStatus(name, "down") for name in "bc"], "a has 3 entries; 2 masters are not up"),
         ([status("b", [1, 1], state="paused")], "b lacks 1 entry"),
         ([status("b", [1, 1, 1, 1])], "b differs from a"),
         ([status(name, []) for name in "bcde"], "b lacks 3 entries; c lacks 3 entries, and 2 more"),
