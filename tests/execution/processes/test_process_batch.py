@@ -47,8 +47,10 @@ def test_the_rest_of_a_batch_that_is_cut_returns_as_one_range(tmp_path, monkeypa
         finish(worker, event, now)
 
     def step(item):
-        if item == 300:
-            until(flag.exists)
+        # Batch sizes depend on timing. An item at the end of its batch leaves no rest, so it gives way to the next.
+        if item in (300, 511, 733):
+            deadline = time.monotonic() + SOON / 6
+            until(lambda: flag.exists() or time.monotonic() > deadline)
         return item
 
     monkeypatch.setattr(Worker, "_finish", record)
