@@ -1,4 +1,4 @@
-"""A run that something stops is told what that is, and gets no advice on its speed."""
+"""The explanation of a stopped run names what stops it, and has no advice on its speed."""
 
 import pytest
 
