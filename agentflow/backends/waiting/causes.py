@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum, auto
@@ -240,7 +239,7 @@ class Moment:
     def _is_open(self, worker: WorkerState) -> bool:
         if self._past is None:
             return worker.takes_tasks
-        if bisect(worker.drain_times, self._past) % 2:
+        if worker.was_draining(self._past):
             return False
         was_registered = worker.registered_at <= self._past and (worker.alive or self._past < worker.lost_at)
         return was_registered or bool(self._on[worker.id])

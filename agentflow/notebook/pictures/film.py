@@ -16,7 +16,7 @@ from typing import Final
 from agentflow._util.text import plural
 from agentflow.notebook.html import escape
 from agentflow.notebook.pictures import svg
-from agentflow.notebook.pictures.logs import Cell, cell
+from agentflow.notebook.pictures.logs import LEGEND, Cell, cell
 from agentflow.notebook.pictures.ring import WIDTH, Ring
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import style_within, term_class
@@ -285,7 +285,7 @@ class _Film:
     def _logs(self) -> tuple[str, float]:
         room = self.inner - self.side
         names = min(110.0, max([svg.measure(node, 12) + 12 for node in self.masters], default=0.0))
-        parts = [svg.caption(0, 0, "logs", "number: term · solid: known to be committed", room)]
+        parts = [svg.caption(0, 0, "logs", LEGEND, room)]
         last = max((each.index for each in self.course.held), default=0)
         first = max(1, last - int((room - names) // CELL_PX) + 1)
         if first > 1:

@@ -20,6 +20,7 @@ ROW: Final = 28.0
 MAX_ROWS: Final = 40
 TOP: Final = 38.0
 """The height of the caption and the indices."""
+LEGEND: Final = "number: term · solid: known to be committed"
 NO_LOGS: Final = (
     "No node has a Raft log. A custom node",
     'needs self.stable["term"], an integer, and',
@@ -83,7 +84,7 @@ def log_table(logs: Sequence[Log], width: float) -> tuple[str, float]:
     if names + status < width / 3:  # a narrow picture needs the room for entries
         side += status
     shown, last = _window(logs, max(1, int((width - side) // CELL)))
-    note = "number: term · solid: known to be committed"
+    note = LEGEND
     if len(shown) < last:
         note = f"entries {shown.start:,} to {shown[-1]:,} of {last:,} · {note}"
     if any(log.base >= shown.start for log in logs):

@@ -7,7 +7,7 @@ from typing import Final
 
 from agentflow._util.text import plural
 from agentflow.notebook.pictures import svg
-from agentflow.notebook.pictures.logs import CELL, Cell, cell
+from agentflow.notebook.pictures.logs import CELL, LEGEND, Cell, cell
 from agentflow.observe.status import MasterStatus
 
 MAX_ROWS: Final = 9
@@ -22,7 +22,7 @@ def role_label(master: MasterStatus) -> str:
 
 def logs(masters: Sequence[MasterStatus], width: float) -> tuple[str, float]:
     """Draw a row for each master: its last entries, solid if committed, and its commit and last index."""
-    parts = [svg.text(0, 11, "number: term · solid: known to be committed", "m", 11, width=width)]
+    parts = [svg.text(0, 11, LEGEND, "m", 11, width=width)]
     shown = masters[:MAX_ROWS]
     names = 100.0
     last = max((master.last for master in shown), default=0)

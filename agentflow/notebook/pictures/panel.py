@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from agentflow._util.text import plural
+from agentflow.core.raft.quorum import majority
 from agentflow.notebook.pictures import masters, queue_depth, ring, svg, timeline
 from agentflow.notebook.pictures.logs import CELL, Cell, cell
 from agentflow.notebook.pictures.runs.progress import bar
@@ -137,7 +138,8 @@ def _header(status: ClusterStatus, width: float) -> str:
     """Draw the name, leader, term, commit index and quorum, as far as they fit."""
     apart = status.cut_off
     together = status.up - len(apart)
-    enough = together > len(status.masters) / 2
+    needed = majority([each.id for each in status.masters])
+    enough = together >= needed
     x = PAD
     parts = [svg.text(x, 28, status.title, "t b", 15, width=200)]
     x += svg.measure(svg.fit(status.title, 200, 15), 16) + 22
@@ -156,7 +158,7 @@ def _header(status: ClusterStatus, width: float) -> str:
     if status.masters and not status.closed and x + 200 < width:
         word = f"{'quorum' if enough else 'no quorum:'} {together} of {plural(len(status.masters), 'master')}"
         if not apart and x + 360 < width:
-            word += f", {len(status.masters) // 2 + 1} needed"
+            word += f", {needed} needed"
         cls = "good" if enough else "bad"
         parts.append(svg.circle(x + 4, 24, 4, cls) if enough else svg.cross(x + 4, 24, 4))
         parts.append(svg.text(x + 13, 28, word, cls, 12))

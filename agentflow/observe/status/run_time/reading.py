@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from bisect import bisect
 from collections.abc import Sequence
 
 from msgspec.structs import replace
@@ -63,8 +62,7 @@ def setting_of(backend: BackendView, run_id: RunId, places: Places | None) -> Se
 
 def _was_absent(worker: WorkerState, at: float) -> bool:
     """Whether a worker was draining at a time, or has been lost since before it."""
-    is_draining = bisect(worker.drain_times, at) % 2 == 1
-    return is_draining or (not worker.alive and worker.lost_at < at)
+    return worker.was_draining(at) or (not worker.alive and worker.lost_at < at)
 
 
 def _with_options(setting: Setting, places: Places) -> Setting:
