@@ -7,23 +7,21 @@ and `batching` what goes along. `next_batches` fills the slots that are about to
 from __future__ import annotations
 
 import heapq
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
 from agentflow.core.control import poison
 from agentflow.core.control.batching import BatchPlan, cost_of
 from agentflow.core.control.demand import ANY_LOCKS, Demand, class_of
-from agentflow.core.control.limits import handover, sharing
-from agentflow.core.control.limits.reserved_locks import most_urgent_rival, reserved_for
+from agentflow.core.control.limits import handover, reservations, sharing
+from agentflow.core.control.limits.reserved_resources import ReservedResources
 from agentflow.core.control.next_batches import batch_to_follow
 from agentflow.core.control.placement import WorkerState, least_loaded
 from agentflow.core.control.ready_queue import Head
 from agentflow.core.control.runs import RunState
 from agentflow.core.control.tables import Tables
-from agentflow.ids import AttemptId, NodeId
-
-NOTHING: frozenset[str] = frozenset()
+from agentflow.ids import AttemptId
 
 MANY_CLASSES = 32
 """From this number on, demand classes that cannot fit are dropped together: each task may have its own amount of memory."""
@@ -34,6 +32,8 @@ def assign_tasks(tables: Tables) -> None:
     tables.turns.extend(tables.live, tables.at)
     tables.queue.prune()
     classes = tables.queue.demand_classes()
+    if tables.lapses.of:
+        tables.lapses.renew(tables.at, is_queue_empty=not classes)
     vacant = handover.count_handovers(tables) if tables.caps.waits or tables.caps.handed_over else []
     if not classes and tables.probe is None:
         return
@@ -60,9 +60,10 @@ def admitted(tables: Tables, demands: list[Demand]) -> list[Demand]:
     ]
 
 
-def has_free_locks(tables: Tables, head: Head) -> bool:
-    """Return whether a task's locks are neither held nor reserved for another."""
-    return tables.gate.is_open(head.demand.locks, tables.at) and reserved_for(tables, head) is None
+def is_unblocked(tables: Tables, head: Head) -> bool:
+    """Return whether a task's locks are free, and neither they nor its permit are reserved for another."""
+    is_open = tables.gate.is_open(head.demand.locks, tables.at)
+    return is_open and not reservations.reservations_against(tables, head)
 
 
 class Choice(NamedTuple):
@@ -79,8 +80,9 @@ class Round:
     def __init__(self, tables: Tables, workers: list[WorkerState]) -> None:
         self._tables = tables
         self._workers = workers
-        self._reserved: dict[NodeId, frozenset[str]] = {}
+        self._resources = ReservedResources(tables)
         self._unplaced: set[Demand] = set()
+        self._draining: list[AttemptId] = []
 
     def assign(self, classes: list[Demand]) -> None:
         """Assign the tasks of these demand classes, which no rate limit or cap keeps waiting."""
@@ -89,6 +91,7 @@ class Round:
             self._assign_uniform(classes[0])
         else:
             self._assign_mixed(classes)
+            self._schedule_resource_lapses(classes)
 
     def assign_next_batches(self, demand: Demand) -> None:
         """Assign batches behind those that end soon."""
@@ -119,17 +122,17 @@ class Round:
                 heapq.heappop(heap)
 
     def _assign_mixed(self, classes: list[Demand]) -> None:
-        draining: list[AttemptId] = []
         preferred: Choice | None = None
         while any(map(_has_room, self._workers)) and (choice := preferred or self._choose(classes)):
             demand, preferred = choice.head.demand, None
-            free = self._unreserved(demand)
-            worker, slot = sharing.slot_to_join(free, demand, draining) or (least_loaded(free, demand), 0)
-            if worker is None:
+            free = self._resources.unreserved(self._workers, demand)
+            found = self._find_slot(free, demand)
+            if found is None:
                 if (emptiest := sharing.slot_to_drain(free, demand)) is not None:
-                    draining.append(emptiest)
+                    self._draining.append(emptiest)
                 classes = self._pass_over(choice.head, classes)
                 continue
+            worker, slot = found
             if worker.prefers_group and demand.group is None:
                 preferred = self._choose([other for other in classes if other.group == worker.group])
                 if preferred is not None:
@@ -152,60 +155,69 @@ class Round:
         # The run's order also decides between its tasks that ask for different resources, locks or workers.
         score = winner.lane.base_score
         heads_of_run = [head for head in self._heads(classes, run) if head.lane.base_score == score]
-        return Choice(min(heads_of_run, key=Head.place_in_run), winner, top)
+        return Choice(min(heads_of_run, key=Head.place_in_run, default=winner), winner, top)
 
     def _heads(self, classes: list[Demand], run: RunState | None = None) -> list[Head]:
-        return self._tables.queue.heads(classes, self._may_start, self._tables.gate.wanted, run)
+        tables = self._tables
+        heads = tables.queue.heads(classes, self._may_start, tables.gate.wanted, run)
+        # The tasks behind a head have the same rate limit, so its reserved permit holds them back too.
+        return [
+            head
+            for head in heads
+            if not head.demand.rate or not self._is_held_back(reservations.reserved_permit(tables, head))
+        ]
 
     def _may_start(self, head: Head) -> bool:
-        return head.demand not in self._unplaced and has_free_locks(self._tables, head)
+        tables = self._tables
+        if head.demand in self._unplaced or not tables.gate.is_open(head.demand.locks, tables.at):
+            return False
+        return not self._is_held_back(reservations.reserved_locks(tables, head))
 
-    def _unreserved(self, demand: Demand) -> list[WorkerState]:
-        """Return the workers on which none of a task's resources is reserved for another."""
-        names = dict(demand.resources)
-        return [
-            worker for worker in self._workers if self._reserved.get(worker.id, NOTHING).isdisjoint(names)
-        ]
+    def _is_held_back(self, against: Iterable[reservations.Reservation]) -> bool:
+        """Return whether there are reservations against a task, and schedule their lapses."""
+        found = list(against)
+        reservations.schedule_lapses(self._tables, found)
+        return bool(found)
 
     def _pass_over(self, head: Head, classes: list[Demand]) -> list[Demand]:
         """Handle a task that fits nowhere, and return the demand classes that remain to be tried."""
-        demand, is_old_log = head.demand, not head.waiting.run.rules.takes_turns
-        reservable = self._reservable(head)
-        if reservable:
-            # Otherwise small tasks would take each resource as it becomes free, and a large task would starve.
-            worker = max(reservable, key=lambda candidate: _free_share(candidate, demand))
-            self._reserved[worker.id] = frozenset(dict(demand.resources))
+        demand = head.demand
+        is_old_log = not head.waiting.run.rules.takes_turns
+        has_reserved = self._resources.reserve(head)
         # A task with other locks fits no better, but it may reserve a further worker. Older logs try them all.
-        if demand.locks and (reservable or is_old_log):
+        if demand.locks and (has_reserved or is_old_log):
             self._unplaced.add(demand)
             return classes
-        classes.remove(class_of(demand))
-        if reservable or is_old_log or len(classes) < MANY_CLASSES:
-            return classes
-        return list(filter(self._is_worth_trying, classes))
+        others = [other for other in classes if other != class_of(demand)]
+        if has_reserved or is_old_log or len(others) < MANY_CLASSES:
+            return others
+        return list(filter(self._is_worth_trying, others))
 
     def _is_worth_trying(self, demand: Demand) -> bool:
-        workers = self._unreserved(demand)
+        workers = self._resources.unreserved(self._workers, demand)
         has_resources = any(worker.meets(demand) and worker.has_room(demand) for worker in workers)
-        return has_resources or any(map(self._reservable, self._heads([demand])))
+        return has_resources or any(map(self._resources.candidates, self._heads([demand])))
 
-    def _reservable(self, head: Head) -> list[WorkerState]:
-        """Return the workers on which a task may reserve its resources, if it has waited long enough."""
-        waiting, demand, _ = head
-        if not demand.resources or self._tables.at < waiting.at + waiting.run.rules.reserve_after_secs:
-            return []
-        workers = [worker for worker in self._tables.workers.values() if worker.takes_tasks]
-        return [
-            worker
-            for worker in workers
-            if worker.id not in self._reserved and worker.meets(demand) and worker.admits(demand.level)
-        ]
+    def _schedule_resource_lapses(self, classes: list[Demand]) -> None:
+        """Find the workers on which only a reservation of resources has kept a task of these classes from starting."""
+        for worker in self._resources.with_reservations(self._workers):
+            rivals = [each for each in classes if self._resources.is_reserved(worker, each.resources)]
+            heads = self._heads(admitted(self._tables, rivals))
+            if any(self._find_slot([worker], head.demand) for head in heads):
+                self._resources.schedule_lapse(worker)
+
+    def _find_slot(self, workers: list[WorkerState], demand: Demand) -> tuple[WorkerState, AttemptId] | None:
+        """Return the worker for a task, with the shared slot that it joins or 0. Return None if none has room."""
+        if joined := sharing.slot_to_join(workers, demand, self._draining):
+            return joined
+        worker = least_loaded(workers, demand)
+        return None if worker is None else (worker, 0)
 
     def _serve(self, choice: Choice, worker: WorkerState, slot: AttemptId = 0, behind: AttemptId = 0) -> None:
         """Assign the head of a lane to a shared `slot`, `behind` a batch, or to a free slot. Further tasks may go along."""
         tables = self._tables
         waiting, demand, lane = choice.head
-        top = most_urgent_rival(tables, choice.head, choice.top) if demand.locks else choice.top
+        top = reservations.most_urgent_rival(tables, choice.head, choice.top) if demand.locks else choice.top
         tables.queue.serve(choice.head)
         passes_higher = waiting.run.rules.takes_turns and choice.winner is not choice.top
         batch: Sequence[int] = ()
@@ -229,9 +241,3 @@ def _needs_only_a_slot(demand: Demand) -> bool:
 
 def _has_room(worker: WorkerState) -> bool:
     return worker.open_slots > 0 or (bool(worker.shared) and not worker.draining)
-
-
-def _free_share(worker: WorkerState, demand: Demand) -> float:
-    """Return the fraction of a task's resources that is already free."""
-    shares = (worker.free.get(name, 0.0) / amount for name, amount in demand.resources if amount)
-    return min(shares, default=1.0)

@@ -40,8 +40,3 @@ def demand_of(options: TaskOptions, level: int = 0) -> Demand:
 def class_of(demand: Demand) -> Demand:
     """Return the *demand class*, which stands for all demands that differ from this one only in their lock keys."""
     return msgspec.structs.replace(demand, locks=ANY_LOCKS) if demand.locks else demand
-
-
-def reserves_locks(demand: Demand) -> bool:
-    """Return whether a task needs a lock and something else that tasks take: another lock, resources or a place in a cap."""
-    return len(demand.locks) > 1 or bool(demand.locks and (demand.resources or demand.cap))

@@ -28,7 +28,8 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
-from agentflow.core.control.demand import Demand, class_of, demand_of, reserves_locks
+from agentflow.core.control.demand import Demand, class_of, demand_of
+from agentflow.core.control.limits.lapses import Asset
 from agentflow.core.control.lock_index import Listing, LockIndex
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.runs import RunState, StateCode
@@ -219,6 +220,18 @@ class Head(NamedTuple):
         """Return its sort key in the order of its run."""
         return self.waiting.run.place(self.waiting.task), self.waiting.task
 
+    def reservable(self) -> list[Asset]:
+        """Return the locks and the permit that it may reserve, if it needs a lock and something else; see `reservations`."""
+        demand = self.demand
+        if not demand.locks:
+            return []
+        assets = []
+        if len(demand.locks) > 1 or demand.resources or demand.cap:
+            assets += [Asset("lock", key) for key in set(demand.locks)]
+        if demand.rate and self.waiting.run.rules.has_lapses:
+            assets.append(Asset("permit", demand.rate.function))
+        return assets
+
 
 Position: TypeAlias = tuple[float, float, int]
 
@@ -352,6 +365,11 @@ class ReadyQueue:
         """Return the non-empty lanes with their demands."""
         return [(demand, lane) for demand in self._lanes for lane in self.lanes_of(demand)]
 
+    def lane_heads(self) -> list[Head]:
+        """Return the first task of each lane."""
+        firsts = ((lane.head(), demand, lane) for demand, lane in self.demand_lanes())
+        return [Head(first, demand, lane) for first, demand, lane in firsts if first is not None]
+
     def lanes_of(self, demand: Demand) -> list[Lane]:
         """Return the non-empty lanes of a demand."""
         return [lane for lane in self._lanes.get(demand, {}).values() if lane.tasks]
@@ -482,10 +500,10 @@ class ReadyQueue:
                     found.append(Head(first, demand_class, lane))
         return found
 
-    def first_to_reserve(self, key: str) -> Iterator[Head]:
-        """Like `heads`, for the tasks that need this lock and may reserve it."""
+    def first_to_reserve(self, asset: Asset) -> Iterator[Head]:
+        """Like `heads`, for the tasks that may reserve an asset."""
         self._update_index()
-        return self._index.firsts(key)
+        return self._index.firsts(asset)
 
     def _note_change(self, demand: Demand) -> None:
         if demand.locks:
@@ -557,7 +575,7 @@ def _withdrawn(lane: Lane, run: RunState) -> Iterator[Waiting]:
 
 
 def _listings(demand: Demand, lane: Lane) -> Iterator[Listing[Head]]:
-    """Yield where the index has the head of a lane with locks: by class, by class and run, and by the keys it may reserve."""
+    """Yield where the index has the head of a lane with locks: by class, by class and run, and by what it may reserve."""
     first = lane.head()
     assert first is not None, "only lanes with tasks are listed"
     head, demand_class, row = Head(first, demand, lane), class_of(demand), (lane.priority, lane.base_score)
@@ -565,5 +583,5 @@ def _listings(demand: Demand, lane: Lane) -> Iterator[Listing[Head]]:
     yield Listing((demand_class, None), row, position, head)
     if first.run.place(first.task):
         yield Listing((demand_class, first.run.id), row, head.place_in_run(), head)
-    if reserves_locks(demand):
-        yield from (Listing(key, (demand_class, row), position, head) for key in set(demand.locks))
+    for asset in head.reservable():
+        yield Listing(asset, (demand_class, row), position, head)

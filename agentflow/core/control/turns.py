@@ -17,7 +17,7 @@ from copy import copy
 import msgspec
 
 from agentflow.core.control.attempts import Live, LiveAttempts
-from agentflow.core.control.demand import Demand, reserves_locks
+from agentflow.core.control.demand import Demand
 from agentflow.core.control.ready_queue import Head, Position, position_of
 from agentflow.core.policy import AGEING_PER_SECOND
 from agentflow.ids import AttemptId
@@ -75,7 +75,7 @@ class Turns:
             return since if turn is None else max(since, turn.started)
         # A task that has to collect resources or locks keeps its turn when a later task starts in the meantime.
         was_skipped = turn is not None and position_of(head) < turn.position
-        keeps_turn = was_skipped and (bool(demand.resources) or reserves_locks(demand))
+        keeps_turn = was_skipped and bool(demand.resources or head.reservable())
         if turn is not None and not keeps_turn:
             since = max(since, turn.until)
         # Tasks with another demand may run all the time beside those of a higher priority that block this one.

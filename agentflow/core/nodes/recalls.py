@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from agentflow.core.control.assigning import has_free_locks
+from agentflow.core.control.assigning import is_unblocked
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.demand import Demand
 from agentflow.core.control.plane import Plane
@@ -68,7 +68,7 @@ class Recalls:
         self._lowest = min(
             (live.run.priority(live.task) for live in works.values()), default=len(queue.depth)
         )
-        heads = queue.heads(queue.demand_classes(), partial(has_free_locks, plane.tables), plane.gate.wanted)
+        heads = queue.heads(queue.demand_classes(), partial(is_unblocked, plane.tables), plane.gate.wanted)
         lanes = [
             (demand, lane)
             for _, demand, lane in heads

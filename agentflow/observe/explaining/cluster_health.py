@@ -23,6 +23,7 @@ from agentflow.observe.explaining.messages import dead_letters
 from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
 from agentflow.observe.explaining.node_problems import excluded, unresponsive, unresponsive_nodes
 from agentflow.observe.explaining.ready_tasks import capped, rate_limited, why_ready
+from agentflow.observe.explaining.reservations import held_back_tasks
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 RECENT_SECS: Final = 10.0
@@ -251,7 +252,7 @@ def _stalled(snapshot: ClusterSnapshot) -> list[Finding]:
 
 
 def _waiting(snapshot: ClusterSnapshot) -> list[Finding]:
-    """Report the limits that keep tasks waiting, and the oldest other task if it has waited too long."""
+    """Report the limits and reservations that keep tasks waiting, and the oldest other task if it has waited too long."""
     kept = slot_holders(snapshot, [each for each in snapshot.plane.workers.values() if each.alive])
     if kept:
         return [slot_deadlock(snapshot, kept)]
@@ -264,7 +265,13 @@ def _waiting(snapshot: ClusterSnapshot) -> list[Finding]:
     reached = [cap for cap in dict.fromkeys(plane.queue.caps()) if not plane.caps.is_open(cap)]
     found += [capped(snapshot, cap, "Tasks are waiting", {}) for cap in reached]
     eldest = plane.queue.eldest(without=[*used_up, *reached])
-    if eldest is None:
+    is_reported = False
+    for waiting in held_back_tasks(plane):
+        finding = why_ready(snapshot, waiting.run, waiting.task, placed=False)
+        if finding.cause == "reserved":
+            found.append(finding)
+            is_reported |= eldest is not None and waiting.order == eldest.order
+    if eldest is None or is_reported:
         return found
     is_long = eldest.at < snapshot.now - LONG_WAIT_SECS
     if not is_long and has_workers:

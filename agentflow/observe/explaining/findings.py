@@ -28,7 +28,7 @@ CAUSES: Final[dict[str, str]] = {
     "full": "every slot that the task could use is busy",
     "slots_kept": "every suitable slot is held by a task that is waiting for another run",
     "in_use": "other tasks are using a resource that the task requires",
-    "reserved": "the task's resources or locks are reserved for a task that needs more and goes first",
+    "reserved": "a resource, a lock or a rate limit's next call is reserved for a task that needs more and goes first",
     "next": "a worker is free, and the task is about to start there",
     "backoff": "the task failed and will be retried after a delay",
     "not_yet": "the task is postponed and will be called again later",

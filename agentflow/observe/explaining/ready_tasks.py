@@ -9,12 +9,11 @@ from agentflow._util.text import plural
 from agentflow.backends.waiting import Account, Cause, Reason
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
 from agentflow.core.control.demand import demand_of
-from agentflow.core.control.limits.reserved_locks import reserved_for
 from agentflow.core.control.placement import WorkerState
-from agentflow.core.control.ready_queue import Head, Waiting
 from agentflow.core.control.runs import RunState
 from agentflow.observe.explaining.findings import Finding, some
 from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
+from agentflow.observe.explaining.reservations import reserved_lock_or_permit, reserved_resources
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 from agentflow.observe.explaining.tasks_ahead import ahead_at_limits, queued_task, tasks_ahead
 
@@ -95,12 +94,12 @@ def _limited(
     plane, options = snapshot.plane, run.option(task)
     if cause.reason is Reason.LOCK and not plane.gate.is_open(options.locks, plane.at):
         return lock_held(snapshot, run, task, waits)
-    if options.locks and (waiter := reserved_for(plane.tables, queued_task(plane, run, task))):
-        return _lock_reserved(waiter, options.locks, waits, facts)
     if cause.reason is Reason.MAX_RUNNING and options.cap and not plane.caps.is_open(options.cap):
         return capped(snapshot, options.cap, waits, facts)
     if cause.reason is Reason.RATE_LIMIT and options.rate and not plane.rates.is_open(options.rate):
         return rate_limited(snapshot, options.rate, waits, facts)
+    if options.locks or options.rate:
+        return reserved_lock_or_permit(snapshot, queued_task(plane, run, task), waits, facts)
     return None
 
 
@@ -189,17 +188,6 @@ def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -
     elif held.reason.startswith("lock held"):  # a simulation, or a client without the database
         text += _way_out(snapshot, *locks)
     return Finding("lock", text, {**facts, "reason": held.reason})
-
-
-def _lock_reserved(waiter: Head, locks: tuple[str, ...], waits: str, facts: dict[str, Any]) -> Finding:
-    run, wanted = waiter.waiting.run, waiter.demand.locks
-    other, key = run.ids[waiter.waiting.task], next(each for each in locks if each in wanted)
-    return Finding(
-        "reserved",
-        f"{waits} for the lock {key!r}. It is kept free for {other!r} of {run.id}, which goes first and waits "
-        "for the rest of what it needs.",
-        {**facts, "locks": locks, "reserved_for": other},
-    )
 
 
 def _way_out(snapshot: ClusterSnapshot, *keys: str) -> str:
@@ -346,15 +334,11 @@ def _occupied(
             f"{waited}: {busy}{waits}{place}. {_add_worker_call(snapshot, run.option(task))} adds slots.",
             {**facts, "slots": slots},
         )
-    if not any(worker.has_room(demand) for worker in with_slot):
+    with_room = [worker for worker in with_slot if worker.has_room(demand)]
+    if not with_room:
         return _in_use(snapshot, waited, place, facts, with_slot, demand.resources)
-    larger = _larger(snapshot, run, task, {name for name, _ in demand.resources})
-    if larger:
-        return Finding(
-            "reserved",
-            f"{waited}: its resources are reserved for {larger!r}, which needs more and has waited longer{place}.",
-            {**facts, "reserved_for": larger},
-        )
+    if reservation := reserved_resources(snapshot, with_room, demand, waited, place, facts):
+        return reservation
     return Finding("next", f"{waited}: one is free, and the task is about to start there{place}.", facts)
 
 
@@ -380,23 +364,3 @@ def _in_use(
         f"{closest.total[name]:g} free; {some(holders)} {'is' if len(holders) == 1 else 'are'} using the rest{place}.",
         {**facts, "resource": name, "free": free, "closest": closest.id, "holders": tuple(holders)},
     )
-
-
-def _larger(snapshot: ClusterSnapshot, run: RunState, task: int, names: set[str]) -> str:
-    """Return a larger task that has waited long enough to reserve the same resources, or "" if there is none."""
-    plane, mine = snapshot.plane, dict(run.option(task).resources)
-    able = [worker for worker in plane.workers.values() if worker.takes_tasks]
-
-    def is_kept_for(entry: Waiting) -> bool:
-        options = entry.run.option(entry.task)
-        wants = dict(options.resources)
-        return (
-            bool(names & set(wants))
-            and entry.at + entry.run.rules.reserve_after_secs <= plane.at
-            and any(wants[name] > mine.get(name, 0.0) for name in wants)
-            and any(worker.meets(demand_of(options)) for worker in able)
-        )
-
-    found = [entry for entry, _, _ in plane.queue.waiting() if is_kept_for(entry)]
-    first = min(found, key=lambda entry: (entry.at, entry.order), default=None)
-    return "" if first is None else first.run.ids[first.task]

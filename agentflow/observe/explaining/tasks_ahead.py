@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from agentflow.core.control.assigning import has_free_locks
+from agentflow.core.control.assigning import is_unblocked
 from agentflow.core.control.demand import demand_of
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
@@ -61,7 +61,9 @@ def tasks_ahead(snapshot: ClusterSnapshot, mine: Head, workers: list[WorkerState
     plane = snapshot.plane
     # A task that waits for a lock or a limit is in nobody's way.
     rivals = [
-        each for each in _heads(plane) if plane.admitted([each.demand]) and has_free_locks(plane.tables, each)
+        each
+        for each in plane.queue.lane_heads()
+        if plane.admitted([each.demand]) and is_unblocked(plane.tables, each)
     ]
     distinct = {(worker.group, *(worker.meets(each.demand) for each in rivals)): worker for worker in workers}
     found = [_ahead_at_worker(snapshot, mine, rivals, worker) for worker in distinct.values()]
@@ -74,16 +76,13 @@ def tasks_ahead(snapshot: ClusterSnapshot, mine: Head, workers: list[WorkerState
 def ahead_at_limits(snapshot: ClusterSnapshot, mine: Head) -> Ahead:
     """Return what is ahead of a task among those that share one of its locks, its cap or its rate limit."""
     limits = _limits(mine)
-    return _ahead_among(snapshot, mine, [each for each in _heads(snapshot.plane) if limits & _limits(each)])
+    rivals = [each for each in snapshot.plane.queue.lane_heads() if limits & _limits(each)]
+    return _ahead_among(snapshot, mine, rivals)
 
 
 def _limits(head: Head) -> set[object]:
     locks, rate, cap = head.demand.locks, head.demand.rate, head.demand.cap
     return {*locks, *((type(each), each.function) for each in (rate, cap) if each)}
-
-
-def _heads(plane: Plane) -> list[Head]:
-    return [Head(lane.tasks[0], demand, lane) for demand, lane in plane.queue.demand_lanes()]
 
 
 def _ahead_at_worker(snapshot: ClusterSnapshot, mine: Head, rivals: list[Head], worker: WorkerState) -> Ahead:

@@ -1,4 +1,4 @@
-"""Logs of disk formats 1 and 3 to 7, and images of formats 2 and 4 to 8, replay to the attempts that the release which wrote them made.
+"""Logs of disk formats 1 and 3 to 8, and images of formats 2 and 4 to 9, replay to the attempts that the release which wrote them made.
 
 The first file holds what one master applied while three workers, which took tasks ahead, ran a graph with `keep=False`, late maps, a
 returned workflow and a map of high priority; then one worker was killed. The second has batches, retries, resources,
@@ -6,7 +6,8 @@ a late map and a killed worker. The third has batches that consume large values,
 a run beyond its budget and a killed worker. The fourth has a lean run and one that takes its results, with lost
 values, returned workflows and retries that leave the readers of a value alone. In the fifth, a group's worker serves
 a map without a group first, and a drained worker takes tasks again after a restart. In the sixth, the returned
-tasks of a batch that was cut short share a batch with the rest of their map.
+tasks of a batch that was cut short share a batch with the rest of their map. In the seventh, tasks reserve locks for
+minutes unless a holder is known to wait, others take their rate limit, and a run has 45 different amounts of a resource.
 """
 
 import json
@@ -20,7 +21,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.snapshot import load, save
 
 
-@pytest.mark.parametrize("disk_format", [1, 3, 4, 5, 6, 7])
+@pytest.mark.parametrize("disk_format", [1, 3, 4, 5, 6, 7, 8])
 @pytest.mark.parametrize("start", ["log", "image"])
 def test_what_was_stored_replays_to_the_same_attempts(start, disk_format):
     stored = json.loads(

@@ -1,86 +1,23 @@
 """The laws of priorities, on generated loads over hours of virtual time."""
 
-import heapq
 import itertools
 import random
 from collections import Counter
-from typing import NamedTuple
 
 import msgspec
 import pytest
+from plane_load import HIGH, HOUR, LOW, MEDIUM, URGENT, Load, starts
 
 from agentflow.core.control.commands import (
     Batch,
     Cap,
-    ClientOp,
-    Completion,
     RegisterWorker,
-    Report,
     Settlement,
-    SubmitRun,
     TaskOptions,
-    Waits,
 )
-from agentflow.core.control.plane import Plane
 from agentflow.core.control.rules import RULES
-from agentflow.core.control.snapshot import load, save
 from agentflow.core.control.turns import Turns
 from agentflow.core.nodes.recalls import Recalls
-
-LOW, MEDIUM, HIGH, URGENT = 1, 2, 3, 4
-HOUR = 3600.0
-
-
-class Began(NamedTuple):
-    name: str
-    priority: int
-    ready: float
-    at: float
-    ends: float
-
-
-class Load:
-    """Submits runs to a plane at given times, and completes each task after its `duration`."""
-
-    def __init__(self, *workers, slots=1, rules=RULES):
-        self.plane, self.rules, self.events, self.numbers = Plane(), rules, [], itertools.count(1)
-        for worker in workers or [RegisterWorker("w", 1, slots=slots, cpu_cores=slots)]:
-            self.add(0.0, worker)
-
-    def add(self, at, op):
-        heapq.heappush(self.events, (at, next(self.numbers), op))
-
-    def submit(self, at, name, priority, count, secs, *, width=None, own_locks=False, **more):
-        """With `width`, the tasks form so many chains."""
-        option = TaskOptions(priority=priority, duration=secs, **more)
-        options = [msgspec.structs.replace(option, locks=(f"{name}{i}",)) for i in range(count * own_locks)]
-        before = tuple((i - width,) if width and i >= width else () for i in range(count))
-        option_of = tuple(range(count)) if own_locks else (0,) * count
-        ids = tuple(map(str, range(count)))
-        work = SubmitRun("", name, ids, before, tuple(options or [option]), option_of, rules=self.rules)
-        self.add(at, ClientOp("c", next(self.numbers), 1, work))
-
-    def run(self, *, reload_every=0):
-        began = []
-        for step in itertools.takewhile(lambda _: self.events, itertools.count()):
-            if reload_every and step % reload_every == 0:
-                self.plane = load(save(self.plane))
-            now, _, op = heapq.heappop(self.events)
-            self.plane.apply(Batch(now, (op,)))
-            for start in self.plane.take_effects()[0]:
-                run, task = start.run, start.task
-                ends = now + run.option(task).duration
-                began.append(Began(run.name, run.priority(task), run.ready_at[task], now, ends))
-                self.add(
-                    ends,
-                    Report(start.worker, 1, (Completion(start.attempt, Settlement.COMPLETED, now, ends),)),
-                )
-        assert all(run.done for run in self.plane.runs.values())
-        return began
-
-
-def starts(began, name):
-    return [each.at for each in began if each.name == name]
 
 
 def generated(seed, rules=RULES):
@@ -215,24 +152,6 @@ def test_a_large_low_task_keeps_its_turn_while_it_collects_resources():
 def submit(bench, names, priority, at=None, **more):
     options = dict.fromkeys(names, TaskOptions(priority=priority, **more))
     return bench.submit({name: [] for name in names}, options, rules=RULES, at=at)
-
-
-def test_a_lock_is_not_reserved_while_the_holder_of_the_other_waits_for_a_run(bench):
-    bench.workers()
-    submit(bench, ["parent"], LOW, locks=("a",))
-    submit(bench, ["both"], URGENT, locks=("a", "b"))
-    child = submit(bench, ["child"], LOW, locks=("b",))
-    [parent] = bench.take()
-    bench.apply(Waits("worker-1", 1, ((parent.attempt, child),)))
-    assert bench.names() == ["child"]
-
-
-def test_a_task_that_no_worker_can_run_reserves_no_lock(bench):
-    bench.workers()
-    submit(bench, ["holder"], LOW, locks=("a",))
-    submit(bench, ["both"], URGENT, locks=("a", "b"), group="absent")
-    submit(bench, ["other"], LOW, locks=("b",))
-    assert bench.names() == ["holder", "other"]
 
 
 def low_turn(bench):

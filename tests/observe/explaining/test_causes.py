@@ -301,7 +301,8 @@ def test_what_is_kept_free_for_a_larger_task_says_for_which(sim):
     run = sim.submit(int, id="small", resources={"gpu": 1})
     sim.run_for(1)
     said = run.explain("small")
-    assert "its resources are reserved for 'large', which needs more and has waited longer" in said
+    assert "its resources are reserved for 'large' of run-3, which needs more and goes first" in said
+    assert "the reservation lapses in 24.0 s" in said
     assert said.reserved_for == "large"
     return said
 

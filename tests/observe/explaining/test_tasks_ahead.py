@@ -45,13 +45,41 @@ def test_a_group_is_ahead_unless_another_worker_can_take_the_task(workers, place
     assert ("9 of run-1 (map abs), in the group 'gpu'" in said) == (place > 1)
 
 
-def test_a_reserved_lock_names_the_task_that_it_is_kept_for():
-    sim = af.Simulation(masters=1, workers=1, seed=1)
-    sim.submit(int, locks=["orders"], duration=20)
+def call_service():
+    pass
+
+
+@pytest.mark.parametrize(
+    ("holder", "owner", "other", "what"),
+    [
+        ({"locks": ["a"]}, {"locks": ["a", "b"]}, {"locks": ["b"]}, "for the lock 'b'. It is reserved"),
+        (
+            {"locks": ["a"]},
+            {"locks": ["a"], "rate_limit": "1/s"},
+            {"rate_limit": "1/s"},
+            "call_service. Its next call is reserved",
+        ),
+        (*({"resources": {"gpu": count}} for count in (1, 2, 1)), "its resources are reserved"),
+    ],
+)
+def test_explain_and_diagnose_name_a_reservation_until_it_lapses(holder, owner, other, what):
+    sim = af.Simulation(masters=1, workers=0, seed=1)
+    sim.add_worker(gpu_count=2)
+    sim.submit(int, duration=3600, **holder)
     sim.run_for(3)
-    sim.submit(int, id="both", locks=["orders", "stock"], priority="urgent")
-    said = sim.submit(int, locks=["stock"]).explain("int")
-    assert (said.cause, said.reserved_for) == ("reserved", "both")
+    sim.submit(call_service, id="owner", priority="urgent", **owner)
+    sim.run_for(3)
+    run = sim.submit(call_service, id="other", duration=1, **other)
+    sim.run_for(1)
+    for said in run.explain("other"), run.explain(), sim.diagnose():
+        assert f"{what} for 'owner' of run-2" in said
+        assert "lapses in 24.0 s" in said
+    assert (run.explain("other").cause, run.explain("other").reserved_for) == ("reserved", "owner")
+    sim.run_for(23)
+    assert not run.done
+    sim.run_for(3)
+    assert run.ok
+    assert "reserved" not in sim.diagnose()
 
 
 def test_the_scores_that_are_shown_put_an_urgent_task_above_an_old_backlog():

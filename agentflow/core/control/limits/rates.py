@@ -96,6 +96,14 @@ class Rates:
         meter = None if rate is None else self.meter(rate)
         return rate is None or meter is None or meter.used < rate.count
 
+    def would_use_up(self, rate: Rate, other: Rate | None) -> bool:
+        """Return whether one more call under `rate` would close the `other` limit."""
+        if other is None or (other.function, other.period) != (rate.function, rate.period):
+            return False
+        meter = self.meter(rate)
+        used = 0 if meter is None else meter.used
+        return used + 1 >= other.count
+
     def reach(self, rate: Rate | None, attempt: AttemptId) -> float:
         """Return the reach of an attempt whose call is not known to be made, and 0 for any other attempt."""
         meter = None if rate is None else self.meter(rate)

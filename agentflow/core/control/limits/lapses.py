@@ -1,0 +1,95 @@
+"""When reservations lapse.
+
+Law: an asset that a reservation has kept idle for `Rules.lapse_secs`, while a task waited for it, is not reserved again
+until a task has taken it. So no reservation causes a deadlock, whatever the running tasks wait for.
+
+The reservation is renewed the same time after that. Otherwise a backlog of brief tasks would get only one start per lapse.
+
+For example, a task waits for a GPU and has reserved the lock "db". A map that needs "db" arrives at 10 s. The reservation
+lapses at 35 s, and the map's tasks start until 60 s. If the last of them ends at 61 s, the lock is idle until 86 s.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+from typing import Literal
+
+import msgspec
+
+from agentflow.core.control.commands import TaskOptions
+from agentflow.ids import NodeId, RunId
+
+
+class Asset(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
+    """What can be reserved: a lock, the last permit of a function's rate limit, or a resource of one worker."""
+
+    kind: Literal["lock", "permit", "resource"]
+    name: str
+    worker: NodeId = ""
+
+
+class Lapse(msgspec.Struct, array_like=True):
+    """The interval in which an asset is not reserved. It `ends` at `secs` after a task has taken the asset.
+
+    `owner` is the run and the task for which a resource was last reserved. It changes no decision.
+    """
+
+    begins: float
+    secs: float
+    ends: float = math.inf
+    owner: tuple[RunId, int] | None = None
+
+
+class Lapses:
+    """The coming and current lapses of the reservations that have held a task back."""
+
+    __slots__ = ("of",)
+
+    def __init__(self, lapses: Iterable[tuple[Asset, Lapse]] = ()) -> None:
+        self.of = dict(lapses)
+
+    def has_lapsed(self, asset: Asset, at: float) -> bool:
+        """Return whether reservations of an asset are suspended."""
+        lapse = self.of.get(asset)
+        return lapse is not None and lapse.begins <= at
+
+    def schedule(self, asset: Asset, lapse: Lapse) -> None:
+        """Record that a reservation holds a task back. A lapse that is scheduled earlier keeps its time."""
+        known = self.of.setdefault(asset, lapse)
+        known.begins, known.secs = min((known.begins, known.secs), (lapse.begins, lapse.secs))
+        known.owner = lapse.owner
+
+    def take(self, options: TaskOptions, worker: NodeId, at: float) -> None:
+        """Record that a task was assigned, so that its assets are no longer idle."""
+        for asset in _assets_of(options, worker):
+            if self.has_lapsed(asset, at):
+                lapse = self.of[asset]
+                lapse.ends = min(lapse.ends, at + lapse.secs)
+            else:
+                self.of.pop(asset, None)
+
+    def renew(self, at: float, *, is_queue_empty: bool) -> None:
+        """Drop the lapses that have ended. With an empty queue drop all: some remain when their tasks are cancelled."""
+        if is_queue_empty:
+            self.of = {}
+        self.of = {asset: lapse for asset, lapse in self.of.items() if at < lapse.ends}
+
+    def due(self, at: float) -> list[float]:
+        """Return the times at which reservations will lapse."""
+        return [lapse.begins for lapse in self.of.values() if lapse.begins > at]
+
+    def move(self, seconds: float) -> None:
+        """Shift all times after a clock step."""
+        for lapse in self.of.values():
+            lapse.begins += seconds
+            lapse.ends += seconds
+
+
+def _assets_of(options: TaskOptions, worker: NodeId) -> Iterator[Asset]:
+    for key in options.locks:
+        yield Asset("lock", key)
+    if options.rate is not None:
+        yield Asset("permit", options.rate.function)
+    for name, _ in options.resources:
+        yield Asset("resource", name, worker)

@@ -1,0 +1,135 @@
+"""Keeps locks, and the last permit of a rate limit, free for a task that needs a lock and something else.
+
+Otherwise other tasks could take each of them in turn for ever. A task reserves while running attempts hold the rest of
+what it needs. Those may run for hours, or wait for a task that the reservation holds back; `lapses` bounds the harm.
+
+A task whose rate limit is used up reserves nothing, since that may last for hours too. It keeps the next permit instead,
+until its locks are free.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from agentflow.core.control.attempts import Live
+from agentflow.core.control.limits.lapses import Asset, Lapse
+from agentflow.core.control.ready_queue import Head, position_of
+from agentflow.core.control.tables import Tables
+from agentflow.ids import AttemptId
+
+
+class Reservation(NamedTuple):
+    """An asset, and the queued task for which it is kept free."""
+
+    asset: Asset
+    owner: Head
+
+
+def reservations_against(tables: Tables, head: Head) -> list[Reservation]:
+    """Return the reservations that hold a task back."""
+    return [*reserved_locks(tables, head), *reserved_permit(tables, head)]
+
+
+def reserved_locks(tables: Tables, head: Head) -> Iterator[Reservation]:
+    """Yield a reservation for each of a task's locks that is kept free for another task."""
+    for key in head.demand.locks:
+        asset = Asset("lock", key)
+        yield from _reservation(tables, head, asset, tables.queue.first_to_reserve(asset))
+
+
+def reserved_permit(tables: Tables, head: Head) -> Iterator[Reservation]:
+    """Yield the reservation of the permit that a task would use, if it is the last one that another task may use."""
+    rate = head.demand.rate
+    if rate is None:
+        return
+    asset = Asset("permit", rate.function)
+    waiters = tables.queue.first_to_reserve(asset)
+    rivals = (waiter for waiter in waiters if tables.rates.would_use_up(rate, waiter.demand.rate))
+    yield from _reservation(tables, head, asset, rivals)
+
+
+def schedule_lapses(tables: Tables, reservations: Iterable[Reservation]) -> None:
+    """Record that these reservations hold a task back."""
+    for asset, owner in reservations:
+        secs = owner.waiting.run.rules.lapse_secs
+        tables.lapses.schedule(asset, Lapse(tables.at + secs, secs))
+
+
+def most_urgent_rival(tables: Tables, head: Head, top: Head) -> Head:
+    """Return `top`, or a more urgent task whose reservation of a lock this one overrides."""
+    assets = [Asset("lock", key) for key in head.demand.locks]
+    waiters = [waiter for asset in assets for waiter in tables.queue.first_to_reserve(asset)]
+    for waiter in _in_order(waiters):
+        if waiter.lane.priority > top.lane.priority and _is_next_in_line(tables, waiter):
+            top = waiter
+    return top
+
+
+def _reservation(tables: Tables, head: Head, asset: Asset, waiters: Iterable[Head]) -> Iterator[Reservation]:
+    """Yield the first reservation that one of the `waiters` has against a task, if any."""
+    if tables.lapses.has_lapsed(asset, tables.at):
+        return
+    for waiter in _in_order(waiters):
+        if _goes_first(tables, waiter, head) and _is_next_in_line(tables, waiter):
+            yield Reservation(asset, waiter)
+            return
+
+
+def _in_order(waiters: Iterable[Head]) -> list[Head]:
+    # The order of the index's rows differs after a snapshot.
+    return sorted(waiters, key=position_of)
+
+
+def _goes_first(tables: Tables, waiter: Head, head: Head) -> bool:
+    rules = waiter.waiting.run.rules
+    if not rules.takes_turns:
+        return False
+    if waiter.lane.priority == head.lane.priority:
+        has_waited = waiter.waiting.at + rules.reserve_after_secs <= tables.at
+        return has_waited and position_of(waiter) < position_of(head)
+    if waiter.lane.priority < head.lane.priority:
+        return tables.turns.due_at(waiter, head) < tables.at
+    # Two tasks must not each reserve against the other.
+    has_turn = bool(head.reservable()) and _goes_first(tables, head, waiter)
+    return not has_turn
+
+
+def _is_next_in_line(tables: Tables, waiter: Head) -> bool:
+    """Return whether a task could start once some running attempts have ended."""
+    holders = _holders(tables, waiter)
+    if not holders or not tables.rates.is_open(waiter.demand.rate):
+        return False
+    if not waiter.waiting.run.rules.has_lapses and not tables.caps.waits.keys().isdisjoint(holders):
+        return False  # only for replaying logs of disk format 8
+    # More earlier tasks may follow such a holder, and the assets would be idle for all that time.
+    return not any(_is_earlier(tables, tables.live[holder], waiter) for holder in holders)
+
+
+def _holders(tables: Tables, waiter: Head) -> list[AttemptId]:
+    """Return the attempts that have what a task lacks, provided that some worker could run it."""
+    demand, cap = waiter.demand, waiter.demand.cap
+    eligible = [worker for worker in tables.workers.values() if worker.takes_tasks and worker.meets(demand)]
+    if not eligible:
+        return []
+    holders = [tables.gate.wanted[key] for key in demand.locks if key in tables.gate.wanted]
+    capped = cap.function if cap and not tables.caps.is_open(cap) else None
+    has_room = any(worker.has_room(demand) for worker in eligible)
+    lacking = set() if has_room else {name for name, _ in demand.resources}
+    if capped or lacking:
+        for attempt, live in tables.live.singles.items():
+            options = live.run.option(live.task)
+            has_resource = not lacking.isdisjoint(dict(options.resources)) and live.worker.meets(demand)
+            if has_resource or (options.cap and options.cap.function == capped):
+                holders.append(attempt)
+    return holders
+
+
+def _is_earlier(tables: Tables, holder: Live, waiter: Head) -> bool:
+    """Return whether an attempt was ahead of a task in the order of their priority."""
+    run, task = holder.run, holder.task
+    if run.priority(task) != waiter.lane.priority:
+        return False
+    if run is waiter.waiting.run and run.place(task):
+        return (run.place(task), task) < waiter.place_in_run()
+    return (tables.entered_at(run, task), -run.rank(task), holder.order) < waiter.waiting.place()

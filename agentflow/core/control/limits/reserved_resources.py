@@ -1,0 +1,91 @@
+"""Keeps the resources of one worker free for a task that needs more of them than is free anywhere.
+
+Otherwise small tasks would take each resource as it becomes free, and a large task would starve.
+
+These reservations lapse like those of locks. But resources are often held for hours, so a large task that was passed at
+every lapse would starve again. The delay of a lapse therefore grows: it is at least as long as the task had waited when
+the oldest holder started. For example, a task has waited since 0 s. Behind a holder that started before it, a lapse
+takes 25 s. Once all holders have started after 600 s, it takes 600 s.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from agentflow.core.control.demand import Demand
+from agentflow.core.control.limits.lapses import Asset, Lapse
+from agentflow.core.control.placement import WorkerState
+from agentflow.core.control.ready_queue import Head
+from agentflow.core.control.tables import Tables
+from agentflow.ids import NodeId
+
+
+class ReservedResources:
+    """The reservations of one pass over the queue. A worker has at most one."""
+
+    def __init__(self, tables: Tables) -> None:
+        self._tables = tables
+        self._owners: dict[NodeId, Head] = {}
+        self._names: dict[NodeId, set[str]] = {}
+        """The owner's resources on each worker, without those whose reservation has lapsed."""
+
+    def is_reserved(self, worker: WorkerState, resources: Iterable[tuple[str, float]]) -> bool:
+        """Return whether one of these resources is reserved on a worker."""
+        names = self._names.get(worker.id)
+        return names is not None and any(name in names for name, _ in resources)
+
+    def unreserved(self, workers: Iterable[WorkerState], demand: Demand) -> list[WorkerState]:
+        """Return the workers on which none of a task's resources is reserved."""
+        return [worker for worker in workers if not self.is_reserved(worker, demand.resources)]
+
+    def candidates(self, head: Head) -> list[WorkerState]:
+        """Return the workers on which a task may reserve its resources, if it has waited long enough."""
+        waiting, demand, _ = head
+        if not demand.resources or self._tables.at < waiting.at + waiting.run.rules.reserve_after_secs:
+            return []
+        workers = [worker for worker in self._tables.workers.values() if worker.takes_tasks]
+        return [
+            worker
+            for worker in workers
+            if worker.id not in self._owners and worker.meets(demand) and worker.admits(demand.level)
+        ]
+
+    def reserve(self, head: Head) -> bool:
+        """Reserve a task's resources where most of them are free. Return False if it may not reserve any."""
+        candidates = self.candidates(head)
+        if not candidates:
+            return False
+        tables, demand = self._tables, head.demand
+        worker = max(candidates, key=lambda candidate: _free_share(candidate, demand))
+        assets = [Asset("resource", name, worker.id) for name, _ in demand.resources]
+        self._owners[worker.id] = head
+        self._names[worker.id] = {
+            each.name for each in assets if not tables.lapses.has_lapsed(each, tables.at)
+        }
+        return True
+
+    def with_reservations(self, workers: Iterable[WorkerState]) -> list[WorkerState]:
+        """Return those of these workers on which a resource is reserved."""
+        return [worker for worker in workers if self._names.get(worker.id)]
+
+    def schedule_lapse(self, worker: WorkerState) -> None:
+        """Record that the reservation on a worker holds a task back."""
+        waiting = self._owners[worker.id].waiting
+        begins = self._tables.at + self._delay(worker)
+        for name in self._names[worker.id]:
+            lapse = Lapse(begins, waiting.run.rules.lapse_secs, owner=(waiting.run.id, waiting.task))
+            self._tables.lapses.schedule(Asset("resource", name, worker.id), lapse)
+
+    def _delay(self, worker: WorkerState) -> float:
+        """Return how long the reservation on a worker may keep resources idle."""
+        waiting = self._owners[worker.id].waiting
+        running = [live for live in self._tables.live.singles.values() if live.worker is worker]
+        holders = [live for live in running if self.is_reserved(worker, live.run.option(live.task).resources)]
+        waited = min((live.assigned - waiting.at for live in holders), default=0.0)
+        return max(waiting.run.rules.lapse_secs, waited)
+
+
+def _free_share(worker: WorkerState, demand: Demand) -> float:
+    """Return the fraction of a task's resources that is already free."""
+    shares = (worker.free.get(name, 0.0) / amount for name, amount in demand.resources if amount)
+    return min(shares, default=1.0)
