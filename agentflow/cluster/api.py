@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from agentflow._util.result_type import Result_co
 from agentflow._util.speed_changes import SpeedChange
-from agentflow._util.suggestions import SuggestsNames
+from agentflow._util.suggestions import SuggestsNames, suggests_arguments
 from agentflow._util.views import Watchable
 from agentflow.backends.backend import Backend, BackendView
 from agentflow.backends.checks import check_readable, checked_timeout
@@ -52,6 +52,7 @@ from agentflow.execution.task_context.current_task import current_task
 from agentflow.execution.worker.failures import Raised
 from agentflow.ids import CLIENT, AttemptId, NodeId, RunId, TaskId
 from agentflow.locks.checks import checked_key
+from agentflow.locks.suggestions import ARGUMENTS_OF_CLUSTER_LOCK
 from agentflow.observe.diagnosis import diagnose_cluster, diagnose_message, diagnose_run, diagnose_task
 from agentflow.observe.explaining import Explanation
 from agentflow.observe.tables.frames import ClusterFrames, RunFrames
@@ -518,6 +519,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         backend.read(lambda: backend.deployment.add_client(name))
         return KeyValueClient(self._commands, name)
 
+    @suggests_arguments(ARGUMENTS_OF_CLUSTER_LOCK)
     def lock(
         self,
         key: str,

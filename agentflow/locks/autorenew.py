@@ -17,6 +17,7 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Any, Self
 
+from agentflow._util.suggestions import suggests_arguments
 from agentflow._util.system.forks import free_in_children
 from agentflow.errors import AgentflowError
 from agentflow.locks.acquire import LockWaiter
@@ -26,6 +27,7 @@ from agentflow.locks.info import LockInfo
 from agentflow.locks.lock import DistributedLock, acquiring, start_renewal
 from agentflow.locks.renewal import Renewal
 from agentflow.locks.request import Grant
+from agentflow.locks.suggestions import ARGUMENTS_OF_HOLD_ALL, ARGUMENTS_OF_HOLDING
 from agentflow.locks.thread_events import AwaitableEvent, call_soon, finished
 
 log = logging.getLogger("agentflow")
@@ -159,6 +161,7 @@ class AutoRenewLock(Held):
 
     @classmethod
     @may_enter
+    @suggests_arguments(ARGUMENTS_OF_HOLDING)
     async def acquire(
         cls,
         lock: DistributedLock,
@@ -303,6 +306,7 @@ class BlockingLock(Held):
     1 False
     """
 
+    @suggests_arguments(ARGUMENTS_OF_HOLDING)
     def __init__(
         self,
         lock: DistributedLock,
@@ -411,6 +415,7 @@ class BlockingLock(Held):
         self._report_loss(error)
 
 
+@suggests_arguments(ARGUMENTS_OF_HOLD_ALL)
 @contextmanager
 def hold_all(
     lock: DistributedLock,

@@ -21,6 +21,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.suggestions import suggests_arguments
 from agentflow._util.url_secrets import hide_secrets
 from agentflow._util.views import Viewable
 from agentflow.errors import Unknown
@@ -41,6 +42,11 @@ from agentflow.locks.dialects.base import Connection, Dialect
 from agentflow.locks.info import LockInfo, forced
 from agentflow.locks.renewal import Renewal
 from agentflow.locks.request import Busy, Grant, LockRequest, lease_clock, margin, releasing, renewing
+from agentflow.locks.suggestions import (
+    ARGUMENTS_OF_ACQUIRE,
+    ARGUMENTS_OF_DISTRIBUTED_LOCK,
+    ARGUMENTS_OF_WAITING,
+)
 from agentflow.locks.tally import LockTally
 from agentflow.locks.thread_events import finished, in_thread
 from agentflow.locks.witness import NO_WITNESS, Witness, event_of
@@ -94,6 +100,7 @@ class DistributedLock(Viewable):
     holding the lock with token 1
     """
 
+    @suggests_arguments(ARGUMENTS_OF_DISTRIBUTED_LOCK)
     def __init__(
         self,
         url: str,
@@ -134,6 +141,7 @@ class DistributedLock(Viewable):
         await self._schema_call().result()
 
     @must_await
+    @suggests_arguments(ARGUMENTS_OF_ACQUIRE)
     async def acquire(self, key: str, metadata: Any = None) -> bool:
         """Acquire the lock if it is free, without waiting.
 
@@ -173,6 +181,8 @@ class DistributedLock(Viewable):
         self._local_leases().add(answer)
         return True
 
+    @must_await
+    @suggests_arguments(ARGUMENTS_OF_WAITING)
     async def acquire_blocking(
         self, key: str, max_duration: timedelta | float | None = None, metadata: Any = None
     ) -> LockInfo:
