@@ -500,3 +500,20 @@ def test_a_tls_that_the_server_lacks_is_said_at_once(servers, engine):
     error = error_of(f"{servers.get(engine).url}?{wanted}")
     assert isinstance(error, InvalidConfig)
     assert "SSL" in str(error)
+
+
+def test_a_false_ssl_disabled_does_not_turn_tls_off(servers):
+    error = error_of(f"{servers.get('mariadb').url}?ssl_verify_cert=true&ssl_disabled=False")
+    assert isinstance(error, InvalidConfig)
+    assert "SSL" in str(error)
+
+
+@pytest.mark.parametrize("version", [(1, 0, 2, None), (1, 0, 3), (1, 1, 0, "final", 1), (1, 1, 3, "final")])
+def test_a_pymysql_that_would_ignore_the_tls_options_is_refused_only_with_them(version, monkeypatch):
+    monkeypatch.setattr("pymysql.VERSION", version)
+    url = "mysql://ann@127.0.0.1/db"
+    for option in ("ssl_verify_cert=true", "ssl_verify_identity=1", "ssl_ca=ca.pem", "ssl_cipher=HIGH"):
+        with pytest.raises(MissingExtra, match=r"ignores them.*pip install 'PyMySQL\[rsa\]>=1.2'"):
+            DistributedLock(f"{url}?{option}")
+    for options in ("", "?ssl_disabled=true", "?charset=utf8mb4"):
+        assert DistributedLock(url + options).url.endswith(f"/db{options}")

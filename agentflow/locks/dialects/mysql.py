@@ -112,10 +112,16 @@ class MySql(Dialect):
     )
 
     def checked_url(self, url: URL) -> URL:
-        """Refuse a password that PyMySQL cannot encode, because its error would contain the password."""
+        """Refuse a password that PyMySQL cannot encode, and TLS options that it would not enforce."""
+        # PyMySQL's own error would contain the password.
         passwords = f"{url.password}{url.query.get('password')}{url.query.get('passwd')}"
         if max(passwords) > "\xff":
             raise InvalidConfig("PyMySQL can send only a password in Latin-1; choose another", field="url")
+        if any(name.startswith("ssl") and name != "ssl_disabled" for name in url.query):
+            _check_enforces_tls()
+        # PyMySQL gets the option as a string, and any string turns TLS off.
+        if str(url.query.get("ssl_disabled")).lower() in ("false", "no", "off", "0"):
+            return url.difference_update_query(["ssl_disabled"])
         return url
 
     def connect_args(self, timeout_s: float) -> dict[str, Any]:
@@ -238,6 +244,20 @@ class MySql(Dialect):
                     extra="mysql",
                 )
         return super().connect_error(error, where)
+
+
+def _check_enforces_tls() -> None:
+    """Refuse a PyMySQL before 1.2, which logs in without TLS if the server's greeting does not offer it."""
+    import pymysql
+
+    version = pymysql.VERSION[:3]  # `__version__` is that of mysqlclient, which PyMySQL imitates
+    if version < (1, 2):
+        raise MissingExtra(
+            f"the URL has TLS options, but PyMySQL {'.'.join(map(str, version))} ignores them if the server offers "
+            "no TLS, and connects unencrypted; upgrade it: pip install 'PyMySQL[rsa]>=1.2'",
+            package="pymysql",
+            extra="mysql",
+        )
 
 
 def _code_of(error: BaseException) -> int:
