@@ -1,4 +1,7 @@
-"""Hides the secrets of a URL. Whatever shows the URL of a database passes it through `hide_secrets`."""
+"""Hides the secrets of a URL. Whatever shows the URL of a database passes it through `hide_secrets`.
+
+Law: text that may be a part of a password is hidden, even if the driver reads it as a host, a database or an option.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +16,13 @@ SECRET_NAME: Final = re.compile(
 )
 """Matches the name of an option or a parameter whose value is probably a secret."""
 
-_DATABASE: Final = re.compile(r"(postgres|mysql|mariadb|sqlite)[\w+]*:", re.IGNORECASE)
+PASSWORD_OPTION: Final = re.compile(r"[?&;,\s]\w*(passw|secret|pwd)\w*=", re.IGNORECASE)
+"""Matches the start of an option that holds a password."""
+
+_DATABASE: Final = re.compile(r"(postgres|mysql|mariadb|sqlite)[\w+]*:(?=[/?])", re.IGNORECASE)
 _PASSWORD: Final = re.compile(r"://?[^/:@\s]*:([^/\s]*)@")  # a `Path` has dropped one slash
-# SQLAlchemy also accepts '@' in the user's name, and '/' or a space in the password.
-_DATABASE_PASSWORD: Final = re.compile(r"://[^/:]*:([^@]*(?:@[^=]*)?)@")
+# The longest text that may be the password. SQLAlchemy accepts '@' in the user's name, and '/' in the password.
+_DATABASE_PASSWORD: Final = re.compile(r"//?(?P<user>[^/:]*|[^/:?][^:?]*):(?P<password>.*)@", re.DOTALL)
 _OPTION: Final = re.compile(r"[?&]([^?&=]*)=([^&]*(?:&[^&=]*(?=&|$))*)")
 _SECRET_OPTION: Final = re.compile(r"key|app_?id|sig|.*signature", re.IGNORECASE)
 _HARMLESS_OPTION: Final = re.compile(
@@ -27,30 +33,65 @@ _HARMLESS_OPTION: Final = re.compile(
     |options=-c[+\ ]?search_path(=|%3D)(\w|,|%2C)+""",
     re.VERBOSE,
 )
+_OPAQUE_OPTION: Final = re.compile(r"(password|sslpassword|ssl_key_password|options|init_command)=.*")
+"""Matches the drivers' usual options whose values are not harmless."""
 
 
 def hide_secrets(text: str) -> str:
     """Replace the password and the secret options of a URL with `***`.
 
     Drivers have many options that can carry a secret, such as `conninfo` and `init_command`. So a database's URL
-    keeps only the values that are known to be harmless.
+    keeps only the values that are known to be harmless, and nothing after a password whose end is ambiguous.
 
     Examples
     --------
     >>> hide_secrets("postgresql://ann:tiger@db/sales?sslmode=require&sslpassword=lily")
     'postgresql://ann:***@db/sales?sslmode=require&sslpassword=***'
+    >>> hide_secrets("postgresql://ann:p@tiger/lily@db")
+    'postgresql://ann:***'
     >>> hide_secrets("https://shop.example/orders?page=2&api_key=lily")
     'https://shop.example/orders?page=2&api_key=***'
     """
-    is_database = _DATABASE.match(text) is not None
-    password = _DATABASE_PASSWORD if is_database else _PASSWORD
     # Positions rather than substitutions, because the matches overlap if a delimiter was not escaped.
-    hidden = {at for found in password.finditer(text) for at in range(*found.span(1))}
+    hidden = {at for found in _PASSWORD.finditer(text) for at in range(*found.span(1))}
+    schemes = list(_DATABASE.finditer(text))
+    for scheme in schemes:
+        if login := _DATABASE_PASSWORD.match(text, scheme.end()):
+            hidden.update(range(*login.span("password")))
+        if (start := _ambiguous_password_at(text, scheme.end())) is not None:
+            hidden.update(range(start, len(text)))
+            break
     for option in _OPTION.finditer(text):
-        is_unknown = is_database and not _HARMLESS_OPTION.fullmatch(option[0][1:])
+        is_unknown = bool(schemes) and not _HARMLESS_OPTION.fullmatch(option[0][1:])
         if is_unknown or SECRET_NAME.search(option[1]) or _SECRET_OPTION.fullmatch(option[1]):
             hidden.update(range(*option.span(2)))
     if not hidden:
         return text
     parts = groupby(range(len(text)), hidden.__contains__)
     return "".join("***" if is_hidden else "".join(text[at] for at in part) for is_hidden, part in parts)
+
+
+def has_ambiguous_password(url: str) -> bool:
+    """Return whether a driver may take a part of a database URL's password for a host, a database or an option.
+
+    Examples
+    --------
+    >>> has_ambiguous_password("mysql://ann:p@tiger/lily@db"), has_ambiguous_password("mysql://ann@corp:p/w@db")
+    (True, False)
+    >>> has_ambiguous_password("mysql://db?password=p&w=1"), has_ambiguous_password("mysql://db?password=p&port=1")
+    (True, False)
+    """
+    return _ambiguous_password_at(url, url.find(":") + 1) is not None
+
+
+def _ambiguous_password_at(text: str, after_scheme: int) -> int | None:
+    """Return the position of the first password that may go on beyond the end that SQLAlchemy finds."""
+    login = _DATABASE_PASSWORD.match(text, after_scheme)
+    # SQLAlchemy ends a password at its first '@', and finds none after a user's name with a '/'.
+    if login and ("@" in login["password"] or "/" in login["user"]):
+        return login.start("password")
+    if option := PASSWORD_OPTION.search(text, after_scheme):
+        later = filter(None, text[option.end() :].split("&")[1:])
+        if not all(_HARMLESS_OPTION.fullmatch(each) or _OPAQUE_OPTION.fullmatch(each) for each in later):
+            return option.end()
+    return None

@@ -19,7 +19,7 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar, cast
 
-from agentflow.errors import AgentflowError, Closed, Disconnected, Refused, TimedOut, Unknown
+from agentflow.errors import AgentflowError, Closed, Disconnected, InvalidConfig, Refused, TimedOut, Unknown
 from agentflow.introspection.global_generators import jitter
 from agentflow.locks.dialects.base import Connection, Dialect, ErrorKind
 from agentflow.locks.thread_events import AwaitableEvent
@@ -42,19 +42,36 @@ FIRST_PAUSE_S: Final = 0.01
 LONGEST_PAUSE_S: Final = 0.2
 CLOSING_S: Final = 2.0
 
+WITHHELD: Final = (
+    "the driver's message is hidden, because it is unclear where the URL's password ends: write every '@' but the "
+    "one before the host as %40, '/' in a user's name as %2F and '&' in a password as %26, and put password= last"
+)
+"""Replaces the message of a driver, which quotes what it takes for the host, the database and the options."""
 
-def open_engine(dialect: Dialect, url: URL, timeout_s: float) -> Engine:
-    """Create an engine whose connections are in autocommit mode and are set up by the dialect."""
+
+def open_engine(dialect: Dialect, url: URL, timeout_s: float, *, is_ambiguous: bool) -> Engine:
+    """Create an engine whose connections are in autocommit mode and are set up by the dialect.
+
+    `is_ambiguous` is as for `Database`.
+    """
     from sqlalchemy import create_engine, event
+    from sqlalchemy.exc import ArgumentError
     from sqlalchemy.pool import NullPool
 
-    engine = create_engine(
-        url,
-        poolclass=NullPool,
-        pool_reset_on_return=None,
-        isolation_level="AUTOCOMMIT",
-        connect_args=dialect.connect_args(timeout_s),
-    )
+    try:
+        engine = create_engine(
+            url,
+            poolclass=NullPool,
+            pool_reset_on_return=None,
+            isolation_level="AUTOCOMMIT",
+            connect_args=dialect.connect_args(timeout_s),
+        )
+    except (ArgumentError, ValueError):
+        if not is_ambiguous:
+            raise
+        engine = None
+    if engine is None:  # raised here, so that SQLAlchemy's error is not even its context
+        raise InvalidConfig(f"an option of the lock database's URL is invalid; {WITHHELD}", field="url")
 
     @event.listens_for(engine, "connect", insert=dialect.prepares_first)
     def prepare(raw: Any, record: Any) -> None:
@@ -246,15 +263,21 @@ class Database:
         The database's URL for error messages, without its secrets.
     threads : int
         The maximum number of threads, and therefore of connections.
+    is_ambiguous : bool
+        Whether a part of the password may have been taken for another part of the URL. The driver's message about a
+        failed connection is then hidden. Once a server has accepted the login, the URL was read correctly.
     """
 
-    def __init__(self, dialect: Dialect, engine: Engine, where: str, *, threads: int) -> None:
+    def __init__(
+        self, dialect: Dialect, engine: Engine, where: str, *, threads: int, is_ambiguous: bool
+    ) -> None:
         from sqlalchemy.exc import DBAPIError
 
         self.dialect = dialect
         self.engine = engine
         self.where = where
         self._max_threads = threads
+        self._is_ambiguous = is_ambiguous
         self._errors: tuple[type[Exception], ...] = (engine.dialect.loaded_dbapi.Error, DBAPIError)
         self._statements: dict[TextClause, Statement] = {}
         self._reset()
@@ -404,6 +427,10 @@ class Database:
                 call.set_interrupt(None)
                 cause = _driver_error(error)
                 outcome = self._classify(cause, begun)
+                if self._is_ambiguous and not begun:
+                    cause = ConnectionError(WITHHELD)
+                    if isinstance(outcome, AgentflowError):
+                        outcome = self.dialect.connect_error(cause, self.where)
                 # A conflict rolls back only its own statement, not an earlier one of the same attempt.
                 maybe_applied |= begun and (
                     outcome is ErrorKind.DISCONNECTED or (conn is not None and conn.has_written)
@@ -423,8 +450,9 @@ class Database:
                 if begun or not isinstance(error, Exception):
                     call.fail(error)
                 else:
+                    cause = ConnectionError(WITHHELD) if self._is_ambiguous else error
                     call.fail(
-                        _final_error(self.dialect.connect_error(error, self.where), error, maybe_applied)
+                        _final_error(self.dialect.connect_error(cause, self.where), cause, maybe_applied)
                     )
             else:
                 self._free(thread)

@@ -22,7 +22,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.suggestions import suggests_arguments
-from agentflow._util.url_secrets import hide_secrets
+from agentflow._util.url_secrets import has_ambiguous_password, hide_secrets
 from agentflow._util.views import Viewable
 from agentflow.errors import Unknown
 from agentflow.locks.acquire import LockWaiter, local_waiters
@@ -120,11 +120,16 @@ class DistributedLock(Viewable):
         self.clock = clock
         dialect, parsed = dialect_for(url)
         self._full_url = parsed.render_as_string(hide_password=False)
-        self.url = hide_secrets(self._full_url)
-        engine = open_engine(dialect, parsed, self.timeout_s)
+        is_ambiguous = isinstance(url, str) and dialect.name != "sqlite" and has_ambiguous_password(url)
+        # Rendering escapes and reorders the parts, after which they no longer look like parts of a password.
+        self._written_url = url if is_ambiguous else self._full_url
+        self.url = hide_secrets(self._written_url)
+        engine = open_engine(dialect, parsed, self.timeout_s, is_ambiguous=is_ambiguous)
         # Renewals have their own connections, so that waiters cannot delay them.
-        self._calls = Database(dialect, engine, self.url, threads=CALL_THREADS)
-        self._renewals = Database(dialect, engine, self.url, threads=RENEWAL_THREADS)
+        self._calls = Database(dialect, engine, self.url, threads=CALL_THREADS, is_ambiguous=is_ambiguous)
+        self._renewals = Database(
+            dialect, engine, self.url, threads=RENEWAL_THREADS, is_ambiguous=is_ambiguous
+        )
         self._rng = random.Random()
         self._leases = OwnLeases()
         self._pid = os.getpid()
@@ -421,7 +426,7 @@ class DistributedLock(Viewable):
         # The copy gets its own connections and none of the leases.
         owner = None if self.owner == socket.gethostname() else self.owner
         settings = (self.fair, self.timeout_s, self.poll_s, self.clock)
-        return _remade, (type(self), self._full_url, owner, self.ttl_s, settings)
+        return _remade, (type(self), self._written_url, owner, self.ttl_s, settings)
 
     def _local_leases(self) -> OwnLeases:
         if self._pid != os.getpid():  # a forked child holds none of its parent's locks

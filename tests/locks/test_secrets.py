@@ -1,10 +1,14 @@
 """No secret of a database's URL is shown, wherever in the URL it is."""
 
 import pickle
+import random
+import socket
 import traceback
+from urllib.parse import quote
 
 import pytest
 
+from agentflow._util.url_secrets import hide_secrets
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.locks import DistributedLock, LockTable
 from agentflow.observe.status.arguments import value_text
@@ -92,3 +96,85 @@ def test_a_copy_logs_in_with_a_hidden_option(server):
     LockTable(copy).init_schema()
     copy.shutdown()
     assert copy.url.endswith("?password=***")
+
+
+DELIMITERS = (*"@@@//??&&==#:%[] ;+", "%40", "://")
+LOGIN_DELIMITERS = (*DELIMITERS, "?user=", "?port=", "?sslmode=", "?read_timeout=", "?password=")
+"""Only after `password=` is a known option taken for what it looks like."""
+
+
+def generated_url(rng, server):
+    """Return a URL of the server with a wrong password, every word of which contains `SECRET`."""
+    is_option = rng.random() < 0.3
+    delimiters = DELIMITERS if is_option else LOGIN_DELIMITERS
+    parts = [rng.choice(delimiters) + rng.choice(("", SECRET, SECRET)) for _ in range(rng.randint(1, 5))]
+    password = rng.choice(("", SECRET)) + "".join(parts)
+    user = rng.choice(("ann", "ann", "ann@corp", "corp/ann"))
+    place = rng.choice(("127.0.0.1", f"127.0.0.1:{server.port}")) + rng.choice(("", "/", "/db"))
+    options = rng.sample(["connect_timeout=5", "user=ann@corp", "colour=blue"], rng.choice((0, 0, 1, 2)))
+    if is_option:
+        options.insert(rng.randint(0, len(options)), f"password={password}")
+    login = user if is_option else f"{user}:{password}"
+    return f"{server.name}://{login}@{place}?{'&'.join(options)}".removesuffix("?")
+
+
+@pytest.fixture
+def no_other_host(server, monkeypatch):
+    """Keep a URL that is misread from reaching anything but the test's server."""
+    resolve = socket.getaddrinfo
+
+    def only_the_server(host, port, *args, **kwargs):
+        if (host, str(port)) != ("127.0.0.1", str(server.port)):
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return resolve(host, port, *args, **kwargs)
+
+    monkeypatch.setattr(socket, "getaddrinfo", only_the_server)
+    monkeypatch.setenv("PGHOST", "nowhere.invalid")
+    monkeypatch.setenv("PGPORT", str(server.port))  # psycopg does not resolve an IP address
+
+
+@pytest.mark.usefixtures("no_other_host", "hurried")
+def test_no_part_of_a_generated_password_is_shown(server, caplog):
+    refusals = []
+    for seed in range(200):
+        url = generated_url(random.Random(seed), server)
+        shown = [hide_secrets(url), hide_secrets(f"Settings(locks={url!r})"), value_text(url)]
+        try:
+            lock = DistributedLock(url, timeout_secs=0.05)
+        except InvalidConfig as error:
+            shown.append(text_of(error))
+            refusals.append(str(error))
+        else:
+            copy = pickle.loads(pickle.dumps(lock))
+            with pytest.raises(AgentflowError) as caught:
+                LockTable(copy).list_locks()
+            copy.shutdown()
+            shown += [lock.url, repr(lock), copy.url, text_of(caught.value)]
+        assert SECRET not in f"{shown} {caplog.text}", (seed, url)
+    assert 20 < len(refusals) < 150
+    assert all("%40" in refusal for refusal in refusals)
+
+
+def test_a_password_that_is_escaped_as_advised_leaves_the_rest_visible():
+    for seed in range(100):
+        password = quote("".join(random.Random(seed).choices(DELIMITERS, k=6)), safe="")
+        lock = DistributedLock(
+            f"postgresql://ann:{password}@127.0.0.1/db?password={password}&sslmode=require"
+        )
+        assert lock.url == "postgresql+psycopg://ann:***@127.0.0.1/db?password=***&sslmode=require"
+
+
+def test_a_url_with_an_ambiguous_password_still_logs_in(server):
+    option = "application_name" if server.name == "postgresql" else "program_name"
+    lock = DistributedLock(f"{server.url}?{option}=ann@corp")
+    copy = pickle.loads(pickle.dumps(lock))
+    LockTable(copy).init_schema()
+    copy.shutdown()
+    assert lock.url == copy.url == server.url.partition("correct")[0] + "***"
+
+
+def test_an_at_sign_that_cannot_be_in_a_password_hides_nothing(tmp_path):
+    for url in (f"sqlite+pysqlite:///{tmp_path}/a@b/c:d@e.db", "postgresql://ann@corp@db/a?user=ann@corp"):
+        assert hide_secrets(url) == url
+        assert "***" not in DistributedLock(url).url
+    assert DistributedLock("mysql://ann@corp:a/b@db/sales").url == "mysql+pymysql://ann%40corp:***@db/sales"

@@ -12,7 +12,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 
-from agentflow._util.url_secrets import hide_secrets
+from agentflow._util.url_secrets import PASSWORD_OPTION, hide_secrets
 from agentflow.errors import InvalidConfig, MissingExtra
 
 if TYPE_CHECKING:
@@ -34,7 +34,6 @@ EXAMPLES: Final = (
 )
 # SQLAlchemy ends a password at its first '@', and reads the rest as the host or the database.
 SPLIT_PASSWORD: Final = re.compile(r"[\w+]+://[^:/]*:[^@]*@([^/?]*@|[^=]*@[^?]*[/:])")
-PASSWORD_OPTION: Final = re.compile(r"[?&;,\s]\w*(passw|secret|pwd)\w*=", re.IGNORECASE)
 
 
 def dialect_for(url: str | URL) -> tuple[Dialect, URL]:
@@ -91,7 +90,7 @@ def _parse(url: str | URL) -> URL:
             return parsed
     raise InvalidConfig(
         f"a lock's database is given by a URL such as {EXAMPLES}; this is not one. Write options as '?a=1&b=2', and "
-        "an '@' in a password as %40",
+        "in a password '@' as %40 and '&' as %26",
         field="url",
     )
 

@@ -21,6 +21,7 @@ import msgspec
 
 from agentflow._util.system.git_ignore import GITIGNORE, HEX_DIGIT, ignore_in_git
 from agentflow._util.system.portable_files import locked, make_folder, retry_in_use
+from agentflow._util.url_secrets import hide_secrets
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.ids import NodeId, in_order
 from agentflow.remote.homes import node_lock
@@ -112,6 +113,10 @@ class HomeSettings(msgspec.Struct, frozen=True):
     lock_ttl_secs: float = 10.0
     trace_limit: int = 1_000_000
     keep_bytes: int | None = None
+
+    def __repr__(self) -> str:
+        shown = msgspec.structs.asdict(self) | {"locks": self.locks and hide_secrets(self.locks)}
+        return f"HomeSettings({', '.join(f'{name}={value!r}' for name, value in shown.items())})"
 
 
 class NodeFile(msgspec.Struct, frozen=True):

@@ -172,3 +172,8 @@ def test_another_lock_database_is_refused_without_the_secrets_of_either(tmp_path
     with pytest.raises(af.InvalidConfig) as caught:
         check_fixed(tmp_path, current, {"locks": given})
     assert "sesame" not in str(caught.value)
+
+
+def test_the_repr_of_the_settings_hides_the_password_of_the_lock_database():
+    settings = msgspec.structs.replace(new_settings(**USUAL), locks="postgresql://ann:sesame@host/db")
+    assert "locks='postgresql://ann:***@host/db'" in repr(settings)
