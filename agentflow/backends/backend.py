@@ -177,8 +177,12 @@ class BackendView(Protocol):
         return {}
 
     def lock_rows(self) -> list[LockInfo]:
-        """Return the locks that are held; none once the cluster is closed."""
+        """Return the locks that are held; none once the cluster is closed. Raise `Unknown` if the database is down."""
         return [] if self.closed else self.locks.rows()
+
+    def lock_rows_or_known(self) -> list[LockInfo]:
+        """Like `lock_rows`, but if the database is down, warn and return what is known."""
+        return self.lock_rows()
 
     def leases(self, keys: Collection[str]) -> dict[str, LockInfo]:
         """Return the holders of these locks, as far as they are known. Raise `Unknown` if the database is down."""

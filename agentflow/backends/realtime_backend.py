@@ -223,6 +223,9 @@ class RealtimeBackend(Backend):
     def voters(self) -> tuple[NodeId, ...]:  # noqa: D102
         return self.deployment.voters if self.is_forked else super().voters()
 
+    def lock_rows_or_known(self) -> list[LockInfo]:  # noqa: D102
+        return [] if self.closed else self.locks.rows_or_known()
+
     def leases(self, keys: Collection[str]) -> dict[str, LockInfo]:  # noqa: D102
         # The tables may not exist yet, or the cluster is closed. A task reports a wrong URL by failing.
         with contextlib.suppress(Refused, Closed):

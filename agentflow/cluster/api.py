@@ -1369,8 +1369,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         return self._backend.custom_nodes()
 
     def lock_rows(self) -> list[LockInfo]:
-        """Return the locks that are held."""
-        return self._backend.lock_rows()
+        """Return the locks that are held or, with a warning, what is known while their database is down."""
+        return self._backend.lock_rows_or_known()
 
     def names_of(self, run: RunId) -> Mapping[TaskId, str]:
         """Return the names of those tasks of a run whose names differ from their ids."""

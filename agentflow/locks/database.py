@@ -100,6 +100,8 @@ class DatabaseCall(Generic[T]):
         self.work = work
         self.budget_s = budget_s
         self.deadline = time.monotonic() + budget_s
+        self.connect_error: Exception | None = None
+        """Why the latest attempt could not connect. The call's thread sets it."""
         self._database = database
         self._undo = undo
         self._result: T | None = None
@@ -422,6 +424,7 @@ class Database:
                 conn = conn or DriverConnection(self.engine, self._statements)
                 call.set_interrupt(partial(self.dialect.abort, conn.raw))
                 begun, conn.has_written = True, False
+                call.connect_error = None
                 result = call.work(self.dialect, conn, maybe_applied)
             except self._errors as error:
                 call.set_interrupt(None)
@@ -431,6 +434,8 @@ class Database:
                     cause = ConnectionError(WITHHELD)
                     if isinstance(outcome, AgentflowError):
                         outcome = self.dialect.connect_error(cause, self.where)
+                if outcome is ErrorKind.DISCONNECTED and not begun:
+                    call.connect_error = cause
                 # A conflict rolls back only its own statement, not an earlier one of the same attempt.
                 maybe_applied |= begun and (
                     outcome is ErrorKind.DISCONNECTED or (conn is not None and conn.has_written)

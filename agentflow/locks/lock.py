@@ -640,6 +640,23 @@ def read_leases(lock: DistributedLock, budget_s: float) -> list[LockInfo]:
     return lock._list_call(budget_s).wait()
 
 
+def start_listing(lock: DistributedLock, *, creates_tables: bool) -> DatabaseCall[list[LockInfo]]:
+    """Start reading the leases of all locks that are held. Creating the tables first shares the call's timeout."""
+
+    def create_and_read(dialect: Dialect, conn: Connection, _: bool) -> list[LockInfo]:
+        dialect.create(conn)
+        return dialect.read_all(conn)
+
+    if creates_tables:
+        return lock._calls.submit("listing of locks", create_and_read, lock.timeout_s)
+    return lock._list_call()
+
+
+def renewals_of(lock: DistributedLock) -> list[Renewal]:
+    """Return the renewals of the self-renewing leases of `lock`. Some may have ended."""
+    return [renewal for reference in lock._running.valuerefs() if (renewal := reference()) is not None]
+
+
 def own_leases(lock: DistributedLock) -> list[LockInfo]:
     """Return the leases that `lock` acquired with its own methods, without reading the database."""
     return lock._local_leases().infos()

@@ -19,9 +19,11 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from agentflow._util.system.forks import free_in_children
 from agentflow._util.system.paths import sqlite_url
+from agentflow._util.text import local_time
 from agentflow.core.leases import Holder, LeaseEvent
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import Closed, InvalidConfig, LockHeld, LockLost, Refused, Unknown
+from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.task_context.current_task import current_task
 from agentflow.executors.base import CallOutcome, Clock
 from agentflow.ids import CLIENT, NodeId
@@ -32,6 +34,7 @@ from agentflow.locks.witness import NO_WITNESS, Witness
 
 if TYPE_CHECKING:
     from agentflow.locks import BlockingLock, DistributedLock, LockInfo
+    from agentflow.locks.listing import LeaseListing
     from agentflow.runtime.host import Host
     from agentflow.runtime.realtime import RealtimeDriver
 
@@ -40,7 +43,7 @@ PATIENCE_S = 0.25
 """How long a worker waits for a lock before it returns the task to the leader. The task occupies a slot meanwhile."""
 
 PEEK_S = 0.75
-"""How long an explanation waits for the database."""
+"""How long an explanation waits for the database, and a table for one that is known to be down."""
 
 
 class Locks(Protocol):
@@ -99,6 +102,7 @@ class ClusterLocks:
         self._has_schema = False
         self._folder: Path | None = None
         self._lock: DistributedLock | None = None
+        self._listing: LeaseListing | None = None
         self._is_closed = False
 
     def attach(self, driver: RealtimeDriver) -> None:
@@ -136,15 +140,32 @@ class ClusterLocks:
         return revoke(self._opened(), key, reason)
 
     def rows(self) -> list[LockInfo]:
-        """Return the locks that are currently held, sorted by key."""
-        from agentflow.locks import LockTable
-
+        """Return the locks that are currently held, sorted by key. Raise `Unknown` if the database is down."""
         if self._url is None and self._lock is None:
             return []
-        return LockTable(self._opened()).list_locks()
+        # Not through `_opened`, whose guard a task holds for as long as it tries to create the tables.
+        leases = self._lease_listing().read(creates_tables=not self._has_schema)
+        self._has_schema = True
+        return leases
+
+    def rows_or_known(self) -> list[LockInfo]:
+        """Like `rows`, but if the database is down, warn and return what is known."""
+        try:
+            return self.rows()
+        except Unknown as error:
+            outage = str(error)
+        listing = self._lease_listing()
+        others = (
+            f"those that others held at {local_time(listing.last.at)}" if listing.last else "none of others"
+        )
+        warn_of_results(
+            f"{outage}, so this may be out of date or incomplete: it has the locks that this process holds, and "
+            f"{others}. Ask again when the database is back"
+        )
+        return listing.known()
 
     def peek(self) -> list[LockInfo]:
-        """Like `rows`, but create no tables, and raise `Unknown` soon if the database is down."""
+        """Like `rows`, but create no tables, and raise `Unknown` soon even if the database is only slow."""
         from agentflow.locks.lock import read_leases
 
         if self._url is None and not self._has_schema:
@@ -175,6 +196,14 @@ class ClusterLocks:
                 LockTable(lock).init_schema()
                 self._has_schema = True
         return lock
+
+    def _lease_listing(self) -> LeaseListing:
+        from agentflow.locks.listing import LeaseListing
+
+        lock = self._client()
+        with self._guard:
+            self._listing = self._listing or LeaseListing(lock, PEEK_S)
+            return self._listing
 
     def _client(self) -> DistributedLock:
         """Return the database's client, without connecting."""

@@ -225,7 +225,7 @@ class LocksScene(TableScene):
 
     def _ask(self, cluster: ClusterAPI) -> tuple[str, Sequence[Sequence[Any]]]:
         try:
-            found = cluster.lock_rows()
+            found = backend_of(cluster).lock_rows()
         except (AgentflowError, AttributeError) as error:
             return f"unknown: {type(error).__name__}", ()
         rows = [

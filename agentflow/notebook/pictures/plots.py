@@ -172,7 +172,7 @@ class ClusterPlots:
 
     def locks(self, infos: Iterable[Any] | None = None, width: float = details.WIDE) -> Picture:
         """Draw the locks that are currently held, or the leases in `infos` from `await lock.list_locks()`."""
-        held_now = self._cluster.lock_rows() if infos is None else infos
+        held_now = backend_of(self._cluster).lock_rows() if infos is None else infos
         return locks_picture(leases(held_now), "locks", width, as_of(self._cluster))
 
     def leases(self, *keys: str, since: float | None = None, width: float = lease_lanes.WIDE) -> Picture:

@@ -279,7 +279,10 @@ class ClusterFrames(Frames, SuggestsNames):
         return CausalChains(self._source.records(), self._source.own_nodes())
 
     def locks(self) -> pd.DataFrame:
-        """Return the locks that are currently held by tasks, notebook cells and other users of the database."""
+        """Return the locks that are currently held by tasks, notebook cells and other users of the database.
+
+        While the database is down, this warns, and returns the locks of this process and those that were last read.
+        """
         # Not read on the cluster's loop: a slow database must not delay an election.
         began = self._source.began
         data = [

@@ -104,7 +104,7 @@ class Source(Protocol):
         ...
 
     def lock_rows(self) -> list[LockInfo]:
-        """Query the database for the locks that are currently held."""
+        """Query the database for the locks that are currently held; if it is down, warn and return what is known."""
         ...
 
 
