@@ -21,7 +21,8 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.url_secrets import hide_secrets
+from agentflow._util.suggestions import suggests_arguments
+from agentflow._util.url_secrets import has_ambiguous_password, hide_secrets
 from agentflow._util.views import Viewable
 from agentflow.errors import Unknown
 from agentflow.locks.acquire import LockWaiter, local_waiters
@@ -41,6 +42,11 @@ from agentflow.locks.dialects.base import Connection, Dialect
 from agentflow.locks.info import LockInfo, forced
 from agentflow.locks.renewal import Renewal
 from agentflow.locks.request import Busy, Grant, LockRequest, lease_clock, margin, releasing, renewing
+from agentflow.locks.suggestions import (
+    ARGUMENTS_OF_ACQUIRE,
+    ARGUMENTS_OF_DISTRIBUTED_LOCK,
+    ARGUMENTS_OF_WAITING,
+)
 from agentflow.locks.tally import LockTally
 from agentflow.locks.thread_events import finished, in_thread
 from agentflow.locks.witness import NO_WITNESS, Witness, event_of
@@ -94,6 +100,7 @@ class DistributedLock(Viewable):
     holding the lock with token 1
     """
 
+    @suggests_arguments(ARGUMENTS_OF_DISTRIBUTED_LOCK)
     def __init__(
         self,
         url: str,
@@ -113,11 +120,16 @@ class DistributedLock(Viewable):
         self.clock = clock
         dialect, parsed = dialect_for(url)
         self._full_url = parsed.render_as_string(hide_password=False)
-        self.url = hide_secrets(self._full_url)
-        engine = open_engine(dialect, parsed, self.timeout_s)
+        is_ambiguous = isinstance(url, str) and dialect.name != "sqlite" and has_ambiguous_password(url)
+        # Rendering escapes and reorders the parts, after which they no longer look like parts of a password.
+        self._written_url = url if is_ambiguous else self._full_url
+        self.url = hide_secrets(self._written_url)
+        engine = open_engine(dialect, parsed, self.timeout_s, is_ambiguous=is_ambiguous)
         # Renewals have their own connections, so that waiters cannot delay them.
-        self._calls = Database(dialect, engine, self.url, threads=CALL_THREADS)
-        self._renewals = Database(dialect, engine, self.url, threads=RENEWAL_THREADS)
+        self._calls = Database(dialect, engine, self.url, threads=CALL_THREADS, is_ambiguous=is_ambiguous)
+        self._renewals = Database(
+            dialect, engine, self.url, threads=RENEWAL_THREADS, is_ambiguous=is_ambiguous
+        )
         self._rng = random.Random()
         self._leases = OwnLeases()
         self._pid = os.getpid()
@@ -134,6 +146,7 @@ class DistributedLock(Viewable):
         await self._schema_call().result()
 
     @must_await
+    @suggests_arguments(ARGUMENTS_OF_ACQUIRE)
     async def acquire(self, key: str, metadata: Any = None) -> bool:
         """Acquire the lock if it is free, without waiting.
 
@@ -173,6 +186,8 @@ class DistributedLock(Viewable):
         self._local_leases().add(answer)
         return True
 
+    @must_await
+    @suggests_arguments(ARGUMENTS_OF_WAITING)
     async def acquire_blocking(
         self, key: str, max_duration: timedelta | float | None = None, metadata: Any = None
     ) -> LockInfo:
@@ -411,7 +426,7 @@ class DistributedLock(Viewable):
         # The copy gets its own connections and none of the leases.
         owner = None if self.owner == socket.gethostname() else self.owner
         settings = (self.fair, self.timeout_s, self.poll_s, self.clock)
-        return _remade, (type(self), self._full_url, owner, self.ttl_s, settings)
+        return _remade, (type(self), self._written_url, owner, self.ttl_s, settings)
 
     def _local_leases(self) -> OwnLeases:
         if self._pid != os.getpid():  # a forked child holds none of its parent's locks
@@ -623,6 +638,23 @@ def revoke(lock: DistributedLock, key: str, reason: str | None) -> bool:
 def read_leases(lock: DistributedLock, budget_s: float) -> list[LockInfo]:
     """Return the leases of all locks that are held, with another timeout than that of `lock`."""
     return lock._list_call(budget_s).wait()
+
+
+def start_listing(lock: DistributedLock, *, creates_tables: bool) -> DatabaseCall[list[LockInfo]]:
+    """Start reading the leases of all locks that are held. Creating the tables first shares the call's timeout."""
+
+    def create_and_read(dialect: Dialect, conn: Connection, _: bool) -> list[LockInfo]:
+        dialect.create(conn)
+        return dialect.read_all(conn)
+
+    if creates_tables:
+        return lock._calls.submit("listing of locks", create_and_read, lock.timeout_s)
+    return lock._list_call()
+
+
+def renewals_of(lock: DistributedLock) -> list[Renewal]:
+    """Return the renewals of the self-renewing leases of `lock`. Some may have ended."""
+    return [renewal for reference in lock._running.valuerefs() if (renewal := reference()) is not None]
 
 
 def own_leases(lock: DistributedLock) -> list[LockInfo]:
