@@ -49,8 +49,8 @@ class ExtraSlots:
         self._may_grow = may_grow
         self._resize = resize
         self._after = after
-        self._caps: dict[Demand, Cap] = {}
-        """The caps of the unfinished tasks that have had to queue, and that take a slot each."""
+        self._caps: dict[Demand, tuple[Demand, Cap]] = {}
+        """For each class of unfinished tasks that have had to queue and take a slot each, one demand and its cap."""
         self._is_watching = False
 
     def watch(self) -> None:
@@ -62,10 +62,12 @@ class ExtraSlots:
     def _update(self) -> None:
         plane = self._plane()
         running = plane.caps.counts - Counter(function for function, _ in plane.caps.given_up.values())
-        self._caps = {demand: cap for demand, cap in self._caps.items() if cap.function in running}
-        for demand in plane.queue.demand_classes():
+        self._caps = {
+            key: (demand, cap) for key, (demand, cap) in self._caps.items() if cap.function in running
+        }
+        for _, demand, _ in plane.queue.heads(plane.queue.demand_classes()):
             if demand.cap is not None and demand.share is None:
-                self._caps[demand] = demand.cap
+                self._caps[plane.queue.class_of(demand)] = demand, demand.cap
         wanted = self._wanted(plane)
         changes = {each: slots for each, slots in wanted.items() if plane.workers[each].slots != slots}
         for worker, slots in changes.items():
@@ -78,7 +80,7 @@ class ExtraSlots:
         """Return the slots of the workers that may grow. They divide the calls of each function evenly."""
         workers = [each for each in plane.workers.values() if each.alive and self._may_grow(each.id)]
         calls: dict[NodeId, dict[str, float]] = {each.id: {} for each in workers}
-        for demand, cap in self._caps.items():
+        for demand, cap in self._caps.values():
             able = [calls[each.id] for each in workers if each.meets(demand) and not each.draining]
             for its in able:
                 its[cap.function] = max(its.get(cap.function, 0), min(cap.count, MAX_THREADS) / len(able))

@@ -1,6 +1,6 @@
 """Measure how the cost per task grows with a run's size, the memory of a waiting run, and the cost of a failover.
 
-    python tests/benchmarks/bench_growth.py [--repeats 3] [--only growth|submit|locks|kill|messages|montage|ways] [--plot FILE.svg]
+    python tests/benchmarks/bench_growth.py [--repeats 3] [--only growth|submit|locks|amounts|kill|messages|montage|ways] [--plot FILE.svg]
 
 No-op tasks run on four thread workers, in layers of 100. Each depends on two random tasks of the previous
 layer. Every measurement runs in a separate process. One or three masters keep their term, vote and log in
@@ -12,6 +12,8 @@ memory, and acknowledge once a majority has them. A killed master's disk survive
   around that moment, and the time until the next task is assigned by the new leader (with three masters)
   or by the same master, which is restarted at once.
 * locks: the CPU time of `--submit` / 10 simulated tasks with a lock key each, and with two, beside that with 16 keys in all.
+* amounts: the CPU time per simulated task if each asks for its own amount of resources, for `--submit` / 50 tasks and for
+  `--factor` times as many. The exit status is 1 if a task costs more than twice as much in the larger run.
 * messages: the memory that answered requests of 1 MB keep, for 120 of them and for `--factor` times as many.
 * montage: the largest recorded trace, with all durations zero, if its file exists (`--trace`).
 * ways: the CPU time per item of every public way to submit and to read (`growth_ways.py`), on a default cluster, at one
@@ -115,8 +117,32 @@ def locks(keys: str, size: int) -> dict[str, float]:
     flow = af.Workflow("files")
     for at in range(size):
         flow.add(noop, id=f"t{at}", locks=LOCKS[keys](at), duration=1)
-    sim, began = af.Simulation(masters=1, workers=WORKERS), time.process_time()
-    assert sim.submit(flow).wait(10 * size).ok
+    return simulated(flow, af.Simulation(masters=1, workers=WORKERS))
+
+
+AMOUNTS = {
+    "one amount": lambda rng: {"ram": 8},
+    "own amounts, slots are scarce": lambda rng: {"ram": rng.uniform(1, 4)},
+    "own amounts, memory is scarce": lambda rng: {"ram": rng.uniform(1, 60)},
+    "own amounts of two resources": lambda rng: {"ram": rng.uniform(1, 60), "disk": rng.uniform(1, 60)},
+}
+
+
+def amounts(name: str, size: int) -> dict[str, float]:
+    """The CPU time of a simulated run whose tasks ask for resources."""
+    flow, rng = af.Workflow("files"), random.Random(0)
+    for at in range(size):
+        flow.add(noop, id=f"t{at}", resources=AMOUNTS[name](rng), duration=0.01)
+    sim = af.Simulation(masters=1, workers=0)
+    for _ in range(WORKERS):
+        sim.add_worker(resources={"ram": 64, "disk": 64}, max_tasks=4)
+    return simulated(flow, sim)
+
+
+def simulated(flow: af.Workflow, sim: af.Simulation) -> dict[str, float]:
+    """The CPU time from a submission until the end of its run."""
+    began = time.process_time()
+    assert sim.submit(flow).wait(10 * len(flow)).ok
     return {"cpu_s": time.process_time() - began}
 
 
@@ -199,6 +225,7 @@ PARTS: dict[str, Callable[..., dict[str, Any]]] = {
     "growth": growth,
     "submit": submit,
     "locks": locks,
+    "amounts": amounts,
     "kill": kill,
     "messages": messages,
     "montage": montage,
@@ -309,6 +336,23 @@ def show_locks(size: int, repeats: int) -> None:
         )
 
 
+def show_amounts(size: int, factor: int, repeats: int) -> list[str]:
+    """Print the CPU time per task by the choice of amounts, and return the choices whose cost grows too fast."""
+    print(
+        f"\nCPU microseconds per simulated task with resources, for {size:,} and {size * factor:,}; least of {repeats}"
+    )
+    too_steep = []
+    for name in AMOUNTS:
+        small, large = (
+            1e6 * min(child("amounts", name, count)["cpu_s"] for _ in range(repeats)) / count
+            for count in (size, size * factor)
+        )
+        print(f"  {name:<32} {small:7.0f} {large:7.0f}", flush=True)
+        if large > MAX_RATIO * small:
+            too_steep.append(name)
+    return too_steep
+
+
 def show_kill(size: int, repeats: int, slice_ms: float) -> None:
     """The dead time, and ends a slice of time around it."""
     print(f"\nthe leader dies in the middle of {size:,} tasks; medians of {repeats}")
@@ -410,8 +454,10 @@ def main() -> None:
     if options.only in (None, "montage"):
         show_montage(options.trace, options.repeats)
     too_steep = []
+    if options.only in (None, "amounts"):
+        too_steep += show_amounts(options.submit // 50, options.factor, options.repeats)
     if options.only in (None, "ways"):
-        too_steep = show_ways(options.way, options.factor, options.repeats)
+        too_steep += show_ways(options.way, options.factor, options.repeats)
     print(f"\nload at the end {os.getloadavg()[0]:.2f}")
     if too_steep:
         raise SystemExit(f"these grow faster than their work: {'; '.join(too_steep)}")

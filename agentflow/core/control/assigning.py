@@ -1,30 +1,27 @@
 """Assigns queued tasks to free slots, after each log entry.
 
 `turns` chooses the priority, `ready_queue` the task, `placement` the worker, `limits` what has to wait,
-and `batching` what goes along. `next_batches` fills the slots that are about to become free.
+and `batching` what goes along. `contenders` leaves out the tasks that have not fitted.
+`next_batches` fills the slots that are about to become free.
 """
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
 from agentflow.core.control import poison
 from agentflow.core.control.batching import BatchPlan, cost_of
-from agentflow.core.control.demand import ANY_LOCKS, Demand, class_of
-from agentflow.core.control.limits import handover, reservations, sharing
-from agentflow.core.control.limits.reserved_resources import ReservedResources
+from agentflow.core.control.contenders import Contenders
+from agentflow.core.control.demand import ANY_LOCKS, Demand
+from agentflow.core.control.limits import handover, reservations
 from agentflow.core.control.next_batches import batch_to_follow
-from agentflow.core.control.placement import WorkerState, least_loaded
+from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.ready_queue import Head
-from agentflow.core.control.runs import RunState
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId
-
-MANY_CLASSES = 32
-"""From this number on, demand classes that cannot fit are dropped together: each task may have its own amount of memory."""
 
 
 def assign_tasks(tables: Tables) -> None:
@@ -80,18 +77,16 @@ class Round:
     def __init__(self, tables: Tables, workers: list[WorkerState]) -> None:
         self._tables = tables
         self._workers = workers
-        self._resources = ReservedResources(tables)
-        self._unplaced: set[Demand] = set()
-        self._draining: list[AttemptId] = []
+        self._contenders = Contenders(tables, workers)
 
     def assign(self, classes: list[Demand]) -> None:
         """Assign the tasks of these demand classes, which no rate limit or cap keeps waiting."""
-        classes = [demand for demand in classes if not demand.locks or self._heads([demand])]
+        classes = [demand for demand in classes if not demand.locks or self._contenders.heads([demand])]
         if len(classes) == 1 and _needs_only_a_slot(classes[0]):
             self._assign_uniform(classes[0])
         else:
             self._assign_mixed(classes)
-            self._schedule_resource_lapses(classes)
+            self._contenders.schedule_resource_lapses(classes, partial(admitted, self._tables))
 
     def assign_next_batches(self, demand: Demand) -> None:
         """Assign batches behind those that end soon."""
@@ -125,12 +120,9 @@ class Round:
         preferred: Choice | None = None
         while any(map(_has_room, self._workers)) and (choice := preferred or self._choose(classes)):
             demand, preferred = choice.head.demand, None
-            free = self._resources.unreserved(self._workers, demand)
-            found = self._find_slot(free, demand)
+            found = self._contenders.find_slot(demand)
             if found is None:
-                if (emptiest := sharing.slot_to_drain(free, demand)) is not None:
-                    self._draining.append(emptiest)
-                classes = self._pass_over(choice.head, classes)
+                classes = self._contenders.pass_over(choice.head, classes)
                 continue
             worker, slot = found
             if worker.prefers_group and demand.group is None:
@@ -143,10 +135,10 @@ class Round:
 
     def _choose(self, classes: list[Demand]) -> Choice | None:
         """Return the task that goes first among those with one of these demand classes."""
-        heads = self._heads(classes)
+        heads = self._contenders.heads(classes)
         if not heads:
             return None
-        if len(heads) == 1 and not heads[0].demand.locks:
+        if len(heads) == 1 and not (heads[0].demand.locks or heads[0].demand.resources):
             return Choice(heads[0], heads[0], heads[0])
         winner, top = self._tables.turns.choose(heads)
         run = winner.waiting.run
@@ -154,64 +146,10 @@ class Round:
             return Choice(winner, winner, top)
         # The run's order also decides between its tasks that ask for different resources, locks or workers.
         score = winner.lane.base_score
-        heads_of_run = [head for head in self._heads(classes, run) if head.lane.base_score == score]
-        return Choice(min(heads_of_run, key=Head.place_in_run, default=winner), winner, top)
-
-    def _heads(self, classes: list[Demand], run: RunState | None = None) -> list[Head]:
-        tables = self._tables
-        heads = tables.queue.heads(classes, self._may_start, tables.gate.wanted, run)
-        # The tasks behind a head have the same rate limit, so its reserved permit holds them back too.
-        return [
-            head
-            for head in heads
-            if not head.demand.rate or not self._is_held_back(reservations.reserved_permit(tables, head))
+        heads_of_run = [
+            head for head in self._contenders.heads(classes, run) if head.lane.base_score == score
         ]
-
-    def _may_start(self, head: Head) -> bool:
-        tables = self._tables
-        if head.demand in self._unplaced or not tables.gate.is_open(head.demand.locks, tables.at):
-            return False
-        return not self._is_held_back(reservations.reserved_locks(tables, head))
-
-    def _is_held_back(self, against: Iterable[reservations.Reservation]) -> bool:
-        """Return whether there are reservations against a task, and schedule their lapses."""
-        found = list(against)
-        reservations.schedule_lapses(self._tables, found)
-        return bool(found)
-
-    def _pass_over(self, head: Head, classes: list[Demand]) -> list[Demand]:
-        """Handle a task that fits nowhere, and return the demand classes that remain to be tried."""
-        demand = head.demand
-        is_old_log = not head.waiting.run.rules.takes_turns
-        has_reserved = self._resources.reserve(head)
-        # A task with other locks fits no better, but it may reserve a further worker. Older logs try them all.
-        if demand.locks and (has_reserved or is_old_log):
-            self._unplaced.add(demand)
-            return classes
-        others = [other for other in classes if other != class_of(demand)]
-        if has_reserved or is_old_log or len(others) < MANY_CLASSES:
-            return others
-        return list(filter(self._is_worth_trying, others))
-
-    def _is_worth_trying(self, demand: Demand) -> bool:
-        workers = self._resources.unreserved(self._workers, demand)
-        has_resources = any(worker.meets(demand) and worker.has_room(demand) for worker in workers)
-        return has_resources or any(map(self._resources.candidates, self._heads([demand])))
-
-    def _schedule_resource_lapses(self, classes: list[Demand]) -> None:
-        """Find the workers on which only a reservation of resources has kept a task of these classes from starting."""
-        for worker in self._resources.with_reservations(self._workers):
-            rivals = [each for each in classes if self._resources.is_reserved(worker, each.resources)]
-            heads = self._heads(admitted(self._tables, rivals))
-            if any(self._find_slot([worker], head.demand) for head in heads):
-                self._resources.schedule_lapse(worker)
-
-    def _find_slot(self, workers: list[WorkerState], demand: Demand) -> tuple[WorkerState, AttemptId] | None:
-        """Return the worker for a task, with the shared slot that it joins or 0. Return None if none has room."""
-        if joined := sharing.slot_to_join(workers, demand, self._draining):
-            return joined
-        worker = least_loaded(workers, demand)
-        return None if worker is None else (worker, 0)
+        return Choice(min(heads_of_run, key=Head.place_in_run, default=winner), winner, top)
 
     def _serve(self, choice: Choice, worker: WorkerState, slot: AttemptId = 0, behind: AttemptId = 0) -> None:
         """Assign the head of a lane to a shared `slot`, `behind` a batch, or to a free slot. Further tasks may go along."""

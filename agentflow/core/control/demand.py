@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import math
+
 import msgspec
 
 from agentflow.core.control.commands import Cap, Rate, Share, TaskOptions
 
 ANY_LOCKS = ("",)
 """Stands for the locks in a demand class."""
+
+ANY_AMOUNT = math.ulp(0.0)
+"""Stands for a positive amount in a demand class. It is the smallest one, so the class fits wherever one of its tasks does."""
 
 
 class Demand(msgspec.Struct, frozen=True, array_like=True, gc=False, cache_hash=True):
@@ -37,6 +42,11 @@ def demand_of(options: TaskOptions, level: int = 0) -> Demand:
     )
 
 
-def class_of(demand: Demand) -> Demand:
-    """Return the *demand class*, which stands for all demands that differ from this one only in their lock keys."""
-    return msgspec.structs.replace(demand, locks=ANY_LOCKS) if demand.locks else demand
+def class_of(demand: Demand, *, groups_amounts: bool) -> Demand:
+    """Return the *demand class*: it stands for all demands that differ from this one only in their lock keys and amounts."""
+    if demand.locks:
+        demand = msgspec.structs.replace(demand, locks=ANY_LOCKS)
+    if demand.resources and groups_amounts:
+        least = tuple([(name, min(amount, ANY_AMOUNT)) for name, amount in demand.resources])
+        demand = msgspec.structs.replace(demand, resources=least)
+    return demand

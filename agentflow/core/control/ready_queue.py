@@ -3,8 +3,8 @@
 Task order: within a priority the highest score goes first; `turns` decides between priorities. Ties, which are tasks
 that became ready at the same instant, go to the highest rank and then to the first to enter. All tasks age
 at the same rate, so the order of two tasks is fixed when they enter. The queue therefore keeps one lane per
-(demand, priority, retries) and compares only the heads of the lanes. Each task may have its own locks, so the heads
-of lanes with locks are also kept in order, in a `LockIndex`.
+(demand, priority, retries) and compares only the heads of the lanes. Each task may have its own locks and
+its own amounts of resources, so the heads of such lanes are also kept in order, in a `QueueIndex`.
 
 Run order: the tasks of a run that has an `order` share their queue positions. The score decides which run
 is served, and the order decides which of its ready tasks. A run thus finishes the work that it has started
@@ -19,7 +19,8 @@ from __future__ import annotations
 import math
 from bisect import bisect_left, insort
 from collections import Counter, deque
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
+from functools import partial
 from heapq import heapify, heappop, heappush, merge
 from itertools import count, groupby, repeat
 from operator import attrgetter
@@ -30,8 +31,9 @@ import msgspec
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
 from agentflow.core.control.demand import Demand, class_of, demand_of
 from agentflow.core.control.limits.lapses import Asset
-from agentflow.core.control.lock_index import Listing, LockIndex
+from agentflow.core.control.listings import Amounts, Listing
 from agentflow.core.control.placement import WorkerState
+from agentflow.core.control.queue_index import QueueIndex
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.ids import RunId
@@ -76,6 +78,11 @@ class Lane(msgspec.Struct):
     def size(self) -> int:
         """The number of positions."""
         return len(self.tasks) + self.extra
+
+    @property
+    def row(self) -> Hashable:
+        """What the lanes of a demand class have in common whose heads are in one order."""
+        return self.priority, self.base_score
 
     def positions(self) -> Iterator[Waiting]:
         """Yield the positions one by one."""
@@ -236,6 +243,10 @@ class Head(NamedTuple):
 Position: TypeAlias = tuple[float, float, int]
 
 
+Capacities: TypeAlias = Callable[[Demand, Hashable], Sequence[Amounts]]
+"""Returns, for a demand class and a `Lane.row`, the amounts of its resources that each suitable worker offers."""
+
+
 def position_of(head: Head, ages_from: float | None = None) -> Position:
     """Return a task's sort key: highest score, then highest rank, then first to enter. By default it ages from its entry."""
     waiting, _, lane = head
@@ -252,21 +263,42 @@ class ReadyQueue:
         The number of queued tasks by priority. Index 0 is unused.
     entered : int
         The number of tasks that have ever entered.
+    groups_amounts : bool
+        Whether a demand class stands for all amounts of its resources. In older logs each amount is a class of its own.
     unsorted : list of Lane
         The lanes that `sort` must reorder before the next task is served.
     """
 
-    __slots__ = ("_changed", "_classes", "_index", "_lanes", "depth", "entered", "unsorted")
+    __slots__ = ("_changed", "_classes", "_index", "_lanes", "depth", "entered", "groups_amounts", "unsorted")
 
     def __init__(self) -> None:
         self._lanes: dict[Demand, dict[tuple[int, int], Lane]] = {}
         self._classes: dict[Demand, None] = {}
-        self._index: LockIndex[Head] = LockIndex()
+        self._index: QueueIndex[Head] = QueueIndex()
         self._changed: dict[Demand, None] = {}
-        """The demands with locks whose heads may differ from those in the index."""
+        """The indexed demands whose heads may differ from those in the index."""
         self.depth = [0] * 5
         self.entered = 0
+        self.groups_amounts = False
         self.unsorted: list[Lane] = []
+
+    def start_grouping_amounts(self) -> None:
+        """Set `groups_amounts`, and divide the queued tasks into classes again."""
+        self.groups_amounts = True
+        self._classes = dict.fromkeys(map(self.class_of, self._lanes))
+        for demand in self._lanes:
+            self._note_change(demand)
+
+    def class_of(self, demand: Demand) -> Demand:
+        """Return the class of a demand; see `demand.class_of`."""
+        return class_of(demand, groups_amounts=self.groups_amounts)
+
+    def has_any_amounts(self, demand: Demand) -> bool:
+        """Return whether the tasks in the class of a demand may differ in their amounts."""
+        return self.groups_amounts and bool(demand.resources)
+
+    def _is_indexed(self, demand: Demand) -> bool:
+        return bool(demand.locks) or self.has_any_amounts(demand)
 
     def enter(self, run: RunState, task: int, at: float) -> None:
         """Add a task that starts to age at time `at`."""
@@ -350,7 +382,7 @@ class ReadyQueue:
         lanes = self._lanes.get(demand := demand_of(options, level))
         if lanes is None:
             lanes = self._lanes[demand] = {}
-            self._classes[class_of(demand)] = None
+            self._classes[self.class_of(demand)] = None
         self._note_change(demand)
         lane = lanes.get(kind := (priority, retries))
         if lane is None:
@@ -452,7 +484,7 @@ class ReadyQueue:
         return list(filter(self._is_queued, self._classes))
 
     def _is_queued(self, demand_class: Demand) -> bool:
-        if demand_class.locks:
+        if self._is_indexed(demand_class):
             return (demand_class, None) in self._index
         return bool(self.lanes_of(demand_class))
 
@@ -482,17 +514,22 @@ class ReadyQueue:
         is_free: Callable[[Head], bool] | None = None,
         held: Container[str | None] = (),
         run: RunState | None = None,
+        capacities: Capacities | None = None,
     ) -> list[Head]:
         """Return the first task of each of these demand classes, for each priority and number of retries.
 
         A task with locks counts only if it `is_free`, which none is that needs a `held` key. With `run`, only
-        the heads that have a place in that run's order count, and that order decides.
+        the heads that have a place in that run's order count, and that order decides. In a class that
+        `has_any_amounts`, only the tasks count that fit into one of the `capacities`.
         """
         self._update_index()
         found: list[Head] = []
         for demand_class in classes:
-            if demand_class.locks:
-                found += self._index.firsts((demand_class, run and run.id), is_free, held)
+            if self._is_indexed(demand_class):
+                capacities_of = None
+                if capacities is not None and self.has_any_amounts(demand_class):
+                    capacities_of = partial(capacities, demand_class)
+                found += self._index.firsts((demand_class, run and run.id), is_free, held, capacities_of)
                 continue
             for lane in self._lanes[demand_class].values():
                 first = lane.head()
@@ -500,13 +537,16 @@ class ReadyQueue:
                     found.append(Head(first, demand_class, lane))
         return found
 
-    def first_to_reserve(self, asset: Asset) -> Iterator[Head]:
-        """Like `heads`, for the tasks that may reserve an asset."""
+    def first_to_reserve(self, asset: Asset, workers: Iterable[WorkerState]) -> Iterator[Head]:
+        """Like `heads`, for the tasks that may reserve an asset, and that one of these workers could run."""
         self._update_index()
-        return self._index.firsts(asset)
+        if asset not in self._index:
+            return iter(())
+        able = [worker for worker in workers if worker.takes_tasks]
+        return self._index.firsts(asset, capacities_of=lambda key: capacities_when_idle(able, *key))
 
     def _note_change(self, demand: Demand) -> None:
-        if demand.locks:
+        if self._is_indexed(demand):
             self._changed[demand] = None
 
     def _update_index(self) -> None:
@@ -516,7 +556,8 @@ class ReadyQueue:
             self._index.discard(demand)
         for demand in self._changed:
             if lanes := self.lanes_of(demand):
-                listings = [listing for lane in lanes for listing in _listings(demand, lane)]
+                demand_class = self.class_of(demand)
+                listings = [listing for lane in lanes for listing in _listings(demand, demand_class, lane)]
                 self._index.add(demand, demand.locks, listings)
             else:
                 self._lanes.pop(demand, None)
@@ -534,7 +575,7 @@ class ReadyQueue:
             classes = [rival for rival in classes if rival.group is not None]
         rivals = [
             other.base_score - AGEING_PER_SECOND * first.at
-            for first, _, other in self.heads(classes)
+            for first, _, other in self.heads(classes, capacities=partial(capacities_when_idle, [worker]))
             if other is not lane and (other.priority == lane.priority or not waiting.run.rules.takes_turns)
         ]
         return (lane.base_score - max(rivals)) / AGEING_PER_SECOND if rivals else math.inf
@@ -574,14 +615,22 @@ def _withdrawn(lane: Lane, run: RunState) -> Iterator[Waiting]:
             yield Waiting(entry.at, entry.order + tasks[0] - first, run, tasks[0], entry.rank, len(tasks))
 
 
-def _listings(demand: Demand, lane: Lane) -> Iterator[Listing[Head]]:
-    """Yield where the index has the head of a lane with locks: by class, by class and run, and by what it may reserve."""
+def capacities_when_idle(
+    workers: Iterable[WorkerState], demand_class: Demand, _row: Hashable
+) -> list[Amounts]:
+    """Return the `Capacities` of these workers if they ran nothing."""
+    return [worker.totals_of(demand_class) for worker in workers if worker.meets(demand_class)]
+
+
+def _listings(demand: Demand, demand_class: Demand, lane: Lane) -> Iterator[Listing[Head]]:
+    """Yield where the index has the head of a lane: by class, by class and run, and by what it may reserve."""
     first = lane.head()
     assert first is not None, "only lanes with tasks are listed"
-    head, demand_class, row = Head(first, demand, lane), class_of(demand), (lane.priority, lane.base_score)
+    head = Head(first, demand, lane)
     position = position_of(head)
-    yield Listing((demand_class, None), row, position, head)
+    amounts = tuple([amount for _, amount in demand.resources])
+    yield Listing((demand_class, None), lane.row, position, head, amounts)
     if first.run.place(first.task):
-        yield Listing((demand_class, first.run.id), row, head.place_in_run(), head)
+        yield Listing((demand_class, first.run.id), lane.row, head.place_in_run(), head, amounts)
     for asset in head.reservable():
-        yield Listing(asset, (demand_class, row), position, head)
+        yield Listing(asset, (demand_class, lane.row), position, head, amounts)

@@ -16,7 +16,7 @@ from agentflow.core.control.assigning import is_unblocked
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.demand import Demand
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.ready_queue import Lane
+from agentflow.core.control.ready_queue import Lane, capacities_when_idle
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.ids import AttemptId, NodeId
 
@@ -68,7 +68,12 @@ class Recalls:
         self._lowest = min(
             (live.run.priority(live.task) for live in works.values()), default=len(queue.depth)
         )
-        heads = queue.heads(queue.demand_classes(), partial(is_unblocked, plane.tables), plane.gate.wanted)
+        heads = queue.heads(
+            queue.demand_classes(),
+            partial(is_unblocked, plane.tables),
+            plane.gate.wanted,
+            capacities=partial(capacities_when_idle, plane.workers.values()),
+        )
         lanes = [
             (demand, lane)
             for _, demand, lane in heads

@@ -35,7 +35,7 @@ def reserved_locks(tables: Tables, head: Head) -> Iterator[Reservation]:
     """Yield a reservation for each of a task's locks that is kept free for another task."""
     for key in head.demand.locks:
         asset = Asset("lock", key)
-        yield from _reservation(tables, head, asset, tables.queue.first_to_reserve(asset))
+        yield from _reservation(tables, head, asset, _waiters(tables, asset))
 
 
 def reserved_permit(tables: Tables, head: Head) -> Iterator[Reservation]:
@@ -44,7 +44,7 @@ def reserved_permit(tables: Tables, head: Head) -> Iterator[Reservation]:
     if rate is None:
         return
     asset = Asset("permit", rate.function)
-    waiters = tables.queue.first_to_reserve(asset)
+    waiters = _waiters(tables, asset)
     rivals = (waiter for waiter in waiters if tables.rates.would_use_up(rate, waiter.demand.rate))
     yield from _reservation(tables, head, asset, rivals)
 
@@ -59,7 +59,7 @@ def schedule_lapses(tables: Tables, reservations: Iterable[Reservation]) -> None
 def most_urgent_rival(tables: Tables, head: Head, top: Head) -> Head:
     """Return `top`, or a more urgent task whose reservation of a lock this one overrides."""
     assets = [Asset("lock", key) for key in head.demand.locks]
-    waiters = [waiter for asset in assets for waiter in tables.queue.first_to_reserve(asset)]
+    waiters = [waiter for asset in assets for waiter in _waiters(tables, asset)]
     for waiter in _in_order(waiters):
         if waiter.lane.priority > top.lane.priority and _is_next_in_line(tables, waiter):
             top = waiter
@@ -74,6 +74,10 @@ def _reservation(tables: Tables, head: Head, asset: Asset, waiters: Iterable[Hea
         if _goes_first(tables, waiter, head) and _is_next_in_line(tables, waiter):
             yield Reservation(asset, waiter)
             return
+
+
+def _waiters(tables: Tables, asset: Asset) -> Iterator[Head]:
+    return tables.queue.first_to_reserve(asset, tables.workers.values())
 
 
 def _in_order(waiters: Iterable[Head]) -> list[Head]:
@@ -107,11 +111,9 @@ def _is_next_in_line(tables: Tables, waiter: Head) -> bool:
 
 
 def _holders(tables: Tables, waiter: Head) -> list[AttemptId]:
-    """Return the attempts that have what a task lacks, provided that some worker could run it."""
+    """Return the attempts that have what a task lacks."""
     demand, cap = waiter.demand, waiter.demand.cap
     eligible = [worker for worker in tables.workers.values() if worker.takes_tasks and worker.meets(demand)]
-    if not eligible:
-        return []
     holders = [tables.gate.wanted[key] for key in demand.locks if key in tables.gate.wanted]
     capped = cap.function if cap and not tables.caps.is_open(cap) else None
     has_room = any(worker.has_room(demand) for worker in eligible)

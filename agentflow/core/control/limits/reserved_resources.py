@@ -43,6 +43,10 @@ class ReservedResources:
         waiting, demand, _ = head
         if not demand.resources or self._tables.at < waiting.at + waiting.run.rules.reserve_after_secs:
             return []
+        return self.available(demand)
+
+    def available(self, demand: Demand) -> list[WorkerState]:
+        """Return the workers that could run a task, and that have no reservation yet."""
         workers = [worker for worker in self._tables.workers.values() if worker.takes_tasks]
         return [
             worker

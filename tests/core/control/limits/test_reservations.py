@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from plane_load import HIGH, HOUR, LOW, MEDIUM, URGENT, Load, starts
 
-from agentflow.core.control.commands import Batch, CancelRun, Cap, Rate, TaskOptions, Waits
+from agentflow.core.control.commands import Batch, CancelRun, Cap, Rate, RegisterWorker, TaskOptions, Waits
 from agentflow.core.control.demand import demand_of
 from agentflow.core.control.rules import RULES
 
@@ -138,6 +138,16 @@ def test_a_lapse_lasts_until_a_slot_is_free():
     assert starts(made.run(), "write") == [111]
 
 
+def test_a_task_that_has_reserved_one_worker_gets_through_on_another():
+    made = Load(*(RegisterWorker(name, 1, slots=4, cpu_cores=4) for name in "uv"))
+    made.submit(0, "half", MEDIUM, 1, 1.0, polls="child", resources=cpu(2))
+    made.submit(0, "whole", MEDIUM, 1, 1.0, polls="child", resources=cpu(4))
+    made.submit(1, "large", MEDIUM, 1, 1.0, resources=cpu(4))
+    made.submit(5, "child", MEDIUM, 1, 1.0, resources=cpu(2))
+    made.submit(8, "unrelated", MEDIUM, 1, 1.0)
+    assert starts(made.run(), "child") == [5 + LAPSE]
+
+
 # --- the owner starts -------------------------------------------------------------------------------------
 
 
@@ -246,6 +256,15 @@ def test_cancelled_tasks_leave_no_lapse_behind(bench):
     bench.client(CancelRun(child))
     bench.client(CancelRun(both))
     assert bench.plane.tables.lapses.of == {}
+
+
+def test_a_task_that_is_too_large_for_all_workers_leaves_the_reservation_to_the_next(bench):
+    bench.workers(cpu_cores=4)
+    submit(bench, "holder", LOW, resources=cpu(4))
+    submit(bench, "huge", URGENT, locks=("a",), resources=cpu(5))
+    submit(bench, "both", URGENT, locks=("a",), resources=cpu(2))
+    submit(bench, "other", LOW, locks=("a",))
+    assert bench.names() == ["holder"]
 
 
 def test_a_task_that_no_worker_can_run_reserves_no_lock(bench):
