@@ -195,6 +195,9 @@ class _WorkLog:
         if type(op) is RegisterWorker:
             message = "worker %s registered: group %s, %d slots"
             _log.info(message, op.worker, op.group, op.slots, extra={**self._extra, "worker": op.worker})
+        elif type(op) is WorkerLost and op.is_excused:
+            message = "worker %s was %s. Its tasks are rescheduled, which does not count against them"
+            _log.info(message, op.worker, op.reason, extra={**self._extra, "worker": op.worker})
         elif type(op) is WorkerLost:
             message = "worker %s is lost: %s. Its tasks are rescheduled"
             _log.warning(message, op.worker, op.reason, extra={**self._extra, "worker": op.worker})

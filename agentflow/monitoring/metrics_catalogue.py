@@ -87,7 +87,9 @@ _ALL: Final = (
     Metric("workers", "gauge", "Registered workers", ("group", "state")),
     Metric("worker_slots", "gauge", "Tasks that the workers of a group can run at once", ("group",)),
     Metric("worker_slots_used", "gauge", "Slots that are running a task", ("group",)),
-    Metric("workers_lost_total", "counter", "Workers that the master declared dead", _NODE),
+    Metric(
+        "workers_lost_total", "counter", "Workers that the master declared dead, except stopped ones", _NODE
+    ),
     # --- workers
     Metric("worker_registered", "gauge", "Whether the worker knows a leader", _NODE),
     Metric("attempts_running", "gauge", "Attempts in progress on the worker", _NODE),

@@ -27,6 +27,9 @@ _log = logging.getLogger("agentflow")
 PEERS_SECS: Final = 3.0
 """How long a starting master waits to hear from all members before it proceeds with a majority."""
 
+_STOPPED: Final = "stopped"
+"""The stable value that is true from an orderly stop until the next start."""
+
 _VOTES: Final = (RaftMessageType.VOTE, RaftMessageType.PRE_VOTE)
 _VOTE_ANSWERS: Final = (RaftMessageType.VOTE_RESP, RaftMessageType.PRE_VOTE_RESP)
 
@@ -46,6 +49,8 @@ class Admission:
 
     def __init__(self, standings: Standings, disk: Disk, *, needs_all_founders: bool) -> None:
         self._standings = standings
+        self.was_stopped = bool(disk.load_stable().get(_STOPPED))
+        """Whether the master's previous process called `record_stop`."""
         self._starts = _count_start(disk)
         self._needs_all_founders = needs_all_founders
         self._overdue_at: float | None = None
@@ -148,13 +153,21 @@ class Admission:
         ]
 
 
+def record_stop(disk: Disk) -> None:
+    """Record on a disk that its master was asked to stop."""
+    try:
+        disk.save_stable(disk.load_stable() | {_STOPPED: True})
+    except StorageFailed as error:  # the stop then counts as a crash
+        _log.warning("%s", error)
+
+
 def _count_start(disk: Disk) -> tuple[DiskMark, ...]:
     """Record another start on a disk, and return the starts that it holds."""
     values = disk.load_stable()
     before = msgspec.convert(values.get("starts", ()), tuple[DiskMark, ...])
     starts = next_starts(before, secrets.token_hex(8))
     try:
-        disk.save_stable(values | {"starts": starts})
+        disk.save_stable(values | {"starts": starts, _STOPPED: False})
     except StorageFailed as error:
         # A master also starts on a full disk, and waits for space. It must not claim a start that was not
         # stored.

@@ -218,7 +218,8 @@ class _ThreadedLauncher(RunnerLauncher):
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
         """Abandon an attempt, after its queued launch has run."""
-        self._thread.submit(super().abandon, node_id, incarnation, attempt)
+        if not self.is_closing:  # the thread may have ended
+            self._thread.submit(super().abandon, node_id, incarnation, attempt)
 
     def close(self, timeout_secs: float) -> list[str]:
         """Close all runners; return the names of the tasks that are still running."""

@@ -14,7 +14,7 @@ from typing import Final
 
 from agentflow.ids import NodeId
 from agentflow.monitoring.logs import LineHandler, TaskRecords, write_with
-from agentflow.monitoring.traces import begin_traces, end_traces
+from agentflow.monitoring.traces import begin_traces
 from agentflow.server.master import MasterProcess
 from agentflow.server.node import NodeProcess
 from agentflow.task_output.captured_output import mark_worker_process
@@ -94,7 +94,6 @@ def run_until_ended(
             _transfer_leadership(process)
     finally:
         process.close()
-        end_traces()
     _log.info("%s has ended%s", process.id, f": {process.reason}" if process.reason else "")
     return int(process.has_failed)
 

@@ -33,7 +33,7 @@ from agentflow.remote.operations import ChangeMembership, ClusterInfo, MasterRep
 from agentflow.remote.resources import free_bytes
 from agentflow.remote.submission_checks import MAKE_ROOM, TABLES_BYTES
 from agentflow.runtime.busy_polling import BusyPolling
-from agentflow.server.admission import Admission
+from agentflow.server.admission import Admission, record_stop
 from agentflow.server.agent_relay import AgentRelay
 from agentflow.server.node import NodeProcess, NodeSettings
 from agentflow.storage.sqlite import SqliteDisk
@@ -123,12 +123,23 @@ class MasterProcess(NodeProcess):
             stored = stored or Stored()
             if self._is_standalone:
                 _check_members(node_id, stored, raft)
-            return Master(node_id, config, stored=stored, seed=seed, now=now, draw_era=draw)
+            return Master(
+                node_id, config, stored=stored, seed=seed, now=now, draw_era=draw, was_stopped=was_stopped
+            )
 
         self._disk = self._open_disk()
         self._admission = Admission(self.standings, self._disk, needs_all_founders=not self._is_standalone)
+        was_stopped = self._admission.was_stopped
         self.host.add(self.id, make, self._disk)
         self._announce_periodically()
+
+    def close(self) -> None:
+        """Stop the master. If it was asked to, its next start excuses the workers that have stopped too."""
+        machine = self.driver.call(lambda: self.machine)
+        has_disk_failed = machine is not None and machine.raft.failure is not None
+        if self.is_stopping and self._disk is not None and not has_disk_failed:
+            record_stop(self._disk)
+        super().close()
 
     def _announce_periodically(self) -> None:
         self._sync_wall_clock()

@@ -174,6 +174,11 @@ class NodeProcess(ABC):
         self.reason = self.reason or reason
         self.ended.set()
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the process exits in an orderly way, and not because of a failure."""
+        return self.ended.is_set() and not self.has_failed
+
     def close(self) -> None:
         """Stop the node and close its connections."""
         self.on_close.close()

@@ -12,6 +12,7 @@ import logging
 import os
 import secrets
 import signal
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -274,7 +275,13 @@ def run_worker(
             announce()
 
     with ending_programs():
-        return run_until_ended(worker, begin)
+        status = run_until_ended(worker, begin)
+    if worker.has_left_calls:
+        # Python would wait for the threads that these tasks have started, while the tasks run again elsewhere.
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(status)
+    return status
 
 
 def warn_if_locks_are_local(name: NodeId, locks: str | None) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -14,7 +15,8 @@ from agentflow.backends.deployment import EPOCHS_PER_LIFE
 from agentflow.backends.masters import ignore_reply
 from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.core.leases import LeaseEvent
-from agentflow.core.nodes.worker import MemoryMeasured, Notice, Worker
+from agentflow.core.nodes.stops import SIGNAL_SECS
+from agentflow.core.nodes.worker import Leave, MemoryMeasured, Notice, Worker
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.execution.telemetry.memory_load import MemoryReporter
 from agentflow.execution.telemetry.usage import UsageMeter, sample_processes
@@ -22,6 +24,7 @@ from agentflow.execution.worker.launcher import RunnerLauncher
 from agentflow.execution.worker.locks import record_lease
 from agentflow.ids import AttemptId, NodeId
 from agentflow.locks.tally import LockTally
+from agentflow.monitoring.traces import end_traces
 from agentflow.objects.files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.homes.home import Home
@@ -53,6 +56,8 @@ class WorkerProcess(NodeProcess):
         self._measuring: asyncio.Future[None] | None = None
         self._measured_at = -MEASURE_SECS
         self._memory = MemoryReporter(self._tell)
+        self.has_left_calls = False
+        """Whether tasks still ran on its threads when it closed."""
 
     def add(
         self,
@@ -86,7 +91,8 @@ class WorkerProcess(NodeProcess):
 
         def make(node_id: NodeId, stored: Any, incarnation: int, now: float) -> Worker:
             registration = spec.registration(node_id, life * EPOCHS_PER_LIFE, "threads")
-            return Worker(registration, self.masters, health.heartbeat_interval_secs, now)
+            heartbeat = health.heartbeat_interval_secs
+            return Worker(registration, self.masters, heartbeat, now, signal_secs=SIGNAL_SECS)
 
         self.host.add(self.id, make)
         self._memory.watch(self.id, lambda: [os.getpid()])
@@ -136,18 +142,36 @@ class WorkerProcess(NodeProcess):
             self._objects.forget_deleted()
 
     def close(self) -> None:
-        """Stop the worker, and wait briefly for running tasks."""
-        if self._launcher is None or self._objects is None:  # it failed to start
+        """Stop the worker, and wait briefly for running tasks.
+
+        The connections end last, because the masters then give the tasks, with their places in `max_running=`, to others.
+        """
+        try:
+            if self._launcher is not None and self._objects is not None:  # otherwise it failed to start
+                self._end_tasks(self._launcher, self._objects)
+            end_traces()
+        finally:
             super().close()
-            return
-        self._launcher.is_closing = True
-        self._memory.close()
-        if isinstance(self._objects, RemoteFiles):
-            self._objects.close()
-        super().close()
         self._measurer.shutdown(wait=False)
-        self._launcher.close(CLOSE_SECS)
-        self._objects.scratch.close()
+
+    def _end_tasks(self, launcher: RunnerLauncher, objects: SharedFiles | RemoteFiles) -> None:
+        self._launcher = None  # clients may ask for reports while it closes
+        launcher.is_closing = True
+        if self.is_stopping:
+            self._await_leaving()
+        elif self.id in self.host.hosted:
+            self.driver.call(self.host.crash, self.id)
+        self._memory.close()
+        if isinstance(objects, RemoteFiles):
+            objects.close()
+        self.has_left_calls = bool(launcher.close(CLOSE_SECS))
+        objects.scratch.close()
+
+    def _await_leaving(self) -> None:
+        """Return once the machine starts and reports nothing more."""
+        replied = threading.Event()
+        self.driver.ask(self.id, Leave(), lambda *_: replied.set())
+        replied.wait()
 
     async def report_stack(self, attempt: AttemptId) -> StackReport:
         """Return where a running attempt is."""

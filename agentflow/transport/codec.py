@@ -46,6 +46,7 @@ TYPES: Final = (
     relayed.Answered,
     messages.Asks,
     messages.Tells,
+    messages.Leaving,
 )
 
 

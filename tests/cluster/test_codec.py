@@ -42,8 +42,8 @@ def everything(cluster):
     return run, client.get("x")
 
 
-BETWEEN_PROCESSES = {Reset, Presence, Question, Attending, Neighbour, Answered}
-"""What only clients of different processes say to one another about their agents."""
+BETWEEN_PROCESSES = {Reset, Presence, Question, Attending, Neighbour, Answered, messages.Leaving}
+"""What only processes send: clients about their agents, and a worker that is asked to stop."""
 
 
 def delivered(cluster):

@@ -31,7 +31,7 @@ lost batch from running one by one.
 
 Heartbeats repair lost messages. A `Pulse` lists the worker's attempts, and `Leadership.receive` resends missing
 assignments and stops unwanted attempts. `Master._check` declares a silent worker dead. Heartbeats
-also report rate-limited calls; see `limited_calls.py`.
+also report rate-limited calls; see `limited_calls.py`. `stops.py` tells a worker that was stopped from one that crashed.
 
 Masters that run as separate processes also use `plane_clock.py` (clocks that differ) and `standing.py`
 (disks from different histories).

@@ -49,6 +49,7 @@ from agentflow.core.nodes.messages import (
     Enrol,
     Follow,
     Greet,
+    Leaving,
     Pulse,
     Redirect,
     Tell,
@@ -59,6 +60,7 @@ from agentflow.core.nodes.messages import (
 from agentflow.core.nodes.pending_requests import KeyReads, OpenCommands
 from agentflow.core.nodes.plane_clock import PlaneClock, WallClock
 from agentflow.core.nodes.proposals import Proposals
+from agentflow.core.nodes.stops import Stops
 from agentflow.core.raft import (
     Applied,
     Campaign,
@@ -136,6 +138,8 @@ class Master:
         The time at which it starts.
     draw_era : callable, optional
         Creates its first operation as leader. Without it, the history has no identity.
+    was_stopped : bool
+        Whether its previous process was asked to stop; see `stops.py`.
     """
 
     def __init__(
@@ -147,6 +151,7 @@ class Master:
         seed: int,
         now: float,
         draw_era: Callable[[], BeginEra] | None = None,
+        was_stopped: bool = False,
     ) -> None:
         self.id = node_id
         self.config = config
@@ -162,6 +167,7 @@ class Master:
         self._effects: list[Effect] = []
         self._reads = KeyReads()
         self._draw_era = draw_era
+        self._stops = Stops(was_stopped=was_stopped)
 
     # --- the Machine interface ------------------------------------------------------------------------------
 
@@ -294,6 +300,8 @@ class Master:
             effects.append(Send(message.to, message, after))
         for event in ready.events:
             effects.append(Note(event.__struct_config__.tag, event))
+        if ready.soft is not None and ready.soft.leader not in (None, self.id):
+            self._stops.note_leader(self._now + self.config.offline_after)
         if ready.soft is not None and self.raft.is_leader != (self.lead is not None):
             self._change_leadership()
         if ready.snapshot is not None:
@@ -383,9 +391,11 @@ class Master:
             self._effects += [Send(client, bundle) for bundle in bundled(tells, Tells)]
 
     def _note_losses(self, batch: Batch) -> None:
-        """Record in the trace each worker that this batch declares dead, with its number of attempts."""
+        """Record in the trace each worker that this batch declares crashed, with its number of attempts."""
         for op in batch.ops:
-            worker = self.plane.workers.get(op.worker) if type(op) is WorkerLost else None
+            if type(op) is not WorkerLost or op.is_excused:
+                continue
+            worker = self.plane.workers.get(op.worker)
             if worker is not None and worker.alive:
                 self._effects.append(Note("lost", (worker.id, len(worker.running))))
 
@@ -393,7 +403,7 @@ class Master:
         """Start a term as leader, or end one and answer the requests that are still pending."""
         if self.raft.is_leader:
             self.catch_up()
-            self.lead = Leadership(self.raft.term)
+            self.lead = Leadership(self.raft.term, self._stops)
             self._check_at = self._now
             if self._draw_era is not None:
                 # The first op, so that no attempt is numbered in this term before it.
@@ -417,6 +427,8 @@ class Master:
             lead.timeout_due = self._now
         self._commands.settle()
         self.plane.directing = True
+        self._stops.begin_term(self.plane.workers.values(), self._now)
+        self._stops.note_leader(self._now + self.config.offline_after)
         for worker in self.plane.workers.values():
             if worker.alive:
                 lead.record_heartbeat(worker.id, self._now)
@@ -438,6 +450,10 @@ class Master:
             self._follow(source, message)
         elif type(message) in (Report, Pulse, Enrol):
             self._receive_from_worker(source, message)
+        elif type(message) is Leaving:
+            self._stops.note_leaving(source, message.epoch)
+            if self.lead is not None:
+                self.lead.record_heartbeat(source, self._now)
 
     def _follow(self, source: NodeId, message: Follow) -> None:
         lead = self.lead

@@ -53,6 +53,7 @@ NAMES: Final[dict[str, str]] = {
     "Greet": "greeting",
     "Orders": "task assignment",
     "Pulse": "worker heartbeat",
+    "Leaving": "notice of a worker's stop",
     "Report": "report",
 }
 """Display names of agentflow's own message types."""
@@ -107,7 +108,7 @@ _CLIENT: Final = (
     talk.Gone,
 )
 _ANSWERS: Final = frozenset({Raft.VOTE_RESP, Raft.PRE_VOTE_RESP, Raft.APP_RESP, Raft.HEARTBEAT_RESP})
-_WORK: Final = (talk.Orders, commands.Report, talk.Enrol, talk.Greet, talk.Stranger)
+_WORK: Final = (talk.Orders, commands.Report, talk.Enrol, talk.Leaving, talk.Greet, talk.Stranger)
 _PLAIN: Final = (str, int, float, bool, bytes, tuple, list, set, frozenset, type(None))
 _QUANTITY: Final = re.compile(r"(\d+(?:[.,]\d+)*)(?:e[+-]?\d+)?(?: ?(?:%|(?:[kM]|m?s|min|h|[kKMGT]i?B)\b))?")
 """A number with its exponent and unit. `fit` in `static/dom.js` uses the same pattern."""
@@ -305,6 +306,8 @@ def _work(message: Any) -> MessageLabel | None:
         )
     if isinstance(message, talk.Enrol):
         return MessageLabel("work", "register", "requests registration", weight=6)
+    if isinstance(message, talk.Leaving):
+        return MessageLabel("work", "leaving", "the worker was asked to stop", weight=6)
     if isinstance(message, talk.Greet):
         return MessageLabel("work", "", f"leader of term {message.term}", message.term, weight=6)
     if isinstance(message, talk.Stranger):

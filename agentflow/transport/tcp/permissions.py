@@ -37,7 +37,7 @@ PERMITTED: Final[dict[tuple[Role, Role], frozenset[type]]] = {
         }
     )
     | RELAYED,
-    (Role.WORKER, Role.MASTER): frozenset({messages.Enrol, messages.Pulse, Report}),
+    (Role.WORKER, Role.MASTER): frozenset({messages.Enrol, messages.Pulse, messages.Leaving, Report}),
     (Role.CLIENT, Role.MASTER): frozenset({messages.Ask, messages.Asks, messages.Follow, relayed.Attending})
     | RELAYED,
     (Role.CLIENT, Role.CLIENT): frozenset({AgentMessage, Presence, Reset}),

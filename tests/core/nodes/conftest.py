@@ -140,7 +140,7 @@ class Council:
     def enrol(self, worker="worker-1", epoch=1, slots=4):
         self.tell(worker, self.elect(), Enrol(RegisterWorker(worker, epoch, slots=slots)))
 
-    def submit(self, tasks, number=1, key="k", options=None, client="c"):
+    def submit(self, tasks, number=1, key="k", options=None, client="c", **more):
         """Submit tasks given as {id: [ids it waits for]}."""
         at = {task: i for i, task in enumerate(tasks)}
         command = SubmitRun(
@@ -149,6 +149,7 @@ class Council:
             ids=tuple(tasks),
             dependencies=tuple(tuple(at[d] for d in needs) for needs in tasks.values()),
             options=(options or TaskOptions(),),
+            **more,
         )
         self.tell(client, self.elect(), Ask(number, number, command))
 
@@ -164,8 +165,8 @@ def council():
 
 @pytest.fixture
 def worker():
-    def make(masters=("m1", "m2", "m3"), heartbeat=0.2):
-        return Driven(Worker(RegisterWorker("w1", 7), masters, heartbeat, 0.0))
+    def make(masters=("m1", "m2", "m3"), heartbeat=0.2, **options):
+        return Driven(Worker(RegisterWorker("w1", 7), masters, heartbeat, 0.0, **options))
 
     return make
 

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from agentflow._util.text import plural, seconds, short_repr
 from agentflow.backends.waiting import Cause, Reason
+from agentflow.core.control.commands import INTERRUPTED
 from agentflow.execution.placement.choice import SENT_BYTES_PER_SEC, START_SECS
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE
 from agentflow.observe.explaining.findings import listed
@@ -145,6 +146,8 @@ def _retries(run: Measures) -> Iterator[Bottleneck]:
     else:
         fact = f"{failed} cost {seconds(failed_secs + delay_secs)}"
         remedy = "Preventing those failures would save the retries"
+        if all(each.error.startswith(f"{INTERRUPTED}: ") for each in run.repeated):
+            remedy = "cluster.drain(worker) lets a worker finish its tasks before it is stopped"
     saved = failed_secs + delay_secs
     yield Bottleneck("retries", saved, fact, remedy, reason=Reason.BACKOFF, detail=_commonest_error(run))
 
