@@ -100,7 +100,7 @@ class SqliteDisk:
         self._lock = threading.Lock()
         self._broken = ""
         self._is_outdated = False
-        """Whether the file has an older format. The first write upgrades it."""
+        """Whether the file has an older format. The first write that stores something upgrades it."""
         self._connection: sqlite3.Connection | None = None
         try:
             make_folder(self.path.parent, mode=0o777)
@@ -137,6 +137,9 @@ class SqliteDisk:
         """Make one write durable in one transaction."""
         with self._lock:
             connection = self._usable()
+            if write == Write():
+                # A pre-vote asks for such a write. A master that its peers refuse must not upgrade its disk by it.
+                return
             try:
                 follows = write.snapshot is not None and self._follows(connection, write.snapshot)
                 last = check_write(write, self._base, self._last, follows)

@@ -330,6 +330,8 @@ class Master:
         """Take a snapshot and truncate the log if it has grown long, or if no snapshot lists the members yet."""
         compaction, after, last = self.compaction, self.config.compact_after, entries[-1].index
         compaction.add(entries)
+        if self.raft.leader is None:
+            return  # its peers may yet refuse this release, whose snapshot the previous one could not read
         if compaction.is_due(after):  # counting the tasks after every entry would take too long
             compaction.expect(self._count_tasks())
         forgotten = self.plane.tables.tasks_forgotten
