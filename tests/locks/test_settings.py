@@ -3,18 +3,22 @@
 import asyncio
 import contextlib
 import gettext
+import ssl
 from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import quote
 
+import pymysql
 import pytest
 import sqlalchemy as sa
 from polling import until
 
 from agentflow.errors import Disconnected, InvalidConfig, MissingExtra, Unknown
 from agentflow.locks import DistributedLock
+from agentflow.locks.dialects import dialect_for
 from agentflow.locks.dialects.mysql import MySql
 from agentflow.locks.dialects.postgres import names_user_or_database
+from agentflow.transport.certificates import make_authority
 
 TRICKY = "é'\\%"
 ROOTS_SESSION = "SET autocommit = 1, completion_type = 0, sql_select_limit = 1000"
@@ -500,6 +504,19 @@ def test_a_tls_that_the_server_lacks_is_said_at_once(servers, engine):
     error = error_of(f"{servers.get(engine).url}?{wanted}")
     assert isinstance(error, InvalidConfig)
     assert "SSL" in str(error)
+
+
+@pytest.mark.parametrize(
+    ("option", "checks_name"), [("ssl_verify_identity", True), ("ssl_verify_cert", False)]
+)
+def test_a_mysql_server_is_verified_with_the_ca_of_the_url(tmp_path, option, checks_name):
+    make_authority(tmp_path, "databases")
+    ca = tmp_path / "ca.pem"
+    _, url = dialect_for(f"mysql+pymysql://ann@127.0.0.1/db?ssl_ca={ca}&{option}=true")
+    _, options = url.get_dialect()().create_connect_args(url)
+    context = pymysql.connect(**options, defer_connect=True).ctx
+    assert (context.verify_mode, context.check_hostname) == (ssl.CERT_REQUIRED, checks_name)
+    assert len(context.get_ca_certs()) == 1
 
 
 def test_a_false_ssl_disabled_does_not_turn_tls_off(servers):

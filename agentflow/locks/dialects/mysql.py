@@ -120,9 +120,9 @@ class MySql(Dialect):
         if any(name.startswith("ssl") and name != "ssl_disabled" for name in url.query):
             _check_enforces_tls()
         # PyMySQL gets the option as a string, and any string turns TLS off.
-        if str(url.query.get("ssl_disabled")).lower() in ("false", "no", "off", "0"):
-            return url.difference_update_query(["ssl_disabled"])
-        return url
+        if _is_false(url.query.get("ssl_disabled")):
+            url = url.difference_update_query(["ssl_disabled"])
+        return _keeping_ca(url)
 
     def connect_args(self, timeout_s: float) -> dict[str, Any]:
         """Set socket timeouts, which bound every wait for the server."""
@@ -244,6 +244,25 @@ class MySql(Dialect):
                     extra="mysql",
                 )
         return super().connect_error(error, where)
+
+
+def _is_false(value: object) -> bool:
+    return str(value).lower() in ("false", "no", "off", "0")
+
+
+def _keeping_ca(url: URL) -> URL:
+    """Replace PyMySQL's options for verification with SQLAlchemy's, if the URL names a CA.
+
+    With its own, PyMySQL discards the CA and the client certificate that SQLAlchemy passes, and checks no host name.
+    """
+    given = url.query.keys() & {"ssl_verify_cert", "ssl_verify_identity"}
+    wanted = {name for name in given if not _is_false(url.query[name])}
+    if not wanted or url.query.keys().isdisjoint({"ssl_ca", "ssl_capath"}):
+        return url
+    url = url.difference_update_query(given)
+    if "ssl_verify_identity" in wanted:
+        return url.update_query_dict({"ssl_check_hostname": "true"})
+    return url.update_query_dict({"ssl_check_hostname": url.query.get("ssl_check_hostname", "false")})
 
 
 def _check_enforces_tls() -> None:
