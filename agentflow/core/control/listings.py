@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Hashable, Iterator, Sequence
+from itertools import chain
 from operator import attrgetter, le
 from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
 
@@ -16,10 +17,14 @@ Item = TypeVar("Item")
 Amounts: TypeAlias = tuple[float, ...]
 """An amount for each of some resources, in a fixed order."""
 
+UNLIMITED: Final[Amounts] = ()
+"""A capacity that limits no resource."""
+
 MIN_SPLIT: Final = 32
 """A block of up to this size is never split."""
 
 POSITION: Final = attrgetter("position")
+_LISTINGS: Final = attrgetter("listings")
 
 
 class Listing(NamedTuple, Generic[Item]):
@@ -63,13 +68,12 @@ class Listings(Generic[Item]):
         if not self._blocks[index].listings:
             del self._blocks[index]
 
-    def within(self, capacities: Sequence[Amounts] | None) -> Iterator[Listing[Item]]:
-        """Yield the listings that fit into one of the `capacities`, or with None all of them."""
-        for block in self._blocks:
-            if capacities is None:
-                yield from block.listings
-            elif block.has_fitting(capacities):
-                yield from (each for each in block.listings if _fits(each.amounts, capacities))
+    def within(self, capacities: Sequence[Amounts]) -> Iterator[Listing[Item]]:
+        """Iterate over the listings that fit into one of the `capacities`."""
+        if UNLIMITED in capacities:
+            return chain.from_iterable(map(_LISTINGS, self._blocks))
+        blocks = (block for block in self._blocks if block.has_fitting(capacities))
+        return (each for block in blocks for each in block.listings if _fits(each.amounts, capacities))
 
     def _block_for(self, listing: Listing[Item]) -> int:
         return bisect_left(self._blocks, listing.position, hi=len(self._blocks) - 1, key=_Block.last_position)

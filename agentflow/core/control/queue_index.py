@@ -11,7 +11,7 @@ from collections.abc import Callable, Container, Hashable, Iterator, Sequence
 from heapq import merge
 from typing import Any, Generic
 
-from agentflow.core.control.listings import POSITION, Amounts, Item, Listing, Listings
+from agentflow.core.control.listings import POSITION, UNLIMITED, Amounts, Item, Listing, Listings
 
 
 class QueueIndex(Generic[Item]):
@@ -76,8 +76,8 @@ class QueueIndex(Generic[Item]):
         `accepts` must refuse every item that needs a `held` key.
         """
         for row, parts in self._tables.get(table, {}).items():
-            capacities = None if capacities_of is None else capacities_of(row)
-            if capacities is not None and not capacities:
+            capacities = [UNLIMITED] if capacities_of is None else capacities_of(row)
+            if not capacities:
                 continue
             free = [listings.within(capacities) for key, listings in parts.items() if key not in held]
             for each in merge(*free, key=POSITION):
