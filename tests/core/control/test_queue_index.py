@@ -92,6 +92,23 @@ def test_tasks_with_their_own_amounts_start_as_if_each_amount_were_tried_in_turn
     assert with_own_amounts(seed, RULES).run(reload_every=7) == with_own_amounts(seed, one_by_one).run()
 
 
+def test_the_order_of_a_run_decides_between_its_amounts(bench):
+    bench.workers(slots=1, cpu_cores=4)
+    options = {
+        name: TaskOptions(resources=(("cpu", size),)) for name, size in [("later", 1.0), ("first", 2.0)]
+    }
+    bench.submit({name: [] for name in options}, options, order=(2, 1), rules=RULES)
+    assert bench.names() == ["first"]
+
+
+def test_an_earlier_task_that_is_too_large_for_a_worker_does_not_cut_its_batches(bench):
+    bench.workers(slots=1, cpu_cores=4, takes_batches=True)
+    bench.submit({"huge": []}, {"huge": TaskOptions(resources=(("cpu", 5.0),))}, rules=RULES)
+    bench.submit({f"t{at}": [] for at in range(50)}, rules=RULES, at=1.0)
+    bench.report(bench.take()[0])
+    assert len(bench.take()) > 1
+
+
 def test_the_queued_tasks_of_an_older_log_are_found_after_a_new_run_has_regrouped_them(bench):
     bench.workers(cpu_cores=4)
     sizes = {"first": 3.0, "large": 2.0, "locked": 1.5}

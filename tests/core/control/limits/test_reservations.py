@@ -140,12 +140,12 @@ def test_a_lapse_lasts_until_a_slot_is_free():
 
 def test_a_task_that_has_reserved_one_worker_gets_through_on_another():
     made = Load(*(RegisterWorker(name, 1, slots=4, cpu_cores=4) for name in "uv"))
-    made.submit(0, "half", MEDIUM, 1, 1.0, polls="child", resources=cpu(2))
     made.submit(0, "whole", MEDIUM, 1, 1.0, polls="child", resources=cpu(4))
+    made.submit(0, "half", MEDIUM, 1, 1.0, polls="child", resources=cpu(2))
+    made.submit(0, "brief", MEDIUM, 1, 10.0, resources=cpu(2))
     made.submit(1, "large", MEDIUM, 1, 1.0, resources=cpu(4))
-    made.submit(5, "child", MEDIUM, 1, 1.0, resources=cpu(2))
-    made.submit(8, "unrelated", MEDIUM, 1, 1.0)
-    assert starts(made.run(), "child") == [5 + LAPSE]
+    made.submit(2, "child", MEDIUM, 1, 1.0, resources=cpu(2))
+    assert starts(made.run(), "child") == [10 + LAPSE]
 
 
 # --- the owner starts -------------------------------------------------------------------------------------
