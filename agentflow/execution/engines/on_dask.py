@@ -20,6 +20,7 @@ from operator import methodcaller
 from typing import Any, Final
 
 from agentflow.errors import Closed, Disconnected
+from agentflow.execution.engines.dask_restarts import allow_restarts, restore_timeout
 from agentflow.execution.engines.dask_worker import run_job, topic_of
 from agentflow.executors.adapter import (
     MAX_DEPTH,
@@ -106,6 +107,7 @@ class DaskAdapter:
         if client.status == "running" and client.scheduler_comm is not self._connection:
             self._connection = client.scheduler_comm
             self._retain_no_events()
+            allow_restarts(client, self)
         run = pickle.dumps(functools.partial(run_job, job.run, client.id, key), 5)
         _running[key] = running = _Running(job.receive)
         try:
@@ -214,6 +216,7 @@ class DaskAdapter:
 
     def close(self) -> None:  # noqa: D102
         self._closed.set()
+        restore_timeout(self)
 
 
 class _SetEvents:
