@@ -262,6 +262,8 @@ def running(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
             text += f" {live.worker.id} cannot run it: {why}."
     elif snapshot.is_unreachable(live.worker.id):
         text = f"{name!r} started on {live.worker.id} {ago}."
+    elif why := snapshot.troubles.get(live.worker.id):  # the call may have died with an engine's last worker
+        text = f"{name!r} started on {live.worker.id} {ago}. {live.worker.id} cannot run tasks: {why}."
     else:
         text = f"{name!r} is running on {live.worker.id} and started {ago}."
     return Finding(

@@ -8,6 +8,7 @@ import sys
 import time
 
 import cloudpickle
+import psutil
 import pytest
 from local_dask import local_dask
 from polling import SOON, until
@@ -73,3 +74,18 @@ def test_a_local_cluster_does_not_close_a_worker_that_is_restarting(tmp_path, mo
             assert len(client.cluster.workers) == 1
             assert run.result(timeout=SOON) == "second"
         assert dask.config.get(LOST_WORKER_TIMEOUT) == "0s"
+
+
+def test_the_users_own_timeout_closes_the_worker_and_the_run_says_that_dask_has_none(tmp_path):
+    with dask.config.set({LOST_WORKER_TIMEOUT: "1ms"}), one_worker() as (client, cluster):
+        run = cluster.submit(lambda: hold((tmp_path / "go").exists), id="held")
+        until(lambda: "is running" in run.explain("held"))
+        psutil.Process(client.cluster.workers[0].pid).kill()
+        until(lambda: not client.cluster.workers)
+        until(lambda: "Dask has no worker" in cluster.diagnose())
+        for explanation in (run.explain(), run.explain("held")):
+            assert "Dask has no worker" in explanation
+            assert "is running" not in explanation
+        (tmp_path / "go").touch()
+        client.cluster.scale(1)
+        assert run.result(timeout=SOON) is None
