@@ -53,6 +53,10 @@ class Job(NamedTuple):
         What it needs of the engine's resources.
     annotations : mapping
         Those of `dask.annotate` at its submission.
+    runs_alone : bool
+        Whether the program's other jobs must not run in its process meanwhile.
+    runs_once : bool
+        Whether it ends with `WorkerDied` if its process dies, where the engine would start it again.
     """
 
     name: str
@@ -63,6 +67,8 @@ class Job(NamedTuple):
     priority: int
     resources: Mapping[str, float]
     annotations: Mapping[str, Any]
+    runs_alone: bool
+    runs_once: bool
 
 
 Ended: TypeAlias = Callable[[Returned | BaseException], None]
@@ -82,8 +88,12 @@ class JobLost(Exception):
         self.tries = tries
 
 
-class WorkersDied(JobLost):
-    """The engine gave a job up because several workers died that had it, even if it only waited there."""
+class WorkerDied(JobLost):
+    """A worker died that had the job or one of its inputs. The job may have waited there, or run beside the cause."""
+
+
+class WorkersDied(WorkerDied):
+    """The engine gave a job up because that happened as often as it allows."""
 
 
 class Capacity(NamedTuple):

@@ -2,6 +2,8 @@
 
 Packing a call may send a large argument, and storing its result may fetch one. Both therefore have threads of their
 own, and block neither the cluster's event loop nor the engine's.
+
+Invariant: a call is blamed for the death of a worker only if it was running there alone.
 """
 
 from __future__ import annotations
@@ -11,12 +13,12 @@ import functools
 import itertools
 import logging
 from collections.abc import Callable
-from concurrent.futures import Future, InvalidStateError
+from concurrent.futures import BrokenExecutor, Future, InvalidStateError
 from contextlib import AbstractContextManager, suppress
 from typing import Final
 
 from agentflow.errors import Closed
-from agentflow.executors.adapter import Adapter, InputLost, Job, JobLost, Returned, WorkersDied
+from agentflow.executors.adapter import Adapter, InputLost, Job, JobLost, Returned, WorkerDied, WorkersDied
 from agentflow.executors.base import CallOutcome
 from agentflow.executors.remote import SentOutcome
 from agentflow.executors.threads import ThreadRunner
@@ -26,11 +28,26 @@ log = logging.getLogger("agentflow.executors")
 MAX_LOSSES: Final = 3
 """The number of times that an engine may lose a call before the call fails."""
 
+SUSPECT_DEATHS: Final = 3
+"""The number of workers that may die while a call runs there before it has to run alone."""
+
+BYSTANDER_DEATHS: Final = 24
+"""About so many may die without a call being blamed, before it fails even so. The arrival of its inputs may kill them."""
+
 
 class EngineCall(abc.ABC):
-    """A call that uses values on an engine. `has_begun` is whether it is known to have left the engine's queue."""
+    """A call that uses values on an engine.
+
+    Attributes
+    ----------
+    has_begun : bool
+        Whether its latest job is known to have left the engine's queue, and not known to have ended.
+    runs_alone : bool
+        The `Job.runs_alone` of that job.
+    """
 
     has_begun = False
+    runs_alone = False
 
     @property
     @abc.abstractmethod
@@ -48,6 +65,10 @@ class EngineCall(abc.ABC):
     @abc.abstractmethod
     def lose(self, positions: tuple[int, ...]) -> None:
         """Record that these inputs of the job are lost."""
+
+    @abc.abstractmethod
+    def suspect(self, deaths: int) -> None:
+        """Record that the job was lost, and add to the deaths of workers that count towards `SUSPECT_DEATHS`."""
 
 
 class Flight(Future[SentOutcome | None]):
@@ -151,10 +172,28 @@ class Dispatcher:
             return
         except InputLost as lost:  # `prepare` sends it again, or has it recomputed
             flight.call.lose(lost.args)
+            if flight.call.has_begun:  # so the engine has started it again, because its worker died
+                self._count_loss(flight, worker_died(self.adapter.name))
+            else:  # or it killed that worker too soon to say that it had begun
+                flight.call.suspect(0)
         except JobLost as lost:
-            flight.losses += 1
-            is_to_blame = isinstance(lost, WorkersDied) and flight.call.has_begun
-            if is_to_blame or flight.losses >= (lost.tries or MAX_LOSSES) or not flight.call.may_resubmit:
-                raise lost.error from None
-            log.info("%s lost a call of %s, which is submitted again", self.adapter.name, self._name)
+            self._count_loss(flight, lost)
         self._step(self._sender, self._send, flight)
+
+    def _count_loss(self, flight: Flight, lost: JobLost) -> None:
+        """Raise the call's error, unless it is to be submitted again."""
+        call = flight.call
+        flight.losses += 1
+        was_running = isinstance(lost, WorkerDied) and call.has_begun
+        if isinstance(lost, WorkerDied):
+            call.suspect(SUSPECT_DEATHS if isinstance(lost, WorkersDied) else int(was_running))
+        is_to_blame = was_running and call.runs_alone
+        if is_to_blame or flight.losses >= (lost.tries or MAX_LOSSES) or not call.may_resubmit:
+            raise lost.error from None
+        log.info("%s lost a call of %s, which is submitted again", self.adapter.name, self._name)
+
+
+def worker_died(engine: str) -> WorkerDied:
+    """Return the end of a job for a death that the engine has no error for."""
+    fact = f"{engine} lost the worker that had this call; the logs of its workers may say why"
+    return WorkerDied(BrokenExecutor(fact), BYSTANDER_DEATHS)

@@ -184,6 +184,13 @@ class Stopwatch:
         """Take a `Mark` in this process."""
         self._mark = key, time.monotonic()
 
+    def reset(self) -> None:
+        """Forget the mark of a call whose process has died, and which waits to begin again."""
+        self._mark = 0, 0.0
+        if self._path:
+            with contextlib.suppress(OSError), open(self._path, "r+b") as file:  # it was stopped meanwhile
+                file.write(bytes(_MARK.size))
+
     def in_file(self, new_path: Callable[[], str]) -> MarkFile:
         """Return a `Mark` for another process."""
         with contextlib.suppress(OSError):  # the result is then not usable

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from agentflow.core.control.commands import Completion, Ended, TaskKind, TaskWarning
+from agentflow.core.control.rules import RULES
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import attempts_of
 from agentflow.core.scheduling import TaskPriority
@@ -43,7 +44,7 @@ from agentflow.execution.worker.running_batch import WorkerServices
 from agentflow.execution.worker.work import Work
 from agentflow.executors.adapter import Adapter, InputLost, Job, Returned
 from agentflow.executors.base import CallOutcome, Done
-from agentflow.executors.dispatcher import EngineCall
+from agentflow.executors.dispatcher import SUSPECT_DEATHS, EngineCall
 from agentflow.executors.futures import ExecutorRunner
 from agentflow.executors.remote import SentOutcome, unpack_outcome
 from agentflow.executors.timeouts import Alarms
@@ -111,7 +112,8 @@ class EngineBatch(EngineCall):
         """Those of the reports that are being completed."""
         self._execution = b""
         self._probe = ""
-        self._was_sent = False
+        self._deaths: dict[int, int] = {}
+        """The run's `engine_deaths`. They outlast an attempt, since that ends if a death takes one of its inputs."""
 
     def start(self, ended: Done) -> None:  # noqa: D102
         self._runner.start(self.work.key, self, ended)
@@ -137,7 +139,7 @@ class EngineBatch(EngineCall):
     @property
     def may_resubmit(self) -> bool:  # noqa: D102
         # Unless the job lacked an input, one of its calls may have ended the process. The masters then divide them.
-        is_unbegun = not self._execution and any(each.is_lost for each in self._inputs)
+        is_unbegun = not (self.has_begun or self._execution) and any(each.is_lost for each in self._inputs)
         return len(self.work.orders) == 1 or is_unbegun
 
     def prepare(self, capture: int) -> Job:  # noqa: D102
@@ -150,7 +152,9 @@ class EngineBatch(EngineCall):
             packer.add(work.orders)
         finally:  # an error is that of the first order
             self._return_after(max(packer.count, 1))
-        orders = work.orders
+        orders, self._deaths = work.orders, table.engine_deaths
+        is_suspect = bool(self._deaths) and any(each.task in self._deaths for each in orders)
+        self.runs_alone = len(orders) == 1 and self._deaths.get(first.task, 0) >= SUSPECT_DEATHS
         if cache is not None:
             cache = msgspec.structs.replace(cache, keys=Serving(calls.objects, orders, table).keys())
         job = EngineJob(
@@ -162,22 +166,32 @@ class EngineBatch(EngineCall):
             code=packer.code(),
             cache=cache,
             reads_cache=packer.reads_cache,
-            is_suspect=self._was_sent or first.number > 1,
+            is_suspect=is_suspect,
             sender=process_id(),
             program=dumps(settings()),
             capture=capture,
             speed=calls.speed() or 1.0,
             max_bytes=calls.max_result_bytes,
-            leaves_values=calls.objects.holds_engine_values,
+            leaves_values=calls.objects.holds_engine_values and not _is_last_recomputation(orders, table),
             is_copied=adapter.copies_values and len(orders) == 1,
         )
-        self._was_sent = True
         self.has_begun, self._inputs = False, [*packer.load.inputs, *packer.futures]
         references = [*packer.load.references, *(each.future for each in packer.futures)]
         call = table.calls[first.call]
         name = "task" if call is None else name_of(call.fn)
-        wishes = _priority(first), dict(first.resources), table.settings.annotations
-        return Job(name, job, references, self._receive, len(orders), *wishes)
+        return Job(
+            name=name,
+            run=job,
+            inputs=references,
+            receive=self._receive,
+            calls=len(orders),
+            priority=_priority(first, is_suspect),
+            resources=dict(first.resources),
+            annotations=table.settings.annotations,
+            runs_alone=self.runs_alone,
+            # To start it again would only kill more workers. Asking costs round trips, which other jobs are spared.
+            runs_once=self.runs_alone or (is_suspect and len(orders) > 1),
+        )
 
     def _return_after(self, count: int) -> None:
         """Give the orders after the first few back to the masters."""
@@ -203,6 +217,16 @@ class EngineBatch(EngineCall):
     def lose(self, positions: tuple[int, ...]) -> None:  # noqa: D102
         for at in positions:
             self._inputs[at].lose()
+
+    def suspect(self, deaths: int) -> None:  # noqa: D102
+        orders = self.work.orders
+        if (
+            self.work.stopwatch is not None
+        ):  # the wait for a new worker, or for its turn there, is no run time
+            self.work.stopwatch.reset()
+        own = deaths if len(orders) == 1 else 0  # most calls of a batch had ended, or not begun
+        for each in orders:
+            self._deaths[each.task] = self._deaths.get(each.task, 0) + own
 
     # --- Receiving --------------------------------------------------------------------------------------------
 
@@ -231,6 +255,8 @@ class EngineBatch(EngineCall):
         outcome = unpack_outcome(*packed)
         if outcome.error is None:
             outcome.value = _Received(outcome.value, returned.references, self._calls.clock())
+        if len(self.work.orders) == 1:  # a batch may have returned its orders unstarted
+            self._deaths.pop(self.work.orders[0].task, None)
         return SentOutcome(outcome, logged, pid)
 
     def finish(self, outcome: CallOutcome) -> Sequence[Ended]:
@@ -278,7 +304,8 @@ class EngineBatch(EngineCall):
 
     def _adopt(self, order: Order, payload: Any, outcome: CallOutcome) -> None:
         if type(payload) is Pickled:
-            outcome.warnings += self._count_fetched(order, len(payload.data), "objects=")
+            if not self._calls.objects.holds_engine_values:
+                outcome.warnings += self._count_fetched(order, len(payload.data), "objects=")
             return
         assert type(payload) is LeftOnEngine, "a job ships nothing else"
         at, size, length, written = payload
@@ -320,8 +347,14 @@ class EngineBatch(EngineCall):
         return not table.count_readers(at)
 
 
-def _priority(order: Order) -> int:
+def _is_last_recomputation(orders: Sequence[Order], table: CallTable) -> bool:
+    """Return whether the masters may refuse to compute a result again, so that it must not die with another worker."""
+    left = table.left_on_engines
+    return bool(left) and any(each.number > RULES.lineage_limit and each.task in left for each in orders)
+
+
+def _priority(order: Order, is_suspect: bool) -> int:
     """Return a job's priority on the engine. Within a task's own priority, work that has been begun goes first."""
     # A reader may free its inputs, and the others hold up further tasks while they wait.
-    is_begun = order.inputs or order.locks or order.is_capped or order.reach_secs
+    is_begun = is_suspect or order.inputs or order.locks or order.is_capped or order.reach_secs
     return 2 * (order.priority - TaskPriority.MEDIUM) + bool(is_begun)

@@ -33,11 +33,15 @@ from agentflow.executors.adapter import (
     has_resources,
     version_guard,
 )
+from agentflow.executors.dispatcher import BYSTANDER_DEATHS, MAX_LOSSES, worker_died
 
 _log = logging.getLogger("agentflow.executors")
 
 SCATTER_BYTES: Final = 1 << 20
 """A smaller value is sent as a task, which needs no worker yet and which Dask can compute again."""
+
+SCATTER_TRIES: Final = 5
+"""Scattering fails if the worker dies meanwhile. By default, Dask lets another call kill four."""
 
 BACKLOG: Final = 1000
 """An adaptive cluster adds workers by the time that its queued tasks will take."""
@@ -53,9 +57,12 @@ _PLACING: Final = ("workers", "allow_other_workers", "resources", "priority")
 
 @dataclasses.dataclass
 class _Running:
-    """What the events of a job have brought: its report, and the futures of its values. The client's loop owns it."""
+    """A job, and what its events have brought: its report, and the futures of its values. The client's loop owns it."""
 
     receive: Callable[[Returned], None]
+    inputs: Sequence[Any]
+    connection: object
+    """The client's connection to the scheduler that has the job."""
     report: Returned | None = None
     held: list[Any] = dataclasses.field(default_factory=list)
 
@@ -108,8 +115,10 @@ class DaskAdapter:
             self._connection = client.scheduler_comm
             self._retain_no_events()
             allow_restarts(client, self)
-        run = pickle.dumps(functools.partial(run_job, job.run, client.id, key), 5)
-        _running[key] = running = _Running(job.receive)
+        run = pickle.dumps(
+            functools.partial(run_job, job.run, client.id, key, job.runs_alone, job.runs_once), 5
+        )
+        _running[key] = running = _Running(job.receive, job.inputs, client.scheduler_comm)
         try:
             future = client.submit(self._enter, run, *job.inputs, **self._options_of(job, key))
         except BaseException:
@@ -157,27 +166,50 @@ class DaskAdapter:
             await anext(as_completed([future], loop=self.client.loop))
             if future.status != "finished" or running.report is None:
                 report, keys = await self.client.gather(future, asynchronous=True)
+                if report is None:
+                    raise worker_died(self.name)
                 running.report = Returned(report, _futures_of(self.client, keys))
             ended(running.report)
         except BaseException as error:
-            if not future.cancelled():
-                ended(WorkersDied(error) if isinstance(error, distributed.KilledWorker) else error)
-                return
-            await self._cancelled.wait(future)
-            fact = "Dask lost this call with its scheduler or an input; it may have finished, or still run"
-            is_over = self.client.status in ("closing", "closed")
-            ended(Disconnected(fact) if is_over else JobLost(Disconnected(fact)))
+            if future.cancelled():
+                await self._cancelled.wait(future)
+                ended(self._explain_cancellation(running))
+            elif isinstance(error, distributed.KilledWorker):
+                ended(WorkersDied(error, max(BYSTANDER_DEATHS // (error.allowed_failures + 1), MAX_LOSSES)))
+            else:
+                ended(error)
         finally:
             del _running[future.key]
+
+    def _explain_cancellation(self, running: _Running) -> Exception:
+        fact = "Dask lost this call with its scheduler or an input; it may have finished, or still run"
+        if self.client.status in ("closing", "closed"):
+            return Disconnected(fact)
+        # Dask cancels the readers of scattered data when the last worker that has it dies.
+        if self.client.scheduler_comm is running.connection and any(map(self.is_lost, running.inputs)):
+            return worker_died(self.name)
+        return JobLost(Disconnected(fact))
 
     def _cancel(self, future: Any) -> None:
         if self.client.status == "running":
             self.client.loop.add_callback(future.cancel, asynchronous=True)
 
     def put(self, value: Any, size: int) -> Any:  # noqa: D102
-        client, key = self.client, f"argument-{uuid.uuid4().hex}"
+        import distributed
+
         if size < SCATTER_BYTES:
-            return client.submit(self._enter, pickle.dumps(functools.partial(_identity, value), 5), key=key)
+            pickled = pickle.dumps(functools.partial(_identity, value), 5)
+            return self.client.submit(self._enter, pickled, key=_argument_key())
+        for _ in range(SCATTER_TRIES - 1):
+            try:
+                return self._scatter(value)
+            # The scheduler raises `KeyError` for a worker that has died just after it received the value.
+            except (OSError, KeyError, distributed.KilledWorker) as error:
+                _log.info("Dask did not take an argument (%r), which is sent again", error)
+        return self._scatter(value)
+
+    def _scatter(self, value: Any) -> Any:
+        client, key = self.client, _argument_key()
         if not (self._has_agentflow and client.nthreads()):
             self._await_worker()
         return client.scatter({key: value})[key]
@@ -282,6 +314,10 @@ def _on_event(client: weakref.ref[Any], event: tuple[float, Any]) -> None:
 def _futures_of(client: Any, keys: Sequence[str]) -> list[Any]:
     """Return futures for a job's values. Dask knows these keys, so it calls the function only if it loses a value."""
     return [client.submit(type(None), key=each) for each in keys]
+
+
+def _argument_key() -> str:
+    return f"argument-{uuid.uuid4().hex}"
 
 
 def _identity(value: Any) -> Any:

@@ -121,6 +121,8 @@ class CallTable:
         Where the calls run, if the workers are in this process and some call may leave it. It is not pickled.
     left_on_engines : dict
         For each task that has left its result on Dask or Ray, by its position in the run, the attempt.
+    engine_deaths : dict
+        For each task whose job Dask or Ray has lost, by that position, the deaths of workers that it is suspected of.
     snapshot_secs : float
         For a single call, the CPU time that it took to copy its arguments at submission. It is not pickled.
     with_futures : set of int or None
@@ -146,6 +148,7 @@ class CallTable:
     executors: Sequence[str | None] = ()
     places: Places | None = None
     left_on_engines: dict[int, AttemptId] = field(default_factory=dict)
+    engine_deaths: dict[int, int] = field(default_factory=dict)
     snapshot_secs: float = 0.0
     with_futures: set[int] | None = None
     _names: list[TaskId] = field(default_factory=list)

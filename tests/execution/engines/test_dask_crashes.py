@@ -14,6 +14,11 @@ from local_dask import local_dask
 from polling import SOON, until
 
 import agentflow as af
+from agentflow.core.control.rules import RULES
+from agentflow.execution.engines import engine_batch
+from agentflow.execution.engines.engine_job import FIRST_POST_SECS
+from agentflow.execution.engines.on_dask import SCATTER_BYTES
+from agentflow.executors.timeouts import Stopwatch
 
 dask = pytest.importorskip("dask")
 distributed = pytest.importorskip("distributed")
@@ -89,3 +94,103 @@ def test_the_users_own_timeout_closes_the_worker_and_the_run_says_that_dask_has_
         (tmp_path / "go").touch()
         client.cluster.scale(1)
         assert run.result(timeout=SOON) is None
+
+
+def test_the_timeout_of_a_call_stops_while_it_waits_to_be_sent_again(tmp_path, monkeypatch):
+    stopwatches = []
+    monkeypatch.setattr(
+        Stopwatch,
+        "in_file",
+        lambda self, new, real=Stopwatch.in_file: stopwatches.append(self) or real(self, new),
+    )
+    with dask.config.set({LOST_WORKER_TIMEOUT: "1ms"}), one_worker(allowed_failures=0) as (client, cluster):
+        run = cluster.submit(
+            lambda: os._exit(1) if record(tmp_path / "calls") == 1 else 2, timeout=PATIENCE_SECS
+        )
+        until(lambda: not client.cluster.workers)
+        until(lambda: not stopwatches[0].has_begun)
+        client.cluster.scale(1)
+        assert run.result(timeout=SOON) == 2
+
+
+def test_a_call_that_runs_beside_one_that_ends_the_process_does_not_fail(tmp_path):
+    def bystander():
+        if record(tmp_path / "calls") == 1:
+            time.sleep(3 * FIRST_POST_SECS)  # so that the program knows that it runs
+            (tmp_path / "go").touch()
+            hold(lambda: False)
+        hold(lambda: len(distributed.get_worker().state.executing) == 2 or (tmp_path / "failed").exists())
+        time.sleep(3 * FIRST_POST_SECS)  # the other would crash by then, if it did not wait for its turn
+        return "unharmed"
+
+    def crash():
+        hold((tmp_path / "go").exists)
+        psutil.Process().kill()
+
+    with one_worker(threads=2, allowed_failures=0) as (_, cluster):
+        innocent, guilty = cluster.submit(bystander, priority="high"), cluster.submit(crash)
+        assert_died(guilty.exception(PATIENCE_SECS))
+        (tmp_path / "failed").touch()
+        assert innocent.result(timeout=PATIENCE_SECS) == "unharmed"
+
+
+def test_a_call_that_runs_alone_can_wait_for_tasks_of_dasks_own(tmp_path):
+    def compute(i):
+        if record(tmp_path / "calls") == 1:
+            tasks = distributed.get_worker().state.tasks
+            hold(lambda: sum(key.startswith("compute-") for key in list(tasks)) == 2)
+            os._exit(1)
+        with distributed.worker_client() as client:
+            return client.submit(abs, -i).result()
+
+    with one_worker(allowed_failures=0) as (_, cluster):
+        runs = [cluster.submit(compute, i) for i in range(2)]
+        assert [run.result(timeout=PATIENCE_SECS) for run in runs] == [0, 1]
+
+
+def test_an_item_of_a_map_that_ends_its_process_fails_alone():
+    def square(i):
+        if i == 500:
+            os._exit(1)
+        return i * i
+
+    with one_worker(threads=2, allowed_failures=0) as (_, cluster):
+        results = list(cluster.map(square, range(600)).results("return", timeout=PATIENCE_SECS).values())
+    assert "PeerDown" in repr(results.pop(500))
+    assert results == [i * i for i in range(600) if i != 500]
+
+
+def test_a_call_that_dask_has_given_up_kills_only_one_more_worker(tmp_path):
+    with one_worker(allowed_failures=1) as (_, cluster):
+        assert_died(cluster.submit(lambda: os._exit(record(tmp_path / "calls"))).exception(PATIENCE_SECS))
+    assert (tmp_path / "calls").stat().st_size == 3
+
+
+@pytest.mark.parametrize("source", ["result", "argument"])
+def test_a_call_fails_alone_although_each_of_its_crashes_takes_the_input_of_all(source, monkeypatch):
+    def measure(data, i):
+        return len(data) if i else os._exit(1)
+
+    monkeypatch.setattr(engine_batch, "SUSPECT_DEATHS", 1)
+    flow = af.Workflow("readers")
+    data = flow.add(bytes, SCATTER_BYTES) if source == "result" else bytes(SCATTER_BYTES)
+    readers = [flow.add(measure, data, i, priority="low" if i else "high") for i in range(3)]
+    with one_worker() as (_, cluster):
+        run = cluster.submit(flow)
+        assert_died(run.exception(PATIENCE_SECS))
+        assert [run.result(each, timeout=SOON) for each in readers[1:]] == [SCATTER_BYTES] * 2
+
+
+def test_a_result_that_was_lost_three_times_is_not_left_on_dask_again():
+    with one_worker(processes=False) as (client, cluster):
+        run = cluster.submit(bytes, SCATTER_BYTES)
+        for _ in range(RULES.lineage_limit + 2):
+            assert len(run.result(timeout=SOON)) == SCATTER_BYTES
+            client.cancel([distributed.Future(key, client) for key in client.futures.copy()])
+        assert len(run.frames.attempts()) == 1 + RULES.lineage_limit
+
+
+def test_an_argument_is_sent_again_if_the_worker_dies_that_receives_it():
+    with one_worker() as (client, cluster):
+        client.run(lambda dask_worker: dask_worker.handlers.update(update_data=lambda **_: os._exit(1)))
+        assert cluster.submit(len, bytes(SCATTER_BYTES)).result(timeout=PATIENCE_SECS) == SCATTER_BYTES
