@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
+from itertools import groupby, repeat
+from operator import countOf
 
 from agentflow.core.control.runs import SETTLED, RunState
 
@@ -28,16 +31,35 @@ def pauses_of(run: RunState) -> tuple[tuple[float, float], ...]:
     """Return the intervals from each end of a run to its retry."""
     if not run.reopened:
         return ()
-    reopened_at = {task: at for at, _, task in run.reopened}
-    retries = {at for at, _, _ in run.reopened}
+    reopened_at = [0.0] * len(run.ids)
+    for each in run.reopened:
+        reopened_at[each.first : each.first + each.count] = [each.at] * each.count
+    retries = {each.at for each in run.reopened}
 
     def until_settled(task: int, since: float, otherwise: float) -> tuple[float, float]:
-        if since < reopened_at.get(task, 0.0):  # the tables only say when the task settled last
+        if since < reopened_at[task]:  # the tables only say when the task settled last
             return since, otherwise
         return since, run.settled_at[task] if run.state[task] in SETTLED else math.inf
 
-    active = [until_settled(row.task, row.assigned, row.finished) for row in run.history]
-    active += [until_settled(task, at, at) for task, at in enumerate(run.ready_at) if at >= run.submitted_at]
+    def until_all_settled(
+        first: int, count: int, since: float, otherwise: Iterable[float]
+    ) -> tuple[float, float]:
+        tasks = slice(first, first + count)
+        if max(reopened_at[tasks]) <= since and SETTLED.issuperset(run.state[tasks]):
+            return since, max(run.settled_at[tasks])
+        return max(map(until_settled, range(first, first + count), repeat(since), otherwise))
+
+    # The leader calls this when a run ends, so the items of a map are read in ranges.
+    active = [until_settled(row.task, row.assigned, row.finished) for row in run.rows]
+    for rows in run.ranges:
+        _, finished, *_ = rows.completed.columns()
+        active.append(until_all_settled(rows.task, len(rows), rows.assigned, finished))
+    first = 0
+    for at, alike in groupby(run.ready_at):
+        count = countOf(alike, at)
+        if at >= run.submitted_at:
+            active.append(until_all_settled(first, count, at, repeat(at)))
+        first += count
     active += [(at, at) for at in (run.submitted_at, *retries)]
     pauses, reached = [], run.submitted_at
     for start, end in sorted(active):

@@ -114,8 +114,9 @@ class _RunHistory:
         self._previous: dict[int, AttemptRow] = {}
         self._failures = Counter[int]()
         self._reopenings: defaultdict[int, list[float]] = defaultdict(list)
-        for at, _, task in run.reopened:
-            self._reopenings[task].append(at)
+        for each in run.reopened:
+            for task in each.tasks:
+                self._reopenings[task].append(each.at)
 
     def of_rows(self, since: float) -> Iterator[Passage]:
         """Yield the passages of the finished attempts that are not in ranges."""

@@ -253,8 +253,8 @@ def _facts_of(run: RunState, started: list[TaskFact]) -> Iterable[TaskFact]:
         mine = done and run.value[row.task] == row.attempt
         at = max(at, row.assigned, run.settled_at[row.task] if mine else 0.0)
         ends.append(TaskFact(at, "completed" if done else "lost", run.id, name, row.attempt))
-    for time, attempt, task in run.reopened:
-        started.append(TaskFact(time, "reopened", run.id, run.ids[task], attempt))
+    for each in run.reopened:
+        started += [TaskFact(each.at, "reopened", run.id, run.ids[task], each.attempt) for task in each.tasks]
     # Put each reopening before the attempts that follow it.
     started.sort(key=lambda fact: (fact.attempt, fact.kind != "started"))
     over = [
@@ -269,7 +269,7 @@ def _facts_of(run: RunState, started: list[TaskFact]) -> Iterable[TaskFact]:
         if run.value[task] >= 0 and not run.tries[task]
     ]
     # A task that was reopened before its first attempt had reused a result, at an unrecorded time.
-    first = {task: attempt for _, attempt, task in reversed(run.reopened)}
+    first = {task: each.attempt for each in reversed(run.reopened) for task in reversed(each.tasks)}
     for row in run.history:
         if row.attempt <= first.get(row.task, -1):
             del first[row.task]

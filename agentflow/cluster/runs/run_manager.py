@@ -9,6 +9,7 @@ import math
 import secrets
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import starmap
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -55,7 +56,7 @@ from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.tasks import TaskPriority
-from agentflow.core.scheduling.workflow import nodes_in, settings_in
+from agentflow.core.scheduling.workflow import calls_in, nodes_in, settings_in
 from agentflow.errors import (
     AgentflowError,
     InvalidConfig,
@@ -463,7 +464,7 @@ class RunManager:
         progress.update(update, final)
         self._spare.note_update(progress, update)
 
-    def _resume(self, run_id: RunId, version: int, pending: Iterable[int] = ()) -> None:
+    def _resume(self, run_id: RunId, version: int, pending: Iterable[range] = ()) -> None:
         """Follow a run again that a retry has brought to `version`."""
         run = self.registry.get(run_id)
         if run is not None and progress_of(run).resume(version, pending):
@@ -608,17 +609,19 @@ class RunManager:
         def on_reply(reply: Any, final: bool) -> None:
             run.open_retries.discard(token)
             if not isinstance(reply, BaseException):
-                version, _, pending = reply
+                version, _, changed = reply
                 # The reader of a lost value waits for a new attempt, so its task need not be shown as pending.
-                self._resume(command.run, version, () if command.lost else pending)
+                self._resume(command.run, version, () if command.lost else starmap(range, changed))
 
         with run.changed:
             states = bytes(run.states)
         run.open_retries.add(token)
-        _, count, pending = self._commands.send(CLIENT, command, on_reply=on_reply)
+        _, count, changed = self._commands.send(CLIENT, command, on_reply=on_reply)
         if reports_repeats and (command.tasks or not command.everything):
-            completed = {at for at in pending if at < len(states) and states[at] == COMPLETED}
-            _report_repeats(run, completed.difference(map(run.position.get, command.tasks)))
+            spans = [range(start, min(stop, len(states))) for start, stop in changed]
+            spans = [each for each in spans if COMPLETED in states[each.start : each.stop]]
+            completed = {at for each in spans for at in each if states[at] == COMPLETED}
+            _report_repeats(run, completed.difference(map(run.find, command.tasks)))
         return int(count)
 
     def _returned_payloads(self, run: RunId) -> list[Key]:
@@ -685,7 +688,7 @@ class RunManager:
                 "were freed with its values; submit the work again",
                 key=run.id,
             )
-        if run.flow.tasks and not run.flow.calls and not self._has_calls(run.key):
+        if run.flow.tasks and not calls_in(run.flow) and not self._has_calls(run.key):
             raise ObjectLost(
                 f"{run.id} cannot run again: an executor keeps no functions and arguments of calls that succeeded; "
                 "submit the call again",

@@ -19,7 +19,7 @@ from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.submitting.stale_tasks import callables_in, find_edits, read_attempts
 from agentflow.core.control.commands import RetryRun
 from agentflow.core.scheduling import Call, Workflow
-from agentflow.core.scheduling.workflow import with_stored_calls
+from agentflow.core.scheduling.workflow import calls_in, with_stored_calls
 from agentflow.execution.cache.keys import CallKey, RunKeys
 from agentflow.execution.cache.unchanged import note_retry
 from agentflow.execution.submission.arguments import Wrapper
@@ -54,7 +54,7 @@ def revise(
     `returned` lists the payloads of the workflows that its tasks returned. Unless the command `has_work`, the
     stored calls stay as they are.
     """
-    submitted = callables_in(run.flow.calls.values())
+    submitted = callables_in(calls_in(run.flow))
 
     def choose(fn: Any) -> Any:
         new = latest(fn)

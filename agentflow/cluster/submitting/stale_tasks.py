@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
+from itertools import chain
 from typing import Any
 
 from agentflow._util.graph_search import reachable
@@ -17,6 +18,7 @@ from agentflow.core.control.retry import unfinished
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call
+from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
 from agentflow.execution.submission.definitions import (
     Definitions,
@@ -37,7 +39,7 @@ def with_failed_dependents(run: RunProgress, tasks: tuple[TaskId, ...]) -> tuple
         if (state := run.backend.plane().runs.get(run.id)) is None:
             return []
         dependents = descendants(state, stale)
-        return [state.ids[task] for task in unfinished(state, everything=False) if task in dependents]
+        return [state.ids[task] for task in chain(*unfinished(state, everything=False)) if task in dependents]
 
     return tuple(dict.fromkeys([*tasks, *run.backend.read(read)])) if stale else tasks
 
@@ -57,7 +59,7 @@ def read_attempts(
         caller, _ = state.item_of.get(task, (task, -1))
         if table is not None and (call := table.calls[caller - base]) is not None:
             calls[task] = call
-    chosen = list(map(run.find, command.tasks)) or unfinished(state, command.everything)
+    chosen = list(map(run.find, command.tasks)) or chain(*unfinished(state, command.everything))
     kept = state.grafts.keys() - Affected(state, chosen).grafts if state.grafts else ()
     return attempts, calls, {task: state.grafts[task].attempt for task in kept}
 
@@ -99,8 +101,13 @@ def find_edits(
 
 def callables_in(calls: Iterable[Call]) -> dict[int, Any]:
     """Return the functions of some calls and the callables among their arguments, by `id`."""
-    parts = (part for call in calls for part in (call.fn, *call.args, *call.kwargs.values()))
-    return {id(part): part for part in parts if callable(part)}
+    parts: Iterable[Any]
+    if type(calls) is CallColumns:
+        shared = calls.shared
+        parts = chain([shared.fn], *calls.columns, shared.args, shared.kwargs.values())
+    else:
+        parts = (part for call in calls for part in (call.fn, *call.args, *call.kwargs.values()))
+    return {id(part): part for part in filter(callable, parts)}
 
 
 def earlier_runs(run: RunProgress) -> list[RunProgress]:
@@ -123,12 +130,12 @@ def stale_inputs(run: RunProgress, earlier: list[RunProgress]) -> str:
     names = sorted({edit.name for source in earlier for edit in source.revision.edits if edit.results})
     if not names:
         return ""
-    chain = [*earlier, run]
+    members = [*earlier, run]
     stale = {source.id: set(map(source.find, stale_ids(source))) for source in earlier} | {run.id: set[int]()}
     count = run.backend.read(lambda: _spread(run.backend.plane(), stale))
     if not count:
         return ""
-    variables = [member.revision.variable for member in chain if stale[member.id]]
+    variables = [member.revision.variable for member in members if stale[member.id]]
     remedy = "submit those runs again"
     if len(variables) <= LISTED:
         retries = [f"{name}.wait().retry(failed_only=False)" for name in variables]

@@ -9,23 +9,26 @@ and not a loop.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import chain, filterfalse
 
 from agentflow.core.control.added_tasks import retire_graft
 from agentflow.core.control.commands import ErrorReport, TaskKind
 from agentflow.core.control.lineage import Affected
+from agentflow.core.control.ranges import stretches
 from agentflow.core.control.retention import note_reopened
-from agentflow.core.control.runs import SETTLED, RunState, StateCode, Tally
+from agentflow.core.control.runs import SETTLED, Reopened, RunState, StateCode, Tally
 from agentflow.core.control.triggers import Decision, decide
 from agentflow.ids import AttemptId
 
 FAILED_STATES = frozenset({StateCode.FAILED, StateCode.CANCELLED})
 
 
-def unfinished(run: RunState, everything: bool) -> list[int]:
+def unfinished(run: RunState, everything: bool) -> list[range]:
     """Return the settled tasks that did not complete, or with `everything` all settled tasks."""
     wanted = SETTLED if everything else SETTLED - {StateCode.COMPLETED}
     at_rest = {task for task in run.retired if run.state[task] == StateCode.SKIPPED}
-    return [task for task, state in enumerate(run.state) if state in wanted and task not in at_rest]
+    tasks = run.tasks_in(wanted)
+    return list(stretches(filterfalse(at_rest.__contains__, chain(*tasks)))) if at_rest else tasks
 
 
 def reopen(
@@ -56,19 +59,19 @@ def reopen(
     back = affected.tasks - running
     order = sorted(back)
     withdrawn = [task for task in order if run.state[task] == StateCode.READY]
-    reopened: list[tuple[float, AttemptId, int]] = []
+    reopened: list[int] = []
     for task in order:
         if run.state[task] in SETTLED:
             run.left += 1
             run.changes.append(task)
-            reopened.append((at, attempts, task))
+            reopened.append(task)
             note_reopened(run, task)
         run.move(task, StateCode.PENDING)
         run.value[task] = -1
         run.settled_at[task] = -1.0
         for table in (run.errors, run.root, run.failures, run.released):
             table.pop(task, None)
-    run.reopened += tuple(reopened)
+    run.reopened += tuple(Reopened(at, attempts, each.start, len(each)) for each in stretches(reopened))
     for task in sorted(affected.grafts):
         retire_graft(run, task)
     for task in order:

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import heapq
 import zlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from itertools import chain
 
 import msgspec
 
@@ -455,6 +456,18 @@ def _record_root_cause(run: RunState, task: int, *first: int) -> None:
 def rerun(tables: Tables, run: RunState, tasks: Iterable[int]) -> None:
     """Run settled tasks again, together with those that `lineage` adds."""
     _rerun_within(tables, run, tasks)
+    _rerun_takers(tables, run)
+
+
+def rerun_ranges(tables: Tables, run: RunState, chosen: Sequence[range]) -> None:
+    """Do what `rerun` does, given the tasks as the fewest ranges in ascending order."""
+    backdate(run, tables.at)
+    if not tables.reopen_all(run, chosen):
+        _rerun_within(tables, run, chain(*chosen))
+    _rerun_takers(tables, run)
+
+
+def _rerun_takers(tables: Tables, run: RunState) -> None:
     takers = [run.id, *tables.takers.get(run.id, ())]
     while takers:
         taker = tables.runs.get(takers.pop())
@@ -464,8 +477,7 @@ def rerun(tables: Tables, run: RunState, tasks: Iterable[int]) -> None:
 
 
 def _rerun_within(tables: Tables, run: RunState, tasks: Iterable[int]) -> None:
-    if run.finished_at > tables.at:
-        backdate(run, tables.at)
+    backdate(run, tables.at)
     withdrawn, decisions = reopen(run, tasks, tables.at, tables.attempts_made)
     if withdrawn:
         tables.queue.purge()

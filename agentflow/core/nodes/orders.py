@@ -138,7 +138,7 @@ def _plain_orders(
 
 
 def _opened(run: RunState) -> tuple[float, int]:
-    return run.submitted_at, len(run.reopened)
+    return run.submitted_at, run.reopened_count
 
 
 def _last_reads(

@@ -24,8 +24,9 @@ def test_an_update_has_the_effect_of_its_changes_one_by_one(seed):
     for _ in range(15):
         tasks = [first + at for first in rng.sample(range(2900), 3) for at in range(rng.choice([3, 20, 60]))]
         tasks[rng.randrange(len(tasks))] = rng.randrange(3000)
+        weights = rng.sample([300, 1, 1], 3)
         states = rng.choices(
-            [StateCode.COMPLETED, StateCode.CANCELLED, StateCode.READY], [300, 1, 1], k=len(tasks)
+            [StateCode.COMPLETED, StateCode.CANCELLED, StateCode.READY], weights, k=len(tasks)
         )
         changes = [(task, state, rng.randrange(10_000)) for task, state in zip(tasks, states, strict=True)]
         apply(whole, changes)

@@ -1,6 +1,8 @@
 """Batches in the tables: what is done to many tasks at once is what would be done to one after the other."""
 
+import itertools
 import random
+from collections import Counter
 
 import msgspec
 import pytest
@@ -25,6 +27,7 @@ from agentflow.core.control.commands import (
 )
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.rules import RULES, Rules
+from agentflow.core.control.runs import SETTLED
 from agentflow.core.control.snapshot import load, save
 from agentflow.core.control.tables import Tables
 from agentflow.core.control.task_life import finish_attempt
@@ -34,6 +37,12 @@ class OneByOneTables(Tables):
     def make_all_ready(self, run, tasks):
         for task in tasks:
             self.make_ready(run, task)
+
+    def cancel_all(self, run):
+        return False
+
+    def reopen_all(self, run, chosen):
+        return False
 
 
 class OneByOne(Plane):
@@ -230,6 +239,102 @@ def test_the_items_of_maps_leave_the_plane_as_any_other_tasks_would(range_tasks)
                 ops += [packed(rng, worker, ends)] * rng.choice([1, 1, 2])
         in_ranges += sum(map(len, planes[0].runs["run-1"].ranges))
     assert in_ranges > 300
+
+
+def submit_map(rng, number):
+    """A map whose items may differ in priority, be freed, take a value from the first run or have a rule."""
+    ids = tuple(f"t{task}" for task in range(rng.randrange(40, 150)))
+    usual = TaskOptions(retries=rng.choice([0, 1]), duration=rng.choice([0.0, 1.0]))
+    other = rng.choice([None, None, None, TaskOptions(priority=3), TaskOptions(when="always")])
+    return SubmitRun(
+        "",
+        "map",
+        ids,
+        ((),) * (len(ids) - 1) + (rng.choice([(), (), (), (3,)]),),
+        (usual, other) if other else (usual,),
+        option_of=tuple(rng.choices([0, 1], [9, 1], k=len(ids))) if other else (),
+        keep=rng.choice([(), tuple(range(len(ids)))]),
+        budget=rng.choice([-1, 100, 1 << 30]),
+        sources=((0, "run-1", "t30"),) if number > 1 and rng.random() < 0.3 else (),
+        rules=rng.choice([Rules(), RULES]),
+    )
+
+
+def test_cancelling_and_retrying_ranges_leaves_the_plane_as_one_task_after_the_other_would():
+    in_bulk = Counter()
+
+    class Counting(Tables):
+        def cancel_all(self, run):
+            in_bulk["cancel", is_done := super().cancel_all(run)] += 1
+            return is_done
+
+        def reopen_all(self, run, chosen):
+            in_bulk["retry", is_done := super().reopen_all(run, chosen)] += 1
+            return is_done
+
+    for seed in range(40):
+        rng, planes = random.Random(seed), [Plane(Counting()), Plane(ReportByReport())]
+        ops = [RegisterWorker("w", 1, slots=3, takes_batches=True)]
+        commands, numbers = [submit_map(rng, 1), submit_map(rng, 2)], itertools.count(1)
+        for at in range(25):
+            ops += [ClientOp("c", next(numbers), 1, command) for command in commands]
+            before = {run.id: len(run.changes) for run in planes[0].runs.values()}
+            batch = Batch(float(at), tuple(ops))
+            replies = [plane.apply(batch) for plane in planes]
+            planes[0].check_invariants()
+            assert replies[0] == replies[1], seed
+            assert row_by_row(planes[0]) == row_by_row(planes[1]), seed
+            assert [*planes[0].take_effects()[2]] == [*planes[1].take_effects()[2]], seed
+            if type(commands[0]) is RetryRun and type(reply := replies[0][0][2]) is list and len(ops) == 1:
+                changes = planes[0].runs[commands[0].run].changes[before[commands[0].run] : reply[0]]
+                assert [task for bounds in reply[2] for task in range(*bounds)] == changes, seed
+            run = planes[0].runs[rng.choice(["run-1", "run-2"])]
+            settled = [name for name, state in zip(run.ids, run.state, strict=True) if state in SETTLED]
+            named = RetryRun(run.id, tuple(rng.choices(settled, k=len(settled))))
+            retries = [RetryRun(run.id), RetryRun(run.id), RetryRun(run.id, everything=True), named]
+            commands = [rng.choice([*retries, CancelRun(run.id), CancelRun(run.id), Reprioritize(run.id, 1)])]
+            ends = [
+                Completion(each, Settlement.COMPLETED, 0.0, 1e-4, 0.0, 16)
+                if rng.random() < 0.9
+                else Completion(each, Settlement.FAILED, 0.0, 1e-4, error=ErrorReport("ValueError", "no"))
+                for each in list(planes[0].live)[: rng.choice([0, 5, 200, 200])]
+            ]
+            ops = [Report("w", 1, tuple(ends))] if ends else []
+    assert len(in_bulk) == 4
+    assert min(in_bulk.values()) > 20
+
+
+def test_a_cancelled_map_is_retried_queued_and_batched_in_ranges():
+    plane, size, numbers = Plane(), 5000, itertools.count(1)
+
+    def send(command):
+        return plane.apply(Batch(0.0, (ClientOp("c", next(numbers), 1, command),)))[0][2]
+
+    run = plane.runs[send(SubmitRun("", "map", (), ((),) * size, (TaskOptions(),), stem="f", rules=RULES))]
+    assert send(CancelRun(run.id)) == size
+    assert send(RetryRun(run.id)) == [2 * size, size, [[0, size]]]
+    assert [len(lane.tasks) for lane in plane.queue.lanes()] == [len(run.reopened)] == [1]
+    plane.apply(Batch(0.0, (RegisterWorker("w", 1, slots=1, takes_batches=True),)))
+    while attempts := list(plane.live):
+        report = Report.of("w", 1, [CompletedRange.of(attempts[0], *[[0] * len(attempts)] * 4)])
+        plane.apply(Batch(0.0, (report,)))
+    assert run.done
+    assert len(run.rows) < 10
+
+
+def test_a_snapshot_with_a_record_for_each_reopened_task_is_loaded():
+    plane, ids = Plane(), tuple(map(str, range(20)))
+    commands = [
+        SubmitRun("", "map", ids, ((),) * 20, (TaskOptions(),)),
+        CancelRun("run-1"),
+        RetryRun("run-1"),
+    ]
+    plane.apply(Batch(1.0, tuple(ClientOp("c", at, 1, each) for at, each in enumerate(commands, 1))))
+    image = msgspec.msgpack.decode(save(plane))
+    image["runs"][0]["reopened"] = [[1.0, 0, task] for task in range(20)]
+    loaded = load(msgspec.msgpack.encode(image)).runs["run-1"]
+    assert [task for each in loaded.reopened for task in each.tasks] == list(range(20))
+    assert loaded.reopened_count == plane.runs["run-1"].reopened_count == 20
 
 
 @pytest.mark.parametrize("has_urgent_item", [False, True])
