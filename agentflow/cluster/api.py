@@ -174,8 +174,8 @@ class ClusterAPI(Watchable, SuggestsNames):
             Submitting again with the same key returns the same run, which makes it safe to retry after `Unknown`.
             Using the key for other tasks, functions or arguments is an error.
         commit_timeout : float, optional
-            Seconds to wait for the majority; by default the masters' `replication_timeout_ms`. A simulation without a
-            leader waits one election timeout longer.
+            Seconds to wait for the majority; by default the masters' `replication_timeout_ms`, and one more for every
+            20,000 tasks. A simulation without a leader waits one election timeout longer.
         keep : bool, task, or list of tasks, optional
             Which results to keep once no task needs them: all (True), only those of the final tasks (False), or those
             and the given ones. By default up to 1 GiB of intermediate results are kept, less on a small machine. Beyond

@@ -26,6 +26,9 @@ SMALL_BYTES: Final = 4096
 INTERRUPTED_SECS: Final = 0.5
 """How long an interrupt waits for the reply to a command that changes a run, so that the next line sees its effect."""
 
+TASKS_PER_SEC: Final = 20_000
+"""By default a command gets another second for this many tasks, since each master goes through them before it replies."""
+
 _PENDING: Final = object()
 
 
@@ -42,11 +45,14 @@ class Commands:
         timeout: float | None = None,
         *,
         on_reply: Callback | None = None,
+        tasks: int = 0,
     ) -> Any:
         """Send a command and return its result, or raise the error in the reply.
 
-        `on_reply` gets the result on the loop before this returns, and also if the wait was interrupted. It gets an error
-        on any thread. After the reply to a `SubmitRun` it gets the updates of the run, unless that reply is final.
+        `on_reply` gets the result on the loop before this returns. It gets an error on any thread. If the wait times out
+        or is interrupted, it gets an `Unknown` that is not final, and the outcome as soon as the masters tell it; on
+        another thread that `Unknown` may even come last. After the reply to a `SubmitRun` it gets the updates of the run,
+        unless that reply is final. `tasks` is the size of the command's run.
         """
         backend = self._backend
         replies: list[Any] = []
@@ -62,19 +68,24 @@ class Commands:
                     gate.open()
 
         try:
-            limit = self._check((command,), timeout)
+            limit = self._check((command,), timeout) + (tasks // TASKS_PER_SEC if timeout is None else 0)
         except Refused as error:
             receive(error, True)
             raise
         known = len(command.ids) if on_reply is not None and isinstance(command, SubmitRun) else -1
+        is_sent = False
         try:
-            backend.ask(client, Command(command, limit, known), receive)
+            backend.ask(client, Command(command, limit, known, is_resolved=on_reply is not None), receive)
+            is_sent = True
             # No timeout here: the client replies when its own expires, and the host replies if the cluster is closed.
             backend.wait(gate, lambda: bool(replies), None)
         except KeyboardInterrupt:
             if on_reply is not None and not backend.moves_time:
                 backend.wait(gate, lambda: bool(replies), INTERRUPTED_SECS)
             raise
+        finally:
+            if is_sent and on_reply is not None and not replies:
+                on_reply(Unknown("the wait ended before the reply"), False)
         if not replies:
             raise self._no_reply(client)
         if isinstance(replies[0], BaseException):

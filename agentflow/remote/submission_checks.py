@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from agentflow._util.text import plural
-from agentflow.core.control.commands import ClientCommand, KeyCas, KeySet, SubmitRun
+from agentflow.core.control.commands import ClientCommand, KeyCas, KeySet, Reprioritize, RetryRun, SubmitRun
 from agentflow.errors import InvalidConfig, QueueFull, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import NodeId
@@ -49,6 +49,9 @@ def check_sizes(commands: Iterable[ClientCommand], tables_bytes: int) -> None:
     for command in commands:
         if type(command) is SubmitRun:
             what, instead = "the workflow", "submit it in parts, or with map(chunksize=...)"
+        elif (type(command) is RetryRun or type(command) is Reprioritize) and command.tasks:
+            _check_length(command, "the list of tasks", "name them in parts, or leave out tasks=", "tasks")
+            continue
         elif (type(command) is KeySet or type(command) is KeyCas) and command.value is not None:
             what, instead = (
                 "the value",
@@ -56,17 +59,21 @@ def check_sizes(commands: Iterable[ClientCommand], tables_bytes: int) -> None:
             )
         else:
             continue
-        if (size := len(_encode(command))) > COMMAND_BYTES:
-            raise InvalidConfig(
-                f"{what} takes {size:,} bytes in the masters' log, and {COMMAND_BYTES:,} are allowed; {instead}",
-                field="work" if type(command) is SubmitRun else "value",
-            )
+        _check_length(command, what, instead, "work" if type(command) is SubmitRun else "value")
         if tables_bytes > TABLES_BYTES:
             raise QueueFull(
                 f"{what} was not sent: the masters' tables have {tables_bytes:,} bytes, and accept nothing new past "
                 f"{TABLES_BYTES:,}; {MAKE_ROOM}, and try again in half a minute",
                 limit=TABLES_BYTES,
             )
+
+
+def _check_length(command: ClientCommand, what: str, instead: str, field: str) -> None:
+    if (size := len(_encode(command))) > COMMAND_BYTES:
+        raise InvalidConfig(
+            f"{what} takes {size:,} bytes in the masters' log, and {COMMAND_BYTES:,} are allowed; {instead}",
+            field=field,
+        )
 
 
 class WorkerVersions:

@@ -11,6 +11,7 @@ import contextlib
 import math
 import sys
 import threading
+from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Final, NoReturn, TypeVar
 
@@ -48,6 +49,35 @@ QUIET_SECS: Final = 600.0
 """A run is considered stuck after this long without progress and with no event scheduled."""
 
 
+class DeferredReplies:
+    """Holds replies until the end of the step in which they arrive. It is true while any is still to come.
+
+    Their callbacks make requests, and a replay can repeat those only between steps. The backend's `turn` guards it.
+    """
+
+    def __init__(self) -> None:
+        self._awaited: dict[Callback, World] = {}
+        self._arrived: deque[tuple[Callback, Any, bool]] = deque()
+
+    def __bool__(self) -> bool:
+        return bool(self._awaited)
+
+    def defer(self, world: World, callback: Callback) -> Callback:
+        """Return a callback that leaves its replies to `pass_on`."""
+        self._awaited[callback] = world
+        return lambda reply, final: self._arrived.append((callback, reply, final))
+
+    def pass_on(self, world: World) -> None:
+        """Call the callbacks of the replies that have arrived. Those of a world that was rewound are dropped."""
+        self._awaited = {callback: its for callback, its in self._awaited.items() if its is world}
+        while self._arrived:
+            callback, reply, final = self._arrived.popleft()
+            if callback in self._awaited:
+                if final:
+                    del self._awaited[callback]
+                callback(reply, final)
+
+
 class VirtualBackend(Backend):
     """Runs a `World` in virtual time.
 
@@ -61,6 +91,8 @@ class VirtualBackend(Backend):
         Held while the world is read or changed, so that a notebook's player and its cells take turns.
     requests_made : int
         The number of manual requests. A rewind does not reset it, or an old handle would show a new reply.
+    replies : DeferredReplies
+        The replies to the commands that change runs.
     """
 
     def __init__(self, world: World) -> None:
@@ -72,6 +104,7 @@ class VirtualBackend(Backend):
         self.recorder = Recorder()
         self.turn = free_in_children(threading.RLock())
         self.requests_made = 0
+        self.replies = DeferredReplies()
 
     @property
     def deployment(self) -> Deployment:  # noqa: D102
@@ -94,18 +127,23 @@ class VirtualBackend(Backend):
         with self.turn:
             driver = self.world.driver
             before = driver.steps
+            self._run_while_awaiting(math.inf, before + count)
             driver.run_steps(before + count)
             return driver.steps > before
 
     def run_for(self, seconds: float) -> None:
         """Advance time by a duration."""
         with self.turn:
-            self.world.driver.run_for(seconds)
+            end = self.now + seconds
+            self._run_while_awaiting(end, sys.maxsize)
+            self.world.driver.go(end, sys.maxsize)
+            self.world.driver.now = max(self.now, end)
             self._mark_instant_complete()
 
     def run_to(self, time: float) -> None:
         """Advance time to an instant, and process all events at that instant."""
         with self.turn:
+            self._run_while_awaiting(time, sys.maxsize)
             self.world.driver.go(time, sys.maxsize)
             self.world.driver.now = time
             self._mark_instant_complete()
@@ -115,10 +153,23 @@ class VirtualBackend(Backend):
         with self.turn:
             driver = self.world.driver
             end = driver.now + limit
-            is_done = driver.run_until(done, limit)
+
+            def pass_on_first() -> Any:
+                self.replies.pass_on(self.world)
+                return done()
+
+            is_done = driver.run_until(pass_on_first if self.replies else done, limit)
             if not is_done and driver.now >= end:
                 self._mark_instant_complete()
             return is_done
+
+    def _run_while_awaiting(self, end: float, limit: int) -> None:
+        """Process events one by one, until time `end` or step `limit`, for as long as a late reply may come."""
+        driver = self.world.driver
+        while self.replies:
+            self.replies.pass_on(self.world)
+            if driver.steps >= limit or not driver.go(end, driver.steps + 1):
+                return
 
     def _mark_instant_complete(self) -> None:
         """Record that no event is left at the current time, so that the script can get here with `run_to`."""
@@ -188,7 +239,12 @@ class VirtualBackend(Backend):
             requests.watch(node_id, request)
         elif isinstance(request, Command):
             requests.command(
-                node_id, request.command, request.timeout, callback=callback, is_small=request.is_small
+                node_id,
+                request.command,
+                request.timeout,
+                callback=callback,
+                is_small=request.is_small,
+                is_resolved=request.is_resolved,
             )
         else:
             requests.ask(node_id, request, callback=callback)
@@ -232,15 +288,15 @@ class RecordedCommands(Commands):
         timeout: float | None = None,
         *,
         on_reply: Callback | None = None,
+        tasks: int = 0,
     ) -> Any:
-        replies: list[Any] = []
-        with self._backend.recording(lambda: write_command(client, command, timeout)):
+        backend = self._backend
+        with backend.recording(lambda: write_command(client, command, timeout)):
+            deferred = on_reply and backend.replies.defer(backend.world, on_reply)
             try:
-                return super().send(client, command, timeout, on_reply=lambda reply, _: replies.append(reply))
+                return super().send(client, command, timeout, on_reply=deferred, tasks=tasks)
             finally:
-                # Not during the step: `on_reply` makes requests, and a replay can repeat those only between steps.
-                if replies and on_reply is not None:
-                    on_reply(replies.pop(), True)
+                backend.replies.pass_on(backend.world)
 
     def send_many(  # noqa: D102
         self, client: NodeId, commands: Sequence[ClientCommand], sizes: Sequence[int], timeout: float | None

@@ -60,6 +60,7 @@ class ClientRequests:
         number: int = 0,
         callback: Callback | None = None,
         is_small: bool = False,
+        is_resolved: bool = False,
     ) -> None:
         """Send a command through a client. A command that `is_small` may share a message with others."""
         self.submissions += isinstance(command, SubmitRun)
@@ -74,7 +75,8 @@ class ClientRequests:
             invoked = Invoked(op=operation, function=function, argument=argument, key=key, process=client)
             self._record(client, "invoke", invoked)
         on_answer = functools.partial(self._on_answer, client, operation, callback)
-        self._world.host.ask(client, Command(command, timeout, is_small=is_small), on_answer)
+        request = Command(command, timeout, is_small=is_small, is_resolved=is_resolved)
+        self._world.host.ask(client, request, on_answer)
 
     def _on_answer(
         self, client: NodeId, operation: int, callback: Callback | None, result: Any, final: bool

@@ -69,6 +69,15 @@ def test_what_is_too_large_is_refused_before_anything_is_sent(at_home, monkeypat
     assert at_home.map(abs, range(5000), chunksize=500).result(timeout=SOON) == list(range(5000))
 
 
+def test_a_list_of_tasks_that_is_too_long_for_a_command_is_refused(at_home, monkeypatch):
+    run = at_home.map(abs, range(200)).wait(SOON)
+    monkeypatch.setattr(submission_checks, "COMMAND_BYTES", 1000)
+    for change in (run.retry, lambda tasks: run.reprioritize("low", tasks)):
+        with pytest.raises(af.InvalidConfig, match=r"the list of tasks takes .* leave out tasks="):
+            change(tasks=run.tasks)
+    assert run.ok
+
+
 def test_full_tables_take_only_what_makes_room(at_home, monkeypatch):
     client, run = at_home.client("me"), at_home.submit(int).wait(SOON)
     client.set("old", 1)

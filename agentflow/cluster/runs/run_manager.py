@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from agentflow._util.system.garbage import CollectionWatcher
-from agentflow.backends.backend import Backend
+from agentflow.backends.backend import Backend, Callback
 from agentflow.backends.checks import check_readable
 from agentflow.cluster.cache import Cache, key_maker_of
 from agentflow.cluster.commands import Commands
@@ -42,6 +42,7 @@ from agentflow.cluster.submitting.submit import map_flow
 from agentflow.core.control.commands import (
     FIRST_CACHED,
     CancelRun,
+    ClientCommand,
     ForgetRun,
     KeyGet,
     Reprioritize,
@@ -93,6 +94,7 @@ from agentflow.introspection.cells import variable_of
 from agentflow.objects.base import Key
 from agentflow.objects.lending import StoredValue
 from agentflow.objects.memory_limit import allowed_bytes
+from agentflow.objects.upkeep import Upkeep
 from agentflow.observe.status.stale_results import stale_advice, stale_ids
 from agentflow.observe.tables.rows import Source
 
@@ -150,6 +152,8 @@ class RunManager:
         self._commands = commands
         self._undeleted: dict[RunId, tuple[RunState, set[AttemptId]]] = {}
         """The released runs that still have objects in the store, with the attempts of their values."""
+        self._deleter = Upkeep("agentflow-release")
+        """Deletes them if the caller of `forget` has stopped waiting."""
         self.cache: Cache | None = None
         self.initializer: Initializer | None = None
         self._key_maker: KeyMaker | None = None
@@ -344,7 +348,9 @@ class RunManager:
             submission.delete_stored()
             raise
         try:
-            self._commands.send(CLIENT, command, timeout, on_reply=submission.on_reply)
+            self._commands.send(
+                CLIENT, command, timeout, on_reply=submission.on_reply, tasks=len(command.ids)
+            )
         except Unknown as error:
             error.key = key  # type: ignore[attr-defined]
             raise
@@ -553,16 +559,25 @@ class RunManager:
 
     def cancel(self, run: RunId) -> Cancelled:
         """Cancel the unsettled tasks of a run."""
-        count = int(self._commands.send(CLIENT, CancelRun(run)))
-        if (progress := self.registry.progress(run)) is not None:
-            progress.caller.has_cancelled = True
+
+        def on_reply(reply: Any, final: bool) -> None:
+            if not isinstance(reply, BaseException) and (progress := self.registry.progress(run)) is not None:
+                progress.caller.has_cancelled = True
+
+        count = int(self._send_about(run, CancelRun(run), on_reply))
         return Cancelled(count, self.backend.still_running(run))
 
     def reprioritize(self, run: RunId, priority: TaskPriority, tasks: tuple[TaskId, ...] | None) -> int:
         """Change the priority of some tasks, or with None of the whole run; return the number that changed."""
         command = Reprioritize(run, int(priority), tasks)
         check_readable(command)
-        return int(self._commands.send(CLIENT, command))
+        return int(self._send_about(run, command))
+
+    def _send_about(self, run: RunId, command: ClientCommand, on_reply: Callback | None = None) -> Any:
+        """Send a command that changes a run, with a timeout that allows for the run's size."""
+        progress = self.registry.progress(run)
+        tasks = 0 if progress is None else len(progress.ids)
+        return self._commands.send(CLIENT, command, on_reply=on_reply, tasks=tasks)
 
     def retry(self, run: Run, tasks: tuple[TaskId, ...], everything: bool) -> int:
         """Run the given tasks again, or else the failed ones or `everything`; return their number."""
@@ -607,16 +622,20 @@ class RunManager:
         token = object()
 
         def on_reply(reply: Any, final: bool) -> None:
-            run.open_retries.discard(token)
+            if not final:
+                if not command.lost:  # otherwise the states stay as they are; see below
+                    run.doubt_retry(token, self.registry.get(run.id))
+                return
             if not isinstance(reply, BaseException):
                 version, _, changed = reply
                 # The reader of a lost value waits for a new attempt, so its task need not be shown as pending.
                 self._resume(command.run, version, () if command.lost else starmap(range, changed))
+            run.end_retry(token)
 
         with run.changed:
             states = bytes(run.states)
         run.open_retries.add(token)
-        _, count, changed = self._commands.send(CLIENT, command, on_reply=on_reply)
+        _, count, changed = self._send_about(run.id, command, on_reply)
         if reports_repeats and (command.tasks or not command.everything):
             spans = [range(start, min(stop, len(states))) for start, stop in changed]
             spans = [each for each in spans if COMPLETED in states[each.start : each.stop]]
@@ -704,6 +723,8 @@ class RunManager:
             state = plane.runs.get(run)
             return {} if state is None else {run: (state, exclusive_attempts(plane, [state])[0])}
 
+        is_late = False
+
         def on_reply(reply: Any, final: bool) -> None:
             if isinstance(reply, BaseException):
                 return
@@ -712,17 +733,22 @@ class RunManager:
                 self.registry.pop(run, None)
             else:
                 self.retention.forget(run)
+            if is_late and backend.moves_time:
+                self._delete_released()
+            elif is_late:
+                self._deleter.request(self._delete_released)
 
         stored = self._read_current(run, read)
         try:
-            self._commands.send(CLIENT, ForgetRun(run), on_reply=on_reply)
+            self._send_about(run, ForgetRun(run), on_reply)
             self._delete_released()
-        except KeyboardInterrupt:
+        except (KeyboardInterrupt, Unknown):
+            is_late = True
             self._delete_released()
             raise
 
     def _delete_released(self) -> None:
-        """Delete the objects of released runs. The store may block, so the loop leaves this to the callers of `forget`."""
+        """Delete the objects of released runs. The store may block, so the loop leaves this to other threads."""
         calls = self.backend.calls
         for state, attempts in self._undeleted.copy().values():
             delete_stored(calls.objects, state, attempts, has_cache=self.cache is not None)
@@ -741,6 +767,7 @@ class RunManager:
     def abandon_all(self) -> None:
         """End every unfinished run with `Closed`, because no more updates will arrive."""
         PATCHES.release(self)
+        self._deleter.close()
         for run in self.registry.all_progress():
             run.abandon()
         if self._collections is not None:
@@ -819,12 +846,16 @@ class _Submission:
         """Until it is registered. A lasting reference would hide that the program has dropped it."""
         self._progress = progress_of(run)
         self._reuse = reuse
+        self._was_in_doubt = False
+        """Whether the caller stopped waiting. It may have submitted again with the key, and rely on the stored calls."""
 
     def on_reply(self, reply: Any, final: bool) -> None:
         """Handle the masters' reply, or one of the updates that follow it."""
         if self.earlier is not None:
             return
-        if self._run is None:
+        if isinstance(reply, Unknown) and not final:
+            self._was_in_doubt = True
+        elif self._run is None:
             self._manager.on_update(self._progress, reply, final)
         elif isinstance(reply, Refused):
             self.delete_stored()
@@ -855,7 +886,7 @@ class _Submission:
     def delete_stored(self) -> None:
         """Delete what was stored for a run that will not start."""
         objects = self._manager.backend.calls.objects
-        if self.is_first:
+        if self.is_first and not self._was_in_doubt:
             objects.delete(("payload", self._progress.key))
             objects.delete(("facts", self._progress.key))
         for attempt in self._progress.cache_hits or ():

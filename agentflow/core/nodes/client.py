@@ -3,18 +3,30 @@
 Invariant: a command keeps its number however often it is sent, so it takes effect once. It ends with its
 result, with `Refused` if every copy is known to have had no effect, or with `Unknown` if some copy may have
 had one.
+
+A caller that must learn the outcome of such a command has it *resolved*: the client sends `NO_OP` under the same number
+until a master replies. Only one of the two takes effect, so the reply is the command's own, or a refusal.
 """
 
 from __future__ import annotations
 
 import math
 from heapq import heappop, heappush
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from agentflow import errors
-from agentflow.core.control.commands import ClientCommand, KeyCas, KeyGet, KeySet, SubmitRun, describe_command
+from agentflow.core.control.commands import (
+    CancelRun,
+    ClientCommand,
+    KeyCas,
+    KeyGet,
+    KeySet,
+    RetryRun,
+    SubmitRun,
+    describe_command,
+)
 from agentflow.core.machine import (
     Answer,
     Effect,
@@ -45,6 +57,9 @@ from agentflow.core.nodes.messages import (
 from agentflow.core.nodes.subscription import Subscription
 from agentflow.ids import NodeId, RunId
 
+NO_OP: Final = CancelRun("")
+"""A command that the masters of every release log and then refuse, because no run has this id."""
+
 
 class Command(msgspec.Struct, frozen=True, gc=False):
     """A user's request to execute a command within `timeout` seconds.
@@ -52,13 +67,14 @@ class Command(msgspec.Struct, frozen=True, gc=False):
     If `follow` is not negative, it is the number of tasks that the user already knows, and the run that
     the command starts is watched under the same token. The first reply is then the run's id, and is final
     only if the run is already watched. A command that `is_small` shares a message with others from the same
-    turn.
+    turn. If a command `is_resolved`, a `TimedOut` is not final, and its result or a `Refused` follows.
     """
 
     command: ClientCommand
     timeout: float
     follow: int = -1
     is_small: bool = False
+    is_resolved: bool = False
 
 
 class Watch(msgspec.Struct, frozen=True):
@@ -123,6 +139,7 @@ class _Pending(Due):
     target: NodeId
     follow: int = -1
     is_small: bool = False
+    is_resolved: bool = False
     in_doubt: bool = False
     """Whether a master has reported that it may have appended the command."""
     copies_sent: int = 0
@@ -160,6 +177,8 @@ class Client:
         """Whether any master has sent or refused a message since the subscription was last renewed."""
         self._number = self._floor = first
         self._pending: dict[int, _Pending] = {}
+        self._resolving: dict[int, _Pending] = {}
+        """Those of them that have timed out, and were replaced by `NO_OP`."""
         self._subscription = Subscription()
         self._added: list[Position] = []
         """The runs to add to the subscription at the end of this turn."""
@@ -219,6 +238,9 @@ class Client:
             self._added.append(position)
         else:
             assert isinstance(request, Command)
+            # Otherwise a command that has timed out could still take effect after this one.
+            for earlier, unresolved in self._resolving.items():
+                self._send(earlier, unresolved, now)
             number = self._number
             self._number += 1
             self._pending[number] = pending = _Pending(
@@ -230,6 +252,7 @@ class Client:
                 target=self.leader,
                 follow=request.follow,
                 is_small=request.is_small,
+                is_resolved=request.is_resolved,
             )
             self._send(number, pending, now)
 
@@ -370,6 +393,7 @@ class Client:
         pending = self._pending.pop(message.number, None)
         if pending is None:
             return
+        self._resolving.pop(message.number, None)
         pending.due = math.inf
         result, denied = message.result, message.denied
         if denied is not None:
@@ -392,7 +416,7 @@ class Client:
         for number, pending in list(self._pending.items()):
             if now >= pending.deadline:
                 pending.due = math.inf
-                self._give_up(number, pending)
+                self._give_up(number, pending, now)
             elif now >= pending.due:
                 if now + self.retry / 4 > pending.deadline:
                     # The reply would come too late, and another copy could only turn a definite failure into
@@ -408,8 +432,7 @@ class Client:
                 self._try_next_master(self.leader)
             self._renew(now)
 
-    def _give_up(self, number: int, pending: _Pending) -> None:
-        del self._pending[number]
+    def _give_up(self, number: int, pending: _Pending, now: float) -> None:
         what = describe_command(pending.command)
         error: errors.AgentflowError
         if not pending.had_no_effect:
@@ -421,7 +444,15 @@ class Client:
                 f"{what}: for {pending.timeout:g} s no master led a majority, and none took the command. "
                 "Restart masters or heal the network, then try again",
             )
-        self._effects.append(Answer(pending.token, error))
+        is_final = pending.had_no_effect or not pending.is_resolved
+        self._effects.append(Answer(pending.token, error, final=is_final))
+        if is_final:
+            del self._pending[number]
+            return
+        pending.command = NO_OP
+        pending.deadline = math.inf
+        self._resolving[number] = pending
+        self._send(number, pending, now)
 
 
 def _timeout_advice(command: ClientCommand) -> str:
@@ -432,4 +463,6 @@ def _timeout_advice(command: ClientCommand) -> str:
         return f"It may have taken effect; read {command.key!r} to find out"
     if isinstance(command, SubmitRun):
         return "It may have taken effect; submit again with the same idempotency_key to find out"
+    if isinstance(command, RetryRun):
+        return "It may have taken effect; run.wait() finds out once the masters answer"
     return "It may have taken effect; asking again does no harm"

@@ -70,19 +70,31 @@ def test_a_run_shows_the_outcome_of_an_interrupted_retry(cluster):
     assert run.result() == 42
 
 
+def test_a_run_is_not_done_while_an_interrupted_retry_has_no_reply(cluster):
+    def interrupt(frame, event, _):
+        if frame.f_code.co_qualname == "RealtimeBackend.wait":
+            raise KeyboardInterrupt
+
+    run = failed_once(cluster)
+    cluster.pause(CLIENT)
+    with pytest.raises(KeyboardInterrupt), profiled(interrupt):
+        run.retry()
+    assert not run.done
+    cluster.resume(CLIENT)
+    assert run.result(timeout=SOON) == 42
+
+
 def test_a_retry_catches_up_with_one_whose_reply_was_lost(cluster):
     run = failed_once(cluster)
     cluster._commands.send(CLIENT, RetryRun(run.id, (), False))
     assert run.retry().result(timeout=SOON) == 42
 
 
-def test_an_interrupted_release_removes_the_run_and_the_next_deletes_its_values(cluster):
-    first, second = (cluster.submit(abs, -1).wait(SOON) for _ in range(2))
+def test_an_interrupted_release_removes_the_run_and_deletes_its_values(cluster):
+    run = cluster.submit(abs, -1).wait(SOON)
     with interrupted_before_the_reply(cluster):
-        first.release()
-    until(lambda: first.id not in cluster.runs)
-    second.release()
-    assert len(cluster._backend.calls.objects) == 0
+        run.release()
+    until(lambda: run.id not in cluster.runs and len(cluster._backend.calls.objects) == 0)
 
 
 def test_the_submitting_thread_leaves_retention_to_the_loop(cluster):
